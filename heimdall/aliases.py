@@ -1,4 +1,4 @@
-"""Keep the released names of moved modules importable, for the packages `client`, `schemas` and `worker`."""
+"""Keep moved modules importable under their old names, such as those in `client`, `schemas` and `worker`."""
 
 import sys
 from collections.abc import Mapping
@@ -20,18 +20,19 @@ class _Aliases(MetaPathFinder, Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         if successor := self._moved[module.__name__]:
-            found = sys.modules[module.__name__] = import_module(successor)
+            new_module = sys.modules[module.__name__] = import_module(successor)
             for old, new in self._renamed.get(module.__name__, {}).items():
-                within, _, name = old.rpartition(".")
-                owner = getattr(found, within) if within else found
+                class_name, _, name = old.rpartition(".")
+                owner = getattr(new_module, class_name) if class_name else new_module
                 setattr(owner, name, getattr(owner, new))
 
 
 def alias_modules(moved: Mapping[str, str | None], renamed: Mapping[str, Mapping[str, str]] | None = None) -> None:
-    """Let each old name import the module of its new name: the same object, with the same classes.
+    """Install an import hook so that importing a module by its old name returns the moved module itself.
 
     Args:
-        moved: from old to new names of modules. None stands for a package that only holds such old names.
-        renamed: for the old name of a module, the old and new names of its members; `Class.old` maps to `new`.
+        moved: maps old module names to new ones. A value of None marks a package that contains only aliases.
+        renamed: maps an old module name to the renamed members of that module, as `{"old": "new"}`. Write a renamed
+            method as `{"Class.old": "new"}`.
     """
     sys.meta_path.insert(0, _Aliases(moved, renamed or {}))

@@ -68,7 +68,7 @@ class BlockingClient:
         return self
 
     def close(self) -> None:
-        """Disconnect. Calls that other threads are still waiting in raise `HeimdallError`."""
+        """Disconnect. Any call that is still in progress in another thread raises `HeimdallError`."""
         if self._loop is not None:
             self._loop.close()
 

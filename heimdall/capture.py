@@ -28,7 +28,7 @@ from heimdall.wire.validation import explain
 
 SIGMF_VERSION: Final = "1.2.0"
 _HEADROOM: Final = 1.001
-"""Keeps the largest sample below full scale after rounding to 16 bits."""
+"""Margin that keeps the largest sample below full scale after rounding to 16 bits."""
 _DIMENSIONS: Final = (1, 2)  # (N,) or (R, N)
 _EXTENSION: Final = {"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}
 
@@ -40,22 +40,23 @@ class Capture:
     """IQ samples with their metadata.
 
     Attributes:
-        samples: (R, N) or (N,) complex array, full scale = 1, or a list of R arrays; or bytes, interleaved as in SigMF.
-            A long recording that is located in this process stays in its files: `read` gives a span of any capture.
-        sample_rate: the sample rate of every channel, hertz.
-        center_frequency: the frequency that the receivers were tuned to, hertz; None if unknown.
-        receivers: one per channel, or the path of their table; may be empty if the model does not need them.
-            A table's calibrated clocks are applied when the capture, or a part of it, is located or sent.
+        samples: a complex array of shape (receivers, N) or (N,) with full scale 1, a list with one array per
+            receiver, or bytes interleaved as in SigMF. A long recording that is located in this process is streamed
+            from its files instead. `read` works with all of these.
+        sample_rate: the sample rate of every channel, in hertz.
+        center_frequency: the frequency that the receivers were tuned to, in hertz, or None if unknown.
+        receivers: one receiver per channel, or the path of a receiver table. May be empty if the model needs none.
+            Any clock calibration in the table is applied when the capture is located or sent.
         capture_time: time of the first sample, RFC 3339 with up to nine decimal places, or a `datetime`. Without a
             zone it is UTC.
         datatype: SigMF datatype of the bytes; arrays are sent as `cf32_le` or `ci16_le`.
-        channels: number of channels in bytes; default: one per receiver, or one.
-        windows: for a batch job, the samples to locate; empty = the whole capture is one sample.
+        channels: number of interleaved channels if `samples` is bytes. The default is the number of receivers, or 1.
+        windows: the sample ranges that a batch job locates separately. If empty, the whole capture gives one fix.
         description: additional fields of the SigMF global object.
-        transmitter: its band, propagation or height, where they are known.
+        transmitter: the transmitter's band, propagation mode or height, if known.
 
     Raises:
-        CaptureError: an argument is not valid, or they contradict each other.
+        CaptureError: an argument is invalid, or the arguments are inconsistent.
 
     Examples:
         >>> import numpy as np
@@ -107,7 +108,7 @@ class Capture:
         return self.length / self.sample_rate
 
     def body(self) -> bytes:
-        """The SigMF dataset of the `corrected` capture, with interleaved channels.
+        """Return the samples as a SigMF dataset with interleaved channels, after applying any clock calibration.
 
         Raises:
             CaptureError: arrays cannot be sent with this datatype.
@@ -116,7 +117,7 @@ class Capture:
         return sent.samples if isinstance(sent.samples, bytes) else encode(sent.array(), sent.datatype)
 
     def array(self) -> NDArray[np.complex64]:
-        """The samples as (R, N) complex64, full scale = 1.
+        """Return the samples as a complex64 array of shape (receivers, N), with full scale 1.
 
         Raises:
             CaptureError: the datatype is real-valued.
@@ -128,7 +129,7 @@ class Capture:
         return np.atleast_2d(self.samples).astype(np.complex64, copy=False)
 
     def read(self, start: int, stop: int) -> NDArray[np.complex64]:
-        """Like `array()[:, start:stop]`, but only that span is read and decoded. Do not write to the result.
+        """Return `array()[:, start:stop]`, reading and decoding only that span. Do not modify the result.
 
         Raises:
             CaptureError: the span is empty, the datatype is real-valued, or a file is unreadable.
@@ -136,7 +137,7 @@ class Capture:
         return self.part(start, stop).array()
 
     def part(self, start: int, stop: int) -> "Capture":
-        """The samples from `start` to before `stop` as a capture with its own time; nothing is decoded.
+        """Return the samples `start:stop` as a new capture with an adjusted start time, without decoding them.
 
         Raises:
             CaptureError: the span is empty.
@@ -156,7 +157,7 @@ class Capture:
         return replace(self, samples=samples, capture_time=time, windows=())
 
     def in_memory(self) -> "Capture":
-        """The capture, with samples that no longer depend on files.
+        """Return the capture with its samples loaded into memory, so that it no longer depends on files.
 
         Raises:
             CaptureError: a file is unreadable, or memory is short.
@@ -164,30 +165,34 @@ class Capture:
         return replace(self, samples=self.array()) if isinstance(self.samples, StreamedSamples) else self
 
     def metadata(self) -> dict[str, Any]:
-        """SigMF metadata of the `corrected` capture, in the form used in messages.
+        """Return the SigMF metadata that is sent with a job, after applying any clock calibration.
 
         Raises:
-            CaptureError: they are not valid.
+            CaptureError: the metadata is invalid.
         """
         return checked_metadata(self.corrected())
 
     def corrected(self) -> "Capture":
-        """The capture with its receivers' calibrated clocks applied, once: see `Calibration.correct`.
+        """Return the capture with its receivers' clock calibration applied, as in `Calibration.correct`.
+
+        Calling this again on the result changes nothing.
 
         Raises:
-            CaptureError: it has no time, or the calibration does not hold at its middle.
+            CaptureError: the capture has no time, or the calibration is not valid at its midpoint.
         """
         if not any(map(clock_of, self.receivers)):
             return self
         capture = steadied(self)
         receivers = [
-            listed(one, clock=None, **clock.stated(one, middle_ns(self))) if (clock := clock_of(one)) else one
-            for one in capture.receivers
+            listed(receiver, clock=None, **clock.stated(receiver, middle_ns(self)))
+            if (clock := clock_of(receiver))
+            else receiver
+            for receiver in capture.receivers
         ]
         return replace(capture, receivers=receivers)
 
     def resampled(self, sample_rate: float) -> "Capture":
-        """Resample the capture. Bytes become `cf32_le`.
+        """Return the capture at another sample rate. Samples given as bytes are converted to `cf32_le`.
 
         Args:
             sample_rate: the new rate, hertz.
@@ -208,7 +213,7 @@ class Capture:
 
 
 def checked_metadata(capture: Capture) -> dict[str, Any]:
-    """The metadata without the calibrated clocks. Raises CaptureError if they are not valid."""
+    """Return a capture's SigMF metadata without applying clock calibration. Raise CaptureError if it is invalid."""
     document = {"global": _global(capture), "captures": [_capture(capture)], "annotations": []}
     try:
         SigmfMetadata.model_validate(document)
@@ -218,14 +223,20 @@ def checked_metadata(capture: Capture) -> dict[str, Any]:
 
 
 def middle_ns(capture: Capture) -> int:
-    """The stamp of the middle sample, at which calibrated clocks are read. Raises CaptureError without a time."""
+    """Return the timestamp of the capture's midpoint, at which clock calibration is evaluated.
+
+    Raises:
+        CaptureError: the capture has no start time.
+    """
     if capture.capture_time is None:
         raise CaptureError("the calibrated clocks need the time of the recording's first sample: give --time")
     return parse_datetime_ns(capture.capture_time) + round(capture.duration_s * NANOSECONDS) // 2
 
 
 def steadied(capture: Capture) -> Capture:
-    """The samples at their true rate and frequency; the middle one keeps its time. The clocks stay to be applied.
+    """Compensate a capture's samples for calibrated clock drift and frequency offset.
+
+    The middle sample keeps its timestamp. The clock offsets are applied later, by `Capture.corrected`.
 
     Raises:
         CaptureError: there are calibrated clocks, but no time.
@@ -236,12 +247,14 @@ def steadied(capture: Capture) -> Capture:
     oscillators, receivers = oscillators_of(
         capture.receivers, middle_ns(capture), capture.length, rate, capture.center_frequency
     )
-    if all(one == Oscillator() for one in oscillators):
+    if all(oscillator == Oscillator() for oscillator in oscillators):
         return capture
     if isinstance(capture.samples, StreamedSamples):
         return replace(capture, samples=capture.samples.steadied(oscillators), receivers=receivers)
-    samples = np.array([one.taken_out_of(row, rate) for one, row in zip(oscillators, capture.array(), strict=True)])
-    # Integers stay as compact as they were; turned by 45°, a sample in a corner would clip.
+    samples = np.array(
+        [oscillator.taken_out_of(row, rate) for oscillator, row in zip(oscillators, capture.array(), strict=True)]
+    )
+    # Keep integer samples compact. Rescale them, since a full-scale sample would clip when rotated by 45°.
     if is_compact := sample_bytes(capture.datatype) <= sample_bytes("ci16_le"):
         samples /= max(1.0, _HEADROOM * float(np.abs(samples.view(np.float32)).max()))
     datatype = "ci16_le" if is_compact else "cf32_le"
@@ -249,7 +262,9 @@ def steadied(capture: Capture) -> Capture:
 
 
 def normalise_receivers_and_time(frozen: Any) -> None:
-    """In a new dataclass, replace a path as `receivers` by the receivers, and a `datetime` as `capture_time` by text.
+    """Normalise the `receivers` and `capture_time` fields of a frozen dataclass during its initialisation.
+
+    A path is replaced by the receivers in that file, and a `datetime` by RFC 3339 text.
 
     Raises:
         CaptureError: the table cannot be read, or a value has another type.
@@ -257,7 +272,7 @@ def normalise_receivers_and_time(frozen: Any) -> None:
     receivers, time = frozen.receivers, frozen.capture_time
     if isinstance(receivers, str | os.PathLike):
         object.__setattr__(frozen, "receivers", read_receivers(Path(receivers)))
-    elif not all(isinstance(one, Receiver) for one in receivers or ()):
+    elif not all(isinstance(entry, Receiver) for entry in receivers or ()):
         raise CaptureError("receivers: give the path of their table, or a list of heimdall.receiver(…)")
     if isinstance(time, datetime):
         object.__setattr__(frozen, "capture_time", time.isoformat())
@@ -268,24 +283,23 @@ def normalise_receivers_and_time(frozen: Any) -> None:
 
 
 def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
-    """Set the clock uncertainty of receivers that do not state one.
+    """Return the capture with `sigma_ns` as the clock uncertainty of every receiver that specifies none.
 
-    Args:
-        sigma_ns: standard deviation, nanoseconds; None = leave the capture as it is.
+    If `sigma_ns` is None, the capture is returned unchanged.
     """
     if sigma_ns is None:
         return capture
-    return replace(capture, receivers=[one.with_time_sigma(sigma_ns) for one in capture.receivers])
+    return replace(capture, receivers=[receiver.with_time_sigma(sigma_ns) for receiver in capture.receivers])
 
 
 def as_ci16(capture: Capture) -> Capture:
-    """The capture, to be sent as 16-bit integers."""
+    """Return a copy of the capture that will be sent as 16-bit integers."""
     samples = capture.array() if isinstance(capture.samples, bytes) else capture.samples
     return replace(capture, samples=samples, datatype="ci16_le", channels=None)
 
 
 def scaled(window: SampleRange, ratio: float, length: int) -> SampleRange:
-    """Scale a window to `ratio` times the rate, within `length` samples."""
+    """Convert a sample range to a sample rate `ratio` times as high, and clip it to `length` samples."""
     start = min(round(window.sample_start * ratio), length - 1)
     count = min(max(1, round(window.sample_count * ratio)), length - start)
     return SampleRange(sample_start=start, sample_count=count)
@@ -300,7 +314,9 @@ def _global(capture: Capture) -> dict[str, Any]:
         "core:num_channels": capture.num_channels,
     }
     if capture.receivers:
-        fields["heimdall:receivers"] = [one.model_dump(mode="json", exclude_none=True) for one in capture.receivers]
+        fields["heimdall:receivers"] = [
+            receiver.model_dump(mode="json", exclude_none=True) for receiver in capture.receivers
+        ]
     if capture.windows:
         fields["heimdall:samples"] = [window.model_dump() for window in capture.windows]
     if capture.transmitter is not None:
@@ -313,7 +329,7 @@ def _global(capture: Capture) -> dict[str, Any]:
 def _other_extensions(description: Mapping[str, JsonValue]) -> list[JsonValue]:
     declared = description.get("core:extensions")
     known = declared if isinstance(declared, list) else []
-    return [one for one in known if not (isinstance(one, dict) and one.get("name") == EXTENSION_NAME)]
+    return [entry for entry in known if not (isinstance(entry, dict) and entry.get("name") == EXTENSION_NAME)]
 
 
 def _capture(capture: Capture) -> dict[str, Any]:

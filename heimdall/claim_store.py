@@ -1,6 +1,6 @@
-"""Storage for bodies that are too large for a message: an S3 bucket, or a folder shared with the workers.
+"""Claim-check storage for job bodies that are too large for a message: an S3 bucket or a shared folder.
 
-Objects are named by their digest. So repeats store the same bytes in the same place, and publishers cannot overwrite
+Objects are named by their SHA-256 digest. A retry therefore rewrites the same object, and publishers cannot overwrite
 each other's data.
 """
 
@@ -25,12 +25,12 @@ _READABLE: Final = 0o644  # For the worker, which runs as another user.
 
 
 class ClaimStore:
-    """Stores bodies below a prefix.
+    """Stores large job bodies in S3 or a shared folder, so that the message only carries a reference.
 
     Args:
-        prefix: `s3://bucket/prefix` (needs boto3; credentials, region and endpoint are boto3's own, such as
-            `AWS_ENDPOINT_URL_S3`) or `file:///folder`.
-        above_bytes: size up to which bodies are sent in the message.
+        prefix: `s3://bucket/prefix` or `file:///folder`. S3 needs boto3, and uses boto3's usual settings for
+            credentials, region and endpoint, such as `AWS_ENDPOINT_URL_S3`.
+        above_bytes: bodies larger than this are stored. Smaller ones are sent in the message.
 
     Raises:
         CaptureError: the prefix is not valid, or boto3 is missing.
@@ -44,10 +44,10 @@ class ClaimStore:
         self._s3 = _s3_client() if prefix.startswith(S3) else None
 
     async def deposit(self, body: bytes) -> Claim:
-        """Store a body, without blocking the event loop.
+        """Store a body without blocking the event loop, and return the claim check that refers to it.
 
         Raises:
-            HeimdallError: the store does not accept it.
+            HeimdallError: the body could not be stored.
         """
         return await asyncio.to_thread(self._deposit, body)
 

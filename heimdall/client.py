@@ -1,4 +1,4 @@
-"""The asynchronous client: locate captures, or publish them for others to follow."""
+"""The asynchronous RabbitMQ client, which submits jobs and optionally waits for their results."""
 
 import asyncio
 import logging
@@ -49,7 +49,7 @@ class HeimdallClient:
     publishes unanswered and unconfirmed jobs again under the same job id.
 
     Args:
-        url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several, separated by white space.
+        url: `amqp://user:password@host:port/vhost` or `amqps://...`. For a cluster, separate the URLs by spaces.
         connect_timeout: how long to keep trying to connect, in seconds.
         routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
@@ -119,10 +119,11 @@ class HeimdallClient:
         """Locate many captures concurrently, each as a job.
 
         Args:
-            captures: any iterable. Recordings are taken from it as jobs end. Times of arrival are read some hundred
-                ahead, and checked together.
-            concurrency: maximum number of jobs at a time.
-            **options: see `JobOptions`. To choose job ids, pass `Transmission`s that have them, not `job_id`.
+            captures: any iterable. Recordings are read from it lazily, as jobs finish. Times of arrival are read and
+                checked in batches of a few hundred.
+            concurrency: maximum number of jobs in progress at a time.
+            **options: see `JobOptions`. To choose job ids, set them on `Transmission` objects instead of passing
+                `job_id`.
 
         Returns:
             For each capture, in order, its result or the error that `locate` would raise.
@@ -148,8 +149,8 @@ class HeimdallClient:
         """Publish a job, and return the worker's reply unparsed.
 
         Args:
-            job: with `make_job`'s reply address and this client's user.
-            timeout: for everything, with repeats and reconnects, seconds.
+            job: a message from `make_job`, with the default reply address and this client's `user`.
+            timeout: total time allowed, including retries and reconnections, in seconds.
             attempt_timeout: see `JobOptions`.
 
         Raises:
@@ -166,7 +167,7 @@ class HeimdallClient:
 
         Args:
             capture: what to locate. It must have the model's sample rate, or the job fails later.
-            job_id: 1 to 128 characters of `[A-Za-z0-9._-]`; default: that of a `Transmission`, or else a new one.
+            job_id: 1 to 128 characters of `[A-Za-z0-9._-]`. The default is the `Transmission`'s id, or a new id.
             **options: see `PublishOptions`.
 
         Returns:
@@ -176,7 +177,7 @@ class HeimdallClient:
             CaptureError: the capture is not valid; nothing was sent.
             PublishRefused: the broker refuses the job.
             BrokerUnreachable: no connection.
-            HeimdallError: the store for large bodies does not accept this one.
+            HeimdallError: a large body could not be written to the claim store.
         """
         job = await self.prepared(capture, job_id, options)
         await self.sender(patience_s=options.get("patience_s", DEFAULT_PATIENCE_S)).send(job)
@@ -208,7 +209,7 @@ class HeimdallClient:
         tell = confirmed or (lambda _: None)
         job_ids = []
         try:
-            async for capture in _each(captures):
+            async for capture in _iterate_async(captures):
                 job = await self.prepared(capture, None, options)
                 await sender.submit(job, partial(tell, job.job_id))
                 job_ids.append(job.job_id)
@@ -219,7 +220,7 @@ class HeimdallClient:
 
     @property
     def user(self) -> str | None:
-        """The user that jobs state as their publisher; None if only the broker knows it."""
+        """The user name that is sent as each job's `user_id`, or None with certificate authentication."""
         return self._connection.user
 
     def sender(self, *, outstanding: int = DEFAULT_OUTSTANDING, patience_s: float = DEFAULT_PATIENCE_S) -> Sender:
@@ -227,7 +228,7 @@ class HeimdallClient:
         return Sender(self._connection, outstanding=outstanding, patience_s=patience_s)
 
     async def prepared(self, capture: Locatable, job_id: str | None, options: PublishOptions) -> JobMessage:
-        """Make a job without a reply address. Stores the body first if it is too large for a message."""
+        """Build the message for `publish`, with no reply address. A large body is first put in the claim store."""
         check_options(options, PublishOptions.__annotations__)
         (request,) = await _requests([_identified(capture, job_id)], options)
         store = options.get("store")
@@ -247,7 +248,10 @@ class HeimdallClient:
 
 
 class ConcurrentJobs:
-    """The jobs of one call of `locate_many`. The caller feeds it, so that its own thread reads the input."""
+    """Runs the concurrent jobs of one `locate_many` call.
+
+    The caller passes in the batches, so that the input iterable is read in the caller's thread.
+    """
 
     def __init__(self, client: HeimdallClient, concurrency: int, options: JobOptions) -> None:
         check_options(options, JobOptions.__annotations__)
@@ -258,11 +262,11 @@ class ConcurrentJobs:
         self._started: list[tuple[list[Request], list[asyncio.Task[JobResult | HeimdallError]]]] = []
 
     def batches(self, captures: Iterable[Locatable]) -> Iterator[list[Transmission]]:
-        """Read the input in the batches that `start` takes."""
+        """Group the input into batches to pass to `start`."""
         return batches_of(map(self._single, captures), ahead=False)
 
     async def start(self, batch: list[Transmission]) -> None:
-        """Send the jobs of a batch, each as soon as few enough others are waiting for their answers."""
+        """Start the jobs of a batch, waiting whenever the concurrency limit is reached."""
         try:
             requests = await _requests(batch, self._options, self._review)
         except CaptureError as error:
@@ -292,7 +296,7 @@ class ConcurrentJobs:
                 task.cancel()
 
     async def _answer(self, request: Request) -> JobResult | HeimdallError:
-        """Send a job through the client's `locate`, which programs may have overridden."""
+        """Locate one request, and return its result or error. This calls `locate`, which a subclass may override."""
         options = self._options.copy()
         if request.transmission.job_id is not None:
             options["job_id"] = request.transmission.job_id
@@ -303,14 +307,18 @@ class ConcurrentJobs:
         except HeimdallError as error:
             return error
 
-    def _single(self, given: Locatable) -> Transmission:
-        transmission = _identified(given, self._options.get("job_id"))
+    def _single(self, capture: Locatable) -> Transmission:
+        transmission = _identified(capture, self._options.get("job_id"))
         return replace(transmission, job=CaptureError(_SEVERAL_SAMPLES)) if is_batch(transmission.job) else transmission
 
 
-def _identified(given: Locatable, job_id: str | None) -> Transmission:
-    """Like `with_job_id`. Released clients ignored a transmission's own id, so an invalid one must not fail it."""
-    transmission = with_job_id(given, job_id)
+def _identified(capture: Locatable, job_id: str | None) -> Transmission:
+    """Convert the input to a `Transmission`, and give it `job_id` if that is set.
+
+    If the transmission's own id is invalid, it is dropped with a warning. Earlier releases ignored that id, so it must
+    not fail the job.
+    """
+    transmission = with_job_id(capture, job_id)
     if job_id is None and transmission.job_id is not None and not JOB_ID.fullmatch(str(transmission.job_id)):
         logger.warning("the transmission's job_id %r is not valid: the job gets a new one", transmission.job_id)
         return replace(transmission, job_id=None)
@@ -320,14 +328,14 @@ def _identified(given: Locatable, job_id: str | None) -> Transmission:
 async def _requests(
     batch: list[Transmission], options: Mapping[str, Any], review: Review | None = None
 ) -> list[Request]:
-    """Call `before_transport`; in a thread if it must compensate samples for clock drift, which takes long."""
+    """Prepare a batch for sending. Clock-drift compensation is slow, so it runs in a thread."""
     captures = [transmission.job for transmission in batch if isinstance(transmission.job, Capture)]
     if any(clock_of(receiver) for capture in captures for receiver in capture.receivers):
         return await asyncio.to_thread(before_transport, batch, options, review)
     return before_transport(batch, options, review)
 
 
-async def _each(
+async def _iterate_async(
     captures: Iterable[Locatable] | AsyncIterable[Locatable],
 ) -> AsyncIterable[Locatable]:
     if isinstance(captures, AsyncIterable):

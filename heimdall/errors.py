@@ -5,7 +5,7 @@ from heimdall.wire.problems import ErrorCode, Problem
 
 
 def reason_of(error: BaseException) -> str:
-    """An exception's message, or its type if it has none, as most timeouts do."""
+    """Return an exception's message, or its type name if the message is empty, as it is for most timeouts."""
     return str(error) or type(error).__name__
 
 
@@ -13,9 +13,10 @@ class HeimdallError(Exception):
     """Base class of the errors that Heimdall raises on purpose."""
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Let errors be copied and pickled, whatever their constructors take.
+        """Support copying and pickling, regardless of the subclass's constructor arguments.
 
-        Raise a copy of an error that you keep: its traceback would form a cycle that holds the job's samples.
+        To raise a stored error, raise a copy. Otherwise its traceback forms a reference cycle that keeps the job's
+        samples in memory.
         """
         return type(self).__new__, (type(self),), {**vars(self), "args": self.args}
 
@@ -36,10 +37,10 @@ class PortUnavailable(CaptureError):
 
 
 class BrokerUnreachable(HeimdallError, ConnectionError):
-    """No connection to RabbitMQ in time, or the broker refused the login.
+    """RabbitMQ could not be reached within the timeout, or it rejected the credentials.
 
     Attributes:
-        final: whether retrying is pointless, because the login was refused.
+        final: true if retrying cannot help, as when the credentials were rejected.
     """
 
     def __init__(self, reason: str, *, final: bool = False) -> None:
@@ -48,11 +49,11 @@ class BrokerUnreachable(HeimdallError, ConnectionError):
 
 
 class PublishRefused(HeimdallError):
-    """The broker refused the job, so no worker has it. Publishing it again is safe.
+    """The broker rejected the job, so no worker has it. Publishing it again is safe.
 
     Attributes:
-        job_id: the id of the refused job.
-        retriable: whether it may succeed later by itself, as with a full queue.
+        job_id: the id of the rejected job.
+        retriable: whether the cause may be temporary, such as a full queue.
     """
 
     def __init__(self, job_id: str, reason: str, *, retriable: bool = False) -> None:
@@ -97,7 +98,7 @@ class LocalizationError(HeimdallError):
 
     @property
     def reason(self) -> str | None:
-        """A more exact cause than the code, such as `no_common_signal`; None if there is none."""
+        """A more specific cause than the error code, such as `no_common_signal`, or None."""
         return self.problem.reason
 
     @property
@@ -107,7 +108,7 @@ class LocalizationError(HeimdallError):
 
     @property
     def remedy(self) -> str:
-        """What to do about it."""
+        """Advice on how to resolve the error."""
         return self.problem.remedy
 
 
@@ -116,7 +117,7 @@ class BadReply(HeimdallError):
 
 
 class ModelRejected(HeimdallError):
-    """A model version that must not serve; `reason` is shown to the operator."""
+    """A model version failed validation and must not be served. `reason` is shown to the operator."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

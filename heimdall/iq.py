@@ -30,11 +30,11 @@ _COMPONENTS: Final = frozenset(
 _CI16_FULL_SCALE: Final = 32768
 CF32_BYTES: Final = 8
 SENDABLE: Final = ("cf32_le", "ci16_le")
-"""Datatypes that `encode` writes: exact, or half the size."""
+"""The datatypes that `encode` can write. `cf32_le` is lossless, and `ci16_le` is half the size."""
 
 
 def sample_bytes(datatype: str) -> int:
-    """Bytes per sample of one channel, for complex and real datatypes.
+    """Return the size in bytes of one sample of one channel, for a complex or real SigMF datatype.
 
     Raises:
         CaptureError: it is not a SigMF datatype.
@@ -46,11 +46,10 @@ def sample_bytes(datatype: str) -> int:
 
 
 def normal_datatype(text: str, where: str) -> tuple[str, str | None]:
-    """Normalise the datatype names that recorders use: `CF32`, `complex64`, `cs16`, `cf32` without byte order.
+    """Convert a recorder's datatype name, such as `CF32`, `complex64` or `cs16`, to its SigMF form.
 
     Args:
-        text: as written.
-        where: file and field, or option, for error messages.
+        where: the file and field, or the option, that the name came from. It is used in messages.
 
     Returns:
         The SigMF datatype, and a note if little-endian was assumed.
@@ -72,7 +71,7 @@ def normal_datatype(text: str, where: str) -> tuple[str, str | None]:
 
 
 def _component(match: re.Match[str]) -> str:
-    """Remove the byte order from a datatype."""
+    """Return the SigMF name of a parsed datatype, without the byte order."""
     kind, bits = _KINDS.get(match["kind"], match["kind"]), int(match["bits"])
     if kind == "complex":  # The number counts the bits of both components.
         return f"c{_SIGNS[match['sign']]}{bits // 2}"
@@ -83,9 +82,9 @@ def decode(body: bytes, datatype: str, channels: int) -> NDArray[np.complex64]:
     """Decode interleaved bytes.
 
     Args:
-        body: whole samples of all channels.
-        datatype: complex SigMF datatype.
-        channels: R.
+        body: a whole number of samples for every channel.
+        datatype: a complex SigMF datatype.
+        channels: the number of channels, R.
 
     Returns:
         (R, N) complex64; integers are scaled to ±1.
@@ -119,7 +118,7 @@ def encode(samples: NDArray[np.complex64], datatype: str) -> bytes:
         datatype: `cf32_le`, or `ci16_le`, which clips beyond full scale with a warning.
 
     Raises:
-        CaptureError: the datatype is another one, or integers cannot represent NaN or infinity.
+        CaptureError: the datatype is unsupported, or it is `ci16_le` and the samples contain NaN or infinity.
     """
     interleaved = np.ascontiguousarray(samples.T, dtype="<c8")
     if datatype == "cf32_le":

@@ -1,4 +1,4 @@
-"""Errors that end a job, or one sample of it, with an answer. Each carries its code from the error table."""
+"""Errors that fail a job, or one item of a batch job. Each has an error code and is reported to the publisher."""
 
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final, Self
@@ -22,11 +22,13 @@ _MAX_TEXT: Final = 300
 
 
 class JobError(HeimdallError):
-    """A job that cannot be located. It is answered, stored, and dead-lettered if its row in the error table says so.
+    """Base class of the errors that fail a job.
+
+    The error is sent as the reply and stored. The error table decides whether the job is also dead-lettered.
 
     Args:
-        detail: what was wrong, where, and what would be right; shown to the publisher.
-        errors: the same in machine-readable form.
+        detail: a message for the publisher that says what is wrong, where, and how to correct it.
+        errors: the individual faults in machine-readable form.
     """
 
     code: ClassVar[ErrorCode] = ErrorCode.INTERNAL
@@ -39,12 +41,14 @@ class JobError(HeimdallError):
 
     @classmethod
     def explaining(cls, error: ValidationError, within: str = "") -> Self:
-        """The error for a document that is not valid. `within` is put before the place of each fault."""
-        found = [
+        """Build the error from a pydantic validation error. `within` is prefixed to each fault's JSON path."""
+        errors = [
             ProblemError(detail=wrong[:_MAX_TEXT], pointer=f"{within}{place}"[:_MAX_TEXT] or None)
             for place, wrong in faults(error, _MAX_FAULTS)
         ]
-        return cls("; ".join(f"{one.pointer}: {one.detail}" if one.pointer else one.detail for one in found), found)
+        return cls(
+            "; ".join(f"{fault.pointer}: {fault.detail}" if fault.pointer else fault.detail for fault in errors), errors
+        )
 
     def detach_traceback(self) -> Self:
         """Drop the traceback, so that a job can store the error. Returns the error.
@@ -61,7 +65,7 @@ class JobError(HeimdallError):
         return REASON_TABLE[self.reason] if self.reason else ERROR_TABLE[self.code]
 
     def problem(self, job_id: str | None) -> dict[str, Any]:
-        """RFC 9457 problem details, as `heimdall.wire.problems.Problem` describes them."""
+        """Return the error as RFC 9457 problem details, in the form of `heimdall.wire.problems.Problem`."""
         problem: dict[str, Any] = {
             "type": PROBLEM_TYPE_PREFIX + self.code,
             "title": self.row.title,
@@ -90,7 +94,7 @@ class MalformedMetadata(JobError):
 
 
 class FaultyRow(MalformedMetadata):
-    """A transmission of a table cannot become a job. Only the client reports this."""
+    """A transmission in a table of arrival times has invalid data. Only the client reports this error."""
 
     reason = Reason.FAULTY_ROW
 
@@ -120,7 +124,7 @@ class TooLarge(JobError):
 
 
 class QuotaExceeded(TooLarge):
-    """Redis is crowded, and the publisher is far beyond its quota."""
+    """Redis is short of memory, and the publisher has far exceeded their storage quota."""
 
     reason = Reason.QUOTA_EXCEEDED
 
@@ -144,7 +148,7 @@ class ReceiverMismatch(JobError):
 
 
 class NoCommonSignal(ReceiverMismatch):
-    """Fewer than three receivers hear a common signal. Silence is normal, and no fault of the job or the model."""
+    """Fewer than three receivers detect a common signal. This is normal, and not a fault of the job or model."""
 
     reason = Reason.NO_COMMON_SIGNAL
 
@@ -162,25 +166,25 @@ class JobIdConflict(JobError):
 
 
 class ClaimRefused(JobError):
-    """The claim refers to a place that the operator does not allow."""
+    """The job's claim check points to a storage location that the operator has not allowed."""
 
     code = ErrorCode.CLAIM_REFUSED
 
 
 class ClaimMissing(JobError):
-    """The claimed dataset does not exist or may not be read."""
+    """The dataset that the job's claim check refers to does not exist or may not be read."""
 
     code = ErrorCode.CLAIM_MISSING
 
 
 class ClaimMismatch(JobError):
-    """The dataset's size or digest differs from the claim."""
+    """The stored dataset's size or digest differs from the one in the job's claim check."""
 
     code = ErrorCode.CLAIM_MISMATCH
 
 
 class ClaimUnavailable(JobError):
-    """The store of the claimed dataset did not answer in time."""
+    """The external store that holds the job's dataset did not respond in time."""
 
     code = ErrorCode.CLAIM_UNAVAILABLE
 

@@ -1,17 +1,18 @@
-"""A file that records confirmed jobs, so that an interrupted publisher can continue.
+"""A journal file of confirmed jobs, which lets an interrupted publisher resume.
 
-The first line has the format and identifies the run, which determines the job ids. Every other line is a key and a
-number. If a crash loses a line, that window is published again under the same id, and the workers answer it from the
-store.
+The first line holds the format version and the run id, from which job ids are derived. Each further line holds a key
+and a number. If a crash loses a line, that window of the recording is published again under the same job id, and the
+workers answer it from the store.
 
-| key | number |
-|---|---|
-| 16 hexadecimal digits: a recording and how it is cut | a confirmed window; of a growing recording, counted from 1970 |
-| `renumbered-…`: such a key | 0, once its windows that were counted from the first sample have been read |
-| `file-…`: a watched file | its scene |
-| `located-…`: a scene | 0, once its fix has been written |
+Keys and their numbers:
 
-Format 1 has the same lines or fewer. Such a file is given the present number when it is opened for writing.
+- 16 hexadecimal digits identify a recording and its windowing. The number is the index of a confirmed window. For a
+  growing recording, windows are counted from 1970.
+- `renumbered-…` marks a recording whose older entries, counted from its first sample, have been read. The number is 0.
+- `file-…` identifies a file in a watched folder. The number identifies the group of files (scene) that it belongs to.
+- `located-…` marks a scene whose fix has been written. The number is 0.
+
+Format 1 uses a subset of these keys. Such a file is upgraded when it is opened for writing.
 """
 
 import json
@@ -33,11 +34,11 @@ _FORMATS: Final = (f"{_NAME} 1", f"{_NAME} 2")
 
 
 class Journal:
-    """Records confirmed windows, in memory only if there is no path.
+    """Records which windows of a recording the broker has confirmed.
 
     Args:
-        path: of the file, which is created if necessary.
-        remembered: of the keys that this run adds, only the latest so many stay in memory; default: all.
+        path: the journal file, which is created if necessary. If None, the journal is kept only in memory.
+        remembered: maximum number of keys added by this run to keep in memory. The oldest are forgotten first.
 
     Raises:
         CaptureError: the file cannot be read, or is not a journal.
@@ -45,9 +46,9 @@ class Journal:
 
     def __init__(self, path: Path | None, *, remembered: float = math.inf) -> None:
         self.run = uuid.uuid4().hex
-        """Id shared by all runs with the same file."""
+        """The run id, which stays the same when a run is resumed from this journal."""
         self.written_ns = 0
-        """Unix time at which an earlier run last wrote to it."""
+        """Unix time, in nanoseconds, at which an earlier run last wrote to the journal."""
         self._path = path
         self._done: dict[str, set[int]] = {}
         self._added: deque[str] = deque()
@@ -82,18 +83,18 @@ class Journal:
         self._close()
 
     def holds(self, key: str, index: int) -> bool:
-        """Whether a window was confirmed, in this run or an earlier one."""
+        """Return whether a window was confirmed, in this run or an earlier one."""
         return index in self._done.get(key, ())
 
     def number_of(self, key: str) -> int | None:
-        """The number that was recorded with a key that has only one; None if there is none."""
+        """Return the number recorded for a single-valued key, or None if the key is unknown."""
         return min(self._done.get(key, ()), default=None)
 
     def add(self, key: str, index: int) -> None:
         """Record a confirmed window.
 
         Args:
-            key: identifies the recording and how it is cut; without spaces.
+            key: identifies the recording and its windowing. It must not contain spaces.
 
         Raises:
             HeimdallError: the file cannot be written.
@@ -110,7 +111,7 @@ class Journal:
         return json.dumps({"format": _FORMATS[-1], "run": self.run})
 
     def _bring_up_to_date(self, path: Path) -> None:
-        """Also remove a truncated last line, which could be mistaken for another window."""
+        """Upgrade the file's header, and remove a truncated last line, which could be misread as another window."""
         text = path.read_bytes()
         lines = text[text.find(b"\n") + 1 : text.rfind(b"\n") + 1]
         if (whole := f"{self._head}\n".encode() + lines) != text:

@@ -37,7 +37,7 @@ _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
 def load_here(model: ModelPath | None) -> Here:
-    """Load and check a model. Arguments and errors are those of `Locator`."""
+    """Load and validate a model for in-process use. See `Locator` for the argument and the errors."""
     if missing := [name for name in _EXTRA if find_spec(name) is None]:
         raise CaptureError(
             f'locating in this process needs {", ".join(missing)}: in Heimdall\'s folder, run pip install ".[local]"'
@@ -48,10 +48,11 @@ def load_here(model: ModelPath | None) -> Here:
 
 
 class Locator:
-    """Locates jobs with one model, which is loaded and checked once. Synchronous and thread-safe.
+    """Locates transmitters in this process with a model that is loaded once. It is synchronous and thread-safe.
 
     Args:
-        model: an ONNX file with its contract inside, or in `contract.json` beside it; default: the built-in model.
+        model: an ONNX file, with its contract embedded or in `contract.json` beside it. The default is the built-in
+            model.
 
     Raises:
         ModelRejected: the file cannot be loaded, has no valid contract, or does not reproduce its golden vectors.
@@ -73,9 +74,9 @@ class Locator:
         """Locate the transmitter in a capture, or from its times of arrival.
 
         Args:
-            capture: what to locate. For a capture with `windows`, use `request`.
+            capture: the recording or times of arrival. For a capture with `windows`, use `request`.
             progress: called with the fraction of the work that is done, from 0 to 1.
-            **options: see `JobOptions`. Those about timeouts and the cache, and `truth`, have no effect here.
+            **options: see `JobOptions`. The timeout, cache and `truth` options have no effect here.
 
         Raises:
             CaptureError: the capture or an option is not valid.
@@ -93,9 +94,9 @@ class Locator:
         """Locate a capture or times of arrival. A capture with `windows` gives a `BatchResult`.
 
         Args:
-            job: what to locate.
+            job: the recording or times of arrival.
             progress: called with the fraction of the work that is done, from 0 to 1.
-            **options: see `JobOptions`. Those about timeouts and the cache, and `truth`, have no effect here.
+            **options: see `JobOptions`. The timeout, cache and `truth` options have no effect here.
 
         Raises:
             CaptureError: the job or an option is not valid.
@@ -108,13 +109,13 @@ class Locator:
     ) -> Iterator[LocalizationResult | HeimdallError]:
         """Locate many jobs, and yield each one's result or error in their order.
 
-        Time stamps are solved hundreds at once, which is several times as fast as one by one. So `jobs` is read that
-        far ahead; for a live stream, call this with what has arrived. Rounded stamps, and a sigma that the stamps
-        contradict, are noticed as by the command.
+        Times of arrival are solved in batches of a few hundred, which is several times faster than one by one. `jobs`
+        is therefore read ahead. For a live stream, call this repeatedly with the jobs that have arrived. Like the
+        command, this method detects rounded timestamps, and a timing sigma that the data contradict.
 
         Args:
             jobs: captures without `windows`, times of arrival, or the transmissions of `read_arrivals`.
-            **options: as for `locate`, without `job_id`. `compact=True` saves drawing their GeoJSON.
+            **options: as for `locate`, without `job_id`. `compact=True` skips building the GeoJSON.
 
         Raises:
             CaptureError: an option is not valid.
@@ -128,8 +129,8 @@ class Locator:
         refuse_shared_job_id(options)
         review = Review()
         for batch in batches_of(map(_single, jobs), ahead=isinstance(jobs, Sequence)):
-            for one in locate_batch(self._here, batch, options, review=review):
-                yield one.error or cast(LocalizationResult, one.result)
+            for outcome in locate_batch(self._here, batch, options, review=review):
+                yield outcome.error or cast(LocalizationResult, outcome.result)
         for note in review.notes():
             logger.warning("%s", note)
 
@@ -140,10 +141,12 @@ class Locator:
         progress: Progress | None = None,
         **options: Unpack[JobOptions],
     ) -> list[Members | LocalizationError]:
-        """Locate jobs with their ids together, and give the members of each result's JSON, without parsing it."""
+        """Locate (job, job id) pairs as one batch, and return each result as a plain dict, or its error."""
         batch = [replace(transmission_of(job), job_id=job_id) for job, job_id in jobs]
         outcomes = locate_batch(self._here, batch, options, progress)
-        return [one.error if isinstance(one.error, LocalizationError) else one.members for one in outcomes]
+        return [
+            outcome.error if isinstance(outcome.error, LocalizationError) else outcome.members for outcome in outcomes
+        ]
 
 
 def locate(  # noqa: PLR0913
@@ -158,15 +161,15 @@ def locate(  # noqa: PLR0913
 ) -> LocalizationResult:
     """Locate the transmitter in recorded files, in a capture, or from times of arrival, in this process.
 
-    The result is the one that a worker gives with the same model. See `Locator` for the other arguments and the errors;
-    use one to locate many captures with a model file, which this function loads at every call.
+    The result is the same as a worker's with the same model, and the errors are those of `Locator`. This function
+    loads a custom model on every call, so use a `Locator` to locate many captures with one.
 
     Args:
-        capture: what to locate. Files are read as by the command `heimdall locate --local`, in their whole length.
-        model: an ONNX file; default: the built-in model.
-        receivers: for files: the receivers, or the path of their table.
-        time_sigma_ns: for files: standard deviation of the clocks of receivers that state none.
-        reading: for files: what else they do not state, such as the sample rate of raw IQ.
+        capture: files, a capture or times of arrival. Files are read in full, as `heimdall locate --local` reads them.
+        model: an ONNX file. The default is the built-in model.
+        receivers: the receivers, or the path of a receiver table. Only for files.
+        time_sigma_ns: the clock standard deviation of receivers that specify none. Only for files.
+        reading: metadata that the files lack, such as the sample rate of raw IQ. Only for files.
         progress: called with the fraction of the work that is done, from 0 to 1.
         **options: see `JobOptions`.
 
@@ -177,7 +180,7 @@ def locate(  # noqa: PLR0913
         >>> result.ellipse.semi_major_m < 100
         True
     """
-    transmission = _single(_given(capture, receivers, time_sigma_ns, reading))
+    transmission = _single(_as_transmission(capture, receivers, time_sigma_ns, reading))
     options.setdefault("resample", not isinstance(capture, Locatable))
     here = _builtin() if model is None else load_here(model)
     return cast(LocalizationResult, here.result(transmission, options, progress))
@@ -194,21 +197,21 @@ def locate_all(  # noqa: PLR0913
     progress: Progress | None = None,
     **options: Unpack[JobOptions],
 ) -> "Transmitters":
-    """Locate every transmitter that three receivers hear. Finding none gives an empty list.
+    """Locate every transmitter that at least three receivers detect. The list is empty if there is none.
 
     Args:
-        capture: a capture or files, of any length. A band that they state limits the search.
-        model: an ONNX file; default: the built-in model.
-        receivers: for files: the receivers, or the path of their table.
-        time_sigma_ns: for files: standard deviation of the clocks of receivers that state none.
-        reading: for files: what else they do not state, such as the sample rate of raw IQ.
-        min_snr_db: emissions that are weaker at the third best receiver are left out; default: none that is detected.
+        capture: a capture or files, of any length. If they specify a band, only that band is searched.
+        model: an ONNX file. The default is the built-in model.
+        receivers: the receivers, or the path of a receiver table. Only for files.
+        time_sigma_ns: the clock standard deviation of receivers that specify none. Only for files.
+        reading: metadata that the files lack, such as the sample rate of raw IQ. Only for files.
+        min_snr_db: skip emissions whose SNR at the third-best receiver is lower. By default, all are located.
         progress: called with the fraction of the work that is done, from 0 to 1.
-        **options: see `JobOptions`; `job_id` begins the id of each emission's job.
+        **options: see `JobOptions`. `job_id` is used as the prefix of each emission's job id.
 
     Raises:
         CaptureError: the capture or an option is not valid.
-        LocalizationError: the model refuses the recording, for example for lack of the clocks' accuracy.
+        LocalizationError: the model rejects the recording, for example because the clock accuracy is not specified.
 
     Examples:
         >>> for found in heimdall.locate_all("examples/scene.sigmf-meta"):
@@ -217,21 +220,24 @@ def locate_all(  # noqa: PLR0913
     """
     check_options(options, JobOptions.__annotations__)
     here = _builtin() if model is None else load_here(model)
-    recording = replace(_given(capture, receivers, time_sigma_ns, reading), job_id=options.get("job_id"))
+    recording = replace(_as_transmission(capture, receivers, time_sigma_ns, reading), job_id=options.get("job_id"))
     searched = Search(recording, options, min_snr_db).run(here, progress)
     if searched.error:
         raise copy(searched.error)
     return searched.transmitters
 
 
-def _given(
-    given: Locatable | Files, receivers: GivenReceivers | None, time_sigma_ns: float | None, reading: ReadOptions | None
+def _as_transmission(
+    source: Locatable | Files,
+    receivers: GivenReceivers | None,
+    time_sigma_ns: float | None,
+    reading: ReadOptions | None,
 ) -> Transmission:
-    if not isinstance(given, Locatable):
-        return read_recording(given, receivers, time_sigma_ns, reading)
-    if any(one is not None for one in (receivers, time_sigma_ns, reading)):
-        raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(given).__name__} has its own")
-    return transmission_of(given)
+    if not isinstance(source, Locatable):
+        return read_recording(source, receivers, time_sigma_ns, reading)
+    if any(argument is not None for argument in (receivers, time_sigma_ns, reading)):
+        raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(source).__name__} has its own")
+    return transmission_of(source)
 
 
 @lru_cache(maxsize=1)
@@ -239,8 +245,8 @@ def _builtin() -> Here:
     return load_here(None)
 
 
-def _single(given: Locatable) -> Transmission:
-    transmission = transmission_of(given)
+def _single(source: Locatable) -> Transmission:
+    transmission = transmission_of(source)
     if is_batch(transmission.job):
         raise CaptureError("the capture names several samples to locate: use Locator.request")
     return transmission

@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, through which synchronous code uses an asynchronous client."""
+"""Run an event loop in a background thread, so that synchronous code can use an asynchronous client."""
 
 import asyncio
 import os
@@ -15,7 +15,7 @@ Value = TypeVar("Value")
 
 
 class LoopThread:
-    """Runs coroutines for any number of threads. Connections keep their heartbeats while those threads are busy."""
+    """A background event loop that runs coroutines for any thread, and keeps connection heartbeats going."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -27,7 +27,7 @@ class LoopThread:
         self._thread.start()
 
     def enter(self, context: AbstractAsyncContextManager[Value]) -> Value:
-        """Enter a context, such as a client, which `close` leaves."""
+        """Enter an asynchronous context manager, such as a client. It is exited when `close` is called."""
         return self.run(self._contexts.enter_async_context(context))
 
     def run(self, coroutine: Coroutine[Any, Any, Value]) -> Value:
@@ -52,7 +52,7 @@ class LoopThread:
             future.cancel()
 
     def close(self) -> None:
-        """Leave the contexts, cancel what still runs, and end the thread. Does nothing in a forked process."""
+        """Exit all contexts, cancel the remaining tasks and stop the thread. In a forked child, do nothing."""
         if os.getpid() != self._process_id:
             return
         with self._submitting:

@@ -1,4 +1,4 @@
-"""Count what a run leaves out of its input, so that it can end by saying so.
+"""Count the input that a run skips, so that the run can end with a summary of it.
 
 Every file, capture, row and uplink is either used, or reported here with its reason.
 """
@@ -15,7 +15,7 @@ logger = logging.getLogger(__name__)
 
 
 class Omission(NamedTuple):
-    """Some input that is left out: its kind, such as "files"; where and why; and how many they are."""
+    """A record of skipped input: its kind (such as "files"), an example with location and reason, and a count."""
 
     kind: str
     example: str
@@ -25,25 +25,25 @@ class Omission(NamedTuple):
 def log_omissions(
     log: logging.Logger, text: str, omissions: Sequence[Omission], level: int = logging.WARNING, *, recurs: bool = False
 ) -> None:
-    """Log a message with the omissions that it stands for, which commands add up for their last lines.
+    """Log a message about skipped input, and attach the counts for the command's final summary.
 
-    A message that `recurs`, as for every window of a recording, is shown by commands only once.
+    Set `recurs` for a message that repeats, for example for every window. Commands then show it only once.
     """
     log.log(level, "%s", printable(for_caller(text)), extra={"omissions": omissions, "recurs": recurs})
 
 
 def log_skipped(log: logging.Logger, kind: str, reason: object, number: int = 1) -> None:
-    """Report input that a run cannot use, and goes on without."""
+    """Log a warning that some unusable input was skipped, and count it for the final summary."""
     log_omissions(log, f"skipped: {reason}", [Omission(kind, str(reason), number)])
 
 
 def count_omission(log: logging.Logger, omission: Omission) -> None:
-    """Add to a command's last lines without a message now. A negative number takes an earlier count back."""
+    """Count skipped input for the final summary without showing a message. A negative number reduces the count."""
     log.info("%s left out: %+d", omission.kind, omission.number, extra={"omissions": [omission], "only_counts": True})
 
 
 class Omissions:
-    """The number of omissions of each kind, with the first as an example. Its size does not grow with the input."""
+    """Counts skipped input by kind, and keeps the first example of each. Its size does not grow with the input."""
 
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()
@@ -57,13 +57,13 @@ class Omissions:
             del self._counts[kind], self._first[kind]
 
     def announce(self, kind: str, example: str, count: int = 1) -> None:
-        """Like `add`, but the first of a kind is also logged at once, because a live input has no end."""
+        """Count skipped input, and log the first of each kind at once, since a live stream never reaches a summary."""
         if kind not in self._counts:
             logger.warning("%s; %s are left out", printable(example), kind)
         self.add(kind, example, count)
 
     def add_logged(self, record: logging.LogRecord) -> bool:
-        """Count the omissions of a log record, if it has any. Returns whether it is worth showing."""
+        """Count the omissions attached to a log record, and return whether the record should be displayed."""
         omissions: Sequence[Omission] = getattr(record, "omissions", ())
         is_known = all(omission.kind in self._counts for omission in omissions)
         for omission in omissions:
@@ -71,7 +71,7 @@ class Omissions:
         return not (getattr(record, "only_counts", False) or (is_known and getattr(record, "recurs", False)))
 
     def notes(self) -> list[str]:
-        """A line for each kind."""
+        """Return one summary line for each kind of skipped input."""
         return [
             printable(f"{kind} left out: {count:,}; the first was {self._first[kind]}")
             for kind, count in self._counts.items()

@@ -1,6 +1,6 @@
-"""Name an option in a message as its reader knows it: by its flag in a command, by its parameter in Python.
+"""Replace command-line flags in messages with Python parameter names when Heimdall is used as a library.
 
-Messages are written with flags. `for_caller` translates them unless a command is running.
+All messages are written with flags. `for_caller` translates them unless a command is running.
 """
 
 import re
@@ -41,7 +41,7 @@ _PHRASES: Final = {
     "heimdall locate --all": "heimdall.locate_all",
     "into --arrivals -": "into heimdall locate --arrivals -",
 }
-"""Advice that cannot be translated word by word."""
+"""Python equivalents of whole phrases, for advice in which replacing each flag would not be enough."""
 _EXPONENTS: Final = {"k": "e3", "M": "e6", "G": "e9"}
 _FLAG: Final = re.compile(
     r"""
@@ -57,7 +57,7 @@ _running_commands: list[object] = []
 
 @contextmanager
 def naming_flags() -> Iterator[None]:
-    """Keep the flags in all messages while a command runs, in any of its threads."""
+    """Leave command-line flags in messages untranslated, in all threads, inside the `with` block."""
     _running_commands.append(object())
     try:
         yield
@@ -66,7 +66,7 @@ def naming_flags() -> Iterator[None]:
 
 
 def for_caller(message: str) -> str:
-    """The message with Python's names in place of flags, unless a command is running."""
+    """Replace the command-line flags in a message with Python parameter names, unless a command is running."""
     if _running_commands or "--" not in message:
         return message
     for phrase, translation in _PHRASES.items():

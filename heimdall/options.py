@@ -16,23 +16,26 @@ DEFAULT_PATIENCE_S: Final = 60.0
 DEFAULT_OUTSTANDING: Final = 64
 
 Place = Point | Sequence[float] | str
-"""Latitude and longitude, as a pair or as the text `LAT,LON`; x and y if the receivers are in local metres."""
+"""A position: a `Point`, a (latitude, longitude) pair or the text `LAT,LON`. Local coordinates use x and y."""
 Circle = Within | float | Sequence[float] | str
-"""A radius in metres around the receivers' middle; or a place and a radius, as three numbers or as for `--within`."""
+"""A circular area in which the transmitter is expected.
+
+Give a radius in metres around the receivers' centroid, (latitude, longitude, radius), or text as for `--within`.
+"""
 
 
 class CommonOptions(TypedDict, total=False):
-    """Options of every job.
+    """Options that apply to every job.
 
     Attributes:
-        session_id: groups the fixes of one source.
-        confidence: the confidence levels of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
-        cache_enabled: whether cached model output may be used; default true.
-        continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
-        compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
-        truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
-            As text, it may state its uncertainty: `"45.044,7.672,sigma=50m"`.
-        within: a soft prior on where the transmitter can be: a radius in metres around the receivers' middle, or
+        session_id: a label that groups the fixes of one source.
+        confidence: one or more confidence levels for the ellipses, each in (0, 0.999]. Default: 0.68 and 0.95.
+        cache_enabled: whether cached model output may be used. Default: true.
+        continue_on_error: whether a batch job continues after one of its windows fails. Default: true.
+        compact: whether to omit the GeoJSON features, which make up two thirds of the reply. Default: false.
+        truth: the transmitter's ground-truth position, for the workers' accuracy statistics. It does not affect the
+            result. As text, it may include its uncertainty: `"45.044,7.672,sigma=50m"`.
+        within: a soft prior on where the transmitter can be: a radius in metres around the receivers' centroid, or
             latitude, longitude and radius. It affects only poorly constrained fixes.
     """
 
@@ -46,17 +49,17 @@ class CommonOptions(TypedDict, total=False):
 
 
 class JobOptions(CommonOptions, total=False):
-    """Options of a job that is answered. Pass them as keyword arguments.
+    """Options for a job whose result you wait for. Pass them as keyword arguments.
 
     Attributes:
-        job_id: 1 to 128 characters of `[A-Za-z0-9._-]`; default: that of a `Transmission`, or else a new one. The same
-            id with the same capture returns the stored outcome.
-        timeout: how long to wait for the answer, including retries and reconnects, seconds; default 10.
-        attempt_timeout: time without a reply after which the job is published again, seconds; default: 0.6 of the
-            timeout. Repeats are answered from the store, without a second inference.
-        expire: whether the worker may skip the job after the timeout; default true.
-        resample: whether to resample to the model's rate and send a new job if the worker answers
-            `sample_rate_mismatch`; default false.
+        job_id: 1 to 128 characters of `[A-Za-z0-9._-]`. Default: the `Transmission`'s id, or a new id. Sending the same
+            capture with the same id again returns the stored outcome.
+        timeout: seconds to wait for the reply, including retries and reconnections. Default: 10.
+        attempt_timeout: seconds without a reply after which the job is republished. Default: 0.6 times `timeout`.
+            Duplicates are answered from the store, without a second inference.
+        expire: whether the worker may skip the job once the timeout has passed. Default: true.
+        resample: whether to resample to the model's rate and send a new job if the worker replies
+            `sample_rate_mismatch`. Default: false.
     """
 
     job_id: str | None
@@ -67,19 +70,19 @@ class JobOptions(CommonOptions, total=False):
 
 
 class Requester(Protocol):
-    """Whatever locates jobs, such as a connected `HeimdallClient`."""
+    """The interface of an object that locates jobs asynchronously, such as a connected `HeimdallClient`."""
 
     async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
         """Locate one job, or raise a `HeimdallError`."""
 
 
 class PublishOptions(CommonOptions, total=False):
-    """Options of a job that is only published. Pass them as keyword arguments.
+    """Options for a job that is published without waiting for its result. Pass them as keyword arguments.
 
     Attributes:
-        deadline_ms: Unix time in milliseconds after which the job expires; default: none.
-        patience_s: how long to retry if the broker refuses the job or is unreachable, seconds; default 60.
-        store: where to put bodies that are too large for a message; default: refuse them.
+        deadline_ms: Unix time in milliseconds after which the job expires. By default, it never does.
+        patience_s: seconds to keep retrying if the broker rejects the job or is unreachable. Default: 60.
+        store: where to put bodies that are too large for a message. By default, they are rejected.
     """
 
     deadline_ms: int | None
@@ -88,7 +91,7 @@ class PublishOptions(CommonOptions, total=False):
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:
-    """Refuse unknown options, which would have no effect: Python does not check the names in a `TypedDict`.
+    """Reject unknown option names, since Python does not check the keys of a `TypedDict` at run time.
 
     Args:
         known: the annotations of `JobOptions` or `PublishOptions`.
@@ -101,10 +104,10 @@ def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> N
 
 
 def places(limit: int) -> asyncio.Semaphore:
-    """Create a semaphore for a number of concurrent jobs.
+    """Create a semaphore that allows `limit` concurrent jobs.
 
     Raises:
-        ValueError: it is below 1, with which no job would ever start.
+        ValueError: the limit is below 1, so that no job could ever start.
     """
     if limit < 1:
         raise ValueError(f"the number of concurrent jobs must be at least 1, not {limit}")

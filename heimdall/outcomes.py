@@ -1,4 +1,4 @@
-"""Look up stored outcomes in Redis, which has every job's result or error for a while."""
+"""Look up job outcomes (results or errors) in Redis, where workers store them for a limited time."""
 
 import asyncio
 import time
@@ -28,11 +28,11 @@ _LONGEST_WAIT_S: Final = 1.0
 
 
 class StoreUnreachable(HeimdallError, ConnectionError):
-    """Redis does not answer, or refuses the request."""
+    """Redis did not respond, or rejected the request."""
 
 
 class Outcomes:
-    """The stored outcomes.
+    """A client that reads stored job outcomes from Redis.
 
     Args:
         url: `redis://host:port/database`, `rediss://`, `unix://`, or one for Sentinel or Cluster:
@@ -55,11 +55,11 @@ class Outcomes:
         await self._redis.close()
 
     async def get(self, job_id: str, *, wait_s: float = 0.0) -> Outcome | None:
-        """Return a job's outcome; None if none is stored: not yet, no longer, or the job is unknown.
+        """Return a job's outcome, or None if the job is unknown or unfinished, or its outcome has expired.
 
         Args:
-            job_id: as it was published.
-            wait_s: time to wait for it, seconds.
+            job_id: the id under which the job was published.
+            wait_s: how long to poll for the outcome, in seconds.
 
         Raises:
             CaptureError: the job id is not valid.
@@ -75,7 +75,7 @@ class Outcomes:
         return read_outcome(job_id, body)
 
     async def stored(self, job_id: str) -> bytes | None:
-        """Return a job's outcome unparsed; None if none is stored.
+        """Return a job's outcome as unparsed JSON, or None if none is stored.
 
         Raises:
             CaptureError: the job id is not valid.
@@ -84,7 +84,7 @@ class Outcomes:
         return await self._get(RESULT_KEY_PREFIX + check_job_id(job_id))
 
     async def model_pages(self, routing_key: str = ROUTING_KEY) -> bytes | None:
-        """Return a worker's pages about its model, as JSON by path; None if no worker has reported lately.
+        """Return a worker's stored `/model` responses as JSON keyed by path, or None if none is recent.
 
         Args:
             routing_key: selects the workers, if several models share this Redis.
@@ -136,7 +136,7 @@ def _kind(document: dict[str, Any]) -> type[LocalizationResult | BatchResult | P
 
 
 def open_redis(url: str) -> "RedisClient":
-    """Create a client for a URL that `Outcomes` takes. It connects on first use.
+    """Create a Redis client, which connects on first use. See `Outcomes` for the accepted URLs.
 
     Raises:
         CaptureError: the URL is not valid (the message has no password), or the package `redis` is missing.

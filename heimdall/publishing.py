@@ -1,4 +1,4 @@
-"""Publish recordings window by window, at the model's sample rate, each window once."""
+"""Split recordings into windows, and publish each window once, at the model's sample rate."""
 
 import asyncio
 import hashlib
@@ -34,22 +34,25 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 LARGEST_TRIAL_BYTES: Final = 1024 * 1024
-"""If the first window is larger, only its beginning is sent as a test."""
+"""Maximum size of the trial job that discovers the model's sample rate. A larger first window is truncated."""
 ASK_AGAIN_S: Final = 60.0
-"""Pause before asking again after no worker replied; otherwise every recording would wait."""
+"""Seconds before another trial job is sent after one timed out. This saves waiting for every recording."""
 TRIAL_SESSION: Final = "heimdall-publish-trial"
-"""Session of such tests, to keep them out of the recording's session."""
+"""The session id of truncated trial jobs, which keeps them out of the recording's own session."""
 GROWING_WINDOW_S: Final = 1.0
-"""Default window of a recording that has no end: the usual length of a file of Digital RF."""
-_OF_THE_JOB_ALONE: Final = frozenset(
+"""Default window length for a recording that is still being written. Digital RF files usually have this length."""
+_SINGLE_JOB_ERRORS: Final = frozenset(
     {ErrorCode.INTERNAL, ErrorCode.CRASHES_WORKER, ErrorCode.EXPIRED, ErrorCode.INFERENCE_FAILED}
 )
-"""Errors of a first window that do not concern the others."""
+"""Errors that affect only one job. If the first window fails with one of these, publishing continues."""
 
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """A confirmed window, or one of its emissions. A window that was searched for emissions is no job itself."""
+    """A window of a recording, or an emission within it, that the broker has confirmed.
+
+    A window that was split into emissions has no `job_id`, because each emission is a separate job.
+    """
 
     source: str
     session_id: str | None
@@ -63,15 +66,16 @@ class RecordingOptions:
     """Options for publishing recordings.
 
     Attributes:
-        options: of each job; without `session_id`, the recording's name is the session.
-        resample: rate in hertz; None = the recording's, or the model's if it differs.
-        ask_s: time to wait for a worker's reply to the first window, seconds; 0 = do not ask.
-        compact: send 16-bit integers.
-        time_sigma_ns: for receivers that do not state it; None = unknown.
-        realtime: publish no faster than the recording.
-        limit_bytes: a recording that is not cut into windows is reduced to this size, as `load` does; None = never.
-        all_transmitters: publish each emission of a window as a job of its own, without a session.
-        min_snr_db: with that, leave out weaker emissions.
+        options: the options of each job. `session_id` defaults to the recording's name.
+        resample: the sample rate to publish at, in hertz. If None, the recording is resampled only if the model
+            requires it.
+        ask_s: seconds to wait for a worker's reply to the first window, which reveals the model's rate. 0 skips this.
+        compact: whether to send 16-bit integers.
+        time_sigma_ns: the clock uncertainty of receivers that specify none.
+        realtime: whether to publish no faster than real time.
+        limit_bytes: the size to which a recording without windows is reduced, as `load` does, or None for no limit.
+        all_transmitters: whether to publish each emission in a window as a separate job, without a session.
+        min_snr_db: with `all_transmitters`, the SNR below which emissions are skipped.
     """
 
     windows: Windows
@@ -108,35 +112,39 @@ class Publishing:
         self._journal = journal
         self._confirmed = confirmed
         self._accepted: dict[float, float] = {}
-        """Recording's rate → rate that a worker asked for."""
+        """Maps a recording's sample rate to the rate that the workers require."""
         self._next_query_at = 0.0
         self._under_way: set[tuple[str, int]] = set()
         """Windows that are submitted, but not yet confirmed."""
 
     def todo(self, source: Source) -> list[Stretch]:
-        """The windows of a recording that have not been published yet."""
+        """Return the windows of a recording that have not been published yet."""
         key = self._key(source)
         if is_growing(source):
             self._renumber(source, key)
         stretches, under_way = self._stretches(source), self._under_way
         return [
-            one for one in stretches if not self._journal.holds(key, one.index) and (key, one.index) not in under_way
+            stretch
+            for stretch in stretches
+            if not self._journal.holds(key, stretch.index) and (key, stretch.index) not in under_way
         ]
 
     def _renumber(self, source: Source, key: str) -> None:
-        """Take over, once, the windows that release 0.3.0 has counted from the first sample of each capture."""
+        """Migrate the journal entries of release 0.3.0, which numbered windows from the start of each capture."""
         journal, windows = self._journal, self._how.windows
         hop_ns = (windows.hop_s or windows.window_s or math.inf) * NANOSECONDS
-        names = [f"{source.title}.{source.index}", *[source.title] * (not source.index)]
+        names = [f"{source.title}.{source.index}"]
+        if not source.index:
+            names.append(source.title)
         for old in (self._key(replace(source, name=name)) for name in names):
             if not (source.start_ns and journal.holds(old, 0)) or journal.holds(f"renumbered-{old}", 0):
                 continue
-            for one in self._stretches(source):
+            for stretch in self._stretches(source):
                 # Between two old windows, both must be there. What was recorded later cannot have been published.
-                number = round(one.start_ns / hop_ns, 3)
+                number = round(stretch.start_ns / hop_ns, 3)
                 is_held = journal.holds(old, math.floor(number)) and journal.holds(old, math.ceil(number))
-                if is_held and source.start_ns + one.start_ns < journal.written_ns:
-                    journal.add(key, one.index)
+                if is_held and source.start_ns + stretch.start_ns < journal.written_ns:
+                    journal.add(key, stretch.index)
             journal.add(f"renumbered-{old}", 0)
 
     def _stretches(self, source: Source) -> Iterator[Stretch]:
@@ -160,12 +168,13 @@ class Publishing:
         rate = self._how.resample or await self._rate(source, todo[0])
         key, began = self._key(source), time.monotonic()
         for stretch in todo:
-            if self._journal.holds(key, stretch.index):  # The first window, already published as a question.
+            if self._journal.holds(key, stretch.index):  # The first window, already published as the trial.
                 continue
             if self._how.realtime:
                 due = began + (stretch.start_ns - todo[0].start_ns) / NANOSECONDS + (stretch.duration_s or 0.0)
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
-            await (self._submit_emissions if self._how.all_transmitters else self._submit)(source, key, stretch, rate)
+            submit = self._submit_emissions if self._how.all_transmitters else self._submit
+            await submit(source, key, stretch, rate)
 
     async def _submit(self, source: Source, key: str, stretch: Stretch, rate: float) -> None:
         capture = await asyncio.to_thread(self._read, source, stretch, rate)
@@ -175,7 +184,7 @@ class Publishing:
         await self._sender.submit(job, partial(self._on_confirm, source, key, stretch, job_id))
 
     async def _submit_emissions(self, source: Source, key: str, stretch: Stretch, rate: float) -> None:
-        """The window counts as published once all its emissions are confirmed."""
+        """Publish each emission in a window as a job, and record the window once all of them are confirmed."""
         from heimdall.band.jobs import EmissionJobs  # noqa: PLC0415 - other commands start sooner without scipy
 
         how = self._how
@@ -200,21 +209,20 @@ class Publishing:
         self._confirmed(Confirmed(source.name, None, None, stretch))
 
     async def _rate(self, source: Source, first: Stretch) -> float:
-        """The rate that the workers accept for a recording; its own rate if unknown."""
-        own = source.sample_rate
-        if self._how.ask_s and own not in self._accepted and time.monotonic() >= self._next_query_at:
+        """Return the sample rate that the workers require, or the recording's own rate if that is unknown."""
+        recorded = source.sample_rate
+        if self._how.ask_s and recorded not in self._accepted and time.monotonic() >= self._next_query_at:
             wanted = await self._ask(source, first)
             if wanted is not None:
-                self._accepted[own] = wanted
-                if wanted != own:
-                    logger.info("%s: the model takes %.12g S/s, not %.12g: resampled", source.name, wanted, own)
-        return self._accepted.get(own, own)
+                self._accepted[recorded] = wanted
+                if wanted != recorded:
+                    logger.info("%s: the model takes %.12g S/s, not %.12g: resampled", source.name, wanted, recorded)
+        return self._accepted.get(recorded, recorded)
 
     async def _ask(self, source: Source, first: Stretch) -> float | None:
-        """Ask a worker by sending the first window, or its beginning if it is too large for a message.
+        """Send the first window as a trial job, and return the sample rate that the worker accepts, or None.
 
-        Returns:
-            The rate that the worker accepts; None if unknown.
+        A large window is truncated for the trial.
         """
         capture = await asyncio.to_thread(self._read, source, first, source.sample_rate)
         key, options = self._key(source), self._how.options
@@ -222,8 +230,8 @@ class Publishing:
         store = options.get("store")
         # Otherwise the later claim would be other input under the same job id.
         inline = LARGEST_TRIAL_BYTES if store is None else min(LARGEST_TRIAL_BYTES, store.above_bytes)
-        whole = len(capture.body()) <= inline
-        if not whole:
+        is_whole = len(capture.body()) <= inline
+        if not is_whole:
             capture, job_id, session = _beginning(capture), f"{job_id}.trial", TRIAL_SESSION
         try:
             await self._client.request(
@@ -231,14 +239,14 @@ class Publishing:
                 job_id=job_id,
                 session_id=session,
                 confidence=options.get("confidence"),
-                truth=options.get("truth") if whole else None,  # Otherwise the window would count twice.
+                truth=options.get("truth") if is_whole else None,  # Otherwise the window would count twice.
                 within=options.get("within"),
                 timeout=self._how.ask_s,
                 expire=False,  # The job may wait for the first worker to start and must not expire.
             )
         except LocalizationTimeout:
-            own = f"publishing at the recording's {source.sample_rate:.12g} S/s"
-            logger.info("%s: no reply from a worker within %g s; %s", source.name, self._how.ask_s, own)
+            fallback = f"publishing at the recording's {source.sample_rate:.12g} S/s"
+            logger.info("%s: no reply from a worker within %g s; %s", source.name, self._how.ask_s, fallback)
             self._next_query_at = time.monotonic() + ASK_AGAIN_S
             return None
         except (PublishRefused, BrokerUnreachable) as error:  # The sender handles both by waiting.
@@ -246,7 +254,7 @@ class Publishing:
             return None
         except LocalizationError as error:
             return self._refused(source, error)
-        if whole:
+        if is_whole:
             self._on_confirm(source, key, first, job_id)
         return source.sample_rate
 
@@ -255,7 +263,7 @@ class Publishing:
             return rate
         if error.reason == Reason.NO_COMMON_SIGNAL:  # Silence is normal, and the worker has accepted the rate.
             return source.sample_rate
-        if error.code not in _OF_THE_JOB_ALONE:
+        if error.code not in _SINGLE_JOB_ERRORS:
             raise error
         logger.warning("%s: the first window failed: %s", source.name, error)
         return None
@@ -283,7 +291,7 @@ class Publishing:
         return cast(Capture, job_of(request.transmission))
 
     def _key(self, source: Source) -> str:
-        """Identify a recording's current content and how it is cut; the same in every run."""
+        """Return a journal key, stable across runs, that identifies a recording's content and windowing."""
         windows = self._how.windows
         cut = f"{identity(source.files)} {source.name} {windows.window_s} {windows.hop_s}"
         if self._how.routing_key != ROUTING_KEY:  # For another model, the same window is another job.
@@ -291,12 +299,12 @@ class Publishing:
         return hashlib.sha256(cut.encode()).hexdigest()[:16]
 
     def _job_id(self, source: Source, key: str, stretch: Stretch, rate: float) -> str:
-        """Deterministic job id of a window within a run, so that publishing it twice is one job.
+        """Return a deterministic job id for a window, so that publishing it twice in a run is idempotent.
 
-        Journals outlive releases, so neither this text nor that of `_key` may ever change.
+        Journals must stay valid across releases, so never change the text that is hashed here or in `_key`.
         """
-        made = f"{self._journal.run} {key} {rate!r} {self._how.compact} {self._how.time_sigma_ns}"
-        return f"{slug(source.name)}-{hashlib.sha256(made.encode()).hexdigest()[:12]}-{stretch.index:06d}"
+        hashed_text = f"{self._journal.run} {key} {rate!r} {self._how.compact} {self._how.time_sigma_ns}"
+        return f"{slug(source.name)}-{hashlib.sha256(hashed_text.encode()).hexdigest()[:12]}-{stretch.index:06d}"
 
 
 def _beginning(capture: Capture) -> Capture:

@@ -1,4 +1,4 @@
-"""Parse command-line values: numbers with a prefix, and receivers as ID=LAT,LON[,ALT]."""
+"""Parse command-line values: numbers with SI prefixes, durations, lengths, positions and receivers."""
 
 import re
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ _DURATION: Final = re.compile(r"(\d+\.?\d*|\.\d+)\s*(ns|us|µs|ms|s)", re.ASCII)
 _NANOSECONDS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000}
 _LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(mm|cm|m|km|ft)?", re.ASCII)
 MAY_BE_METRES: Final = re.compile(r"\s*-?[\d.]+(\s*,\s*-?[\d.]+){1,2}\s*")
-"""A place that can only be judged once it is known whether the receivers are in local metres."""
+"""Matches two or three plain numbers, which could be a position in either degrees or local metres."""
 _METRES: Final = {None: 1.0, "mm": 0.001, "cm": 0.01, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 
 
@@ -27,8 +27,7 @@ def parse_quantity(text: str, what: str) -> float:
     """Parse a number such as `2.4M`, `50k`, `433.92e6` or `433.92MHz`.
 
     Args:
-        text: as typed.
-        what: the option, for error messages.
+        what: the option's name, for error messages.
 
     Raises:
         CaptureError: it is not such a number.
@@ -41,11 +40,10 @@ def parse_quantity(text: str, what: str) -> float:
 
 
 def parse_rate(text: str, what: str) -> float:
-    """Parse a sample rate, hertz.
+    """Parse a sample rate, and return it in hertz.
 
     Args:
-        text: as typed.
-        what: the option, for error messages.
+        what: the option's name, for error messages.
 
     Raises:
         CaptureError: it is not a positive number.
@@ -60,8 +58,7 @@ def parse_duration_ns(text: str, what: str) -> float:
     """Parse a duration such as `100ns`, `0.5us` or `2ms`. Returns nanoseconds.
 
     Args:
-        text: as typed.
-        what: the option, for error messages.
+        what: the option's name, for error messages.
 
     Raises:
         CaptureError: it is not a duration, or has no unit.
@@ -73,7 +70,11 @@ def parse_duration_ns(text: str, what: str) -> float:
 
 
 def parse_length_m(text: str, what: str) -> float:
-    """Parse a length such as `300m`, `10km` or `35000ft`; without a unit, metres. Raises CaptureError about `what`."""
+    """Parse a length such as `300m`, `10km` or `35000ft` into metres, which are also the default unit.
+
+    Raises:
+        CaptureError: the text is invalid. The message names the option `what`.
+    """
     match = _LENGTH.fullmatch(text.strip())
     if match is None:
         raise CaptureError(f"{what}: {text!r} is not a length such as 300m, 10km or 35000ft")
@@ -81,7 +82,11 @@ def parse_length_m(text: str, what: str) -> float:
 
 
 def parse_within(text: str, what: str, frame: LocalFrame | None) -> Within:
-    """Parse `RADIUS` or `LAT,LON,RADIUS`; with a frame, `X,Y,RADIUS`. Raises CaptureError about `what`."""
+    """Parse a circle given as `RADIUS`, `LAT,LON,RADIUS` or, in a local frame, `X,Y,RADIUS`.
+
+    Raises:
+        CaptureError: the text is invalid. The message names the option `what`.
+    """
     place, _, radius = text.rpartition(",")
     form = f"{what} {text!r}: it must be RADIUS or {'X,Y' if frame else 'LAT,LON'},RADIUS, with 1cm to 10000km"
     if text.count(",") not in {0, 2}:
@@ -108,9 +113,10 @@ def parse_receiver(text: str) -> Receiver:
 
 
 def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
-    """Parse `LAT,LON[,ALT]`, the value of the option `what`; with a frame, `X,Y[,Z]` in its metres.
+    """Parse a position given as `LAT,LON[,ALT]` or, in a local frame, as `X,Y[,Z]` in metres.
 
-    Raises the same errors as `parse_receiver`.
+    Raises:
+        CaptureError: the text is not a valid position. The message names the option `what`.
     """
     if frame is None:
         form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
@@ -124,7 +130,11 @@ def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
 
 
 def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, float]]:
-    """Parse `NAME=LAT,LON`, or `NAME=X,Y` in a frame, into the name and the degrees. Raises as `parse_receiver`."""
+    """Parse a map marker, `NAME=LAT,LON` or `NAME=X,Y`, into its name and (latitude, longitude).
+
+    Raises:
+        CaptureError: the name is missing, or the position is invalid.
+    """
     name, _, place = text.rpartition("=")
     if not name.strip():
         raise CaptureError(f"--mark {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108")
@@ -133,7 +143,7 @@ def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, f
 
 
 def _coordinates(text: str, form: str, frame: LocalFrame | None = None) -> list[float]:
-    """Latitude, longitude and, if it is given, the altitude."""
+    """Parse a position into latitude, longitude and an optional altitude. `form` is the error message."""
     try:
         first, second, *altitude = text.split(",")
         if frame is None:

@@ -1,4 +1,4 @@
-"""Cancel asyncio tasks for certain, and wait for them in ways that `asyncio` does not offer."""
+"""Helpers that cancel asyncio tasks reliably and wait for them."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -8,11 +8,11 @@ from typing import Any, Final, TypeVar
 ResultT = TypeVar("ResultT")
 
 _AGAIN_S: Final = 4.0
-"""Twice the time that a client's connection gets to close."""
+"""Seconds before a task is cancelled again. This is twice the timeout for closing a broker connection."""
 
 
 async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _AGAIN_S) -> None:
-    """Cancel tasks, and wait until all have ended. Their exceptions count as seen.
+    """Cancel tasks, repeatedly if necessary, and wait until all have ended. Their exceptions are discarded.
 
     A cancellation may be lost: in Python 3.11, `asyncio.wait_for` ignores one that arrives while its awaitable ends.
     The AMQP library may swallow one while it connects or closes.
@@ -30,9 +30,9 @@ async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _
 
 
 async def shield(future: asyncio.Future[ResultT]) -> ResultT:
-    """Wait for a future, which goes on if the caller is cancelled.
+    """Wait for a future without cancelling it if the caller is cancelled.
 
-    Since Python 3.14, `asyncio.shield` logs a traceback if the future then fails.
+    Unlike `asyncio.shield` since Python 3.14, this logs no traceback if the future fails after that.
     """
     future.add_done_callback(_retrieve)
     await asyncio.wait({future})
@@ -40,13 +40,13 @@ async def shield(future: asyncio.Future[ResultT]) -> ResultT:
 
 
 def _retrieve(ended: asyncio.Future[Any]) -> None:
-    """Mark an exception as seen. If the caller was cancelled, asyncio would log it with a traceback."""
+    """Retrieve a future's exception, so that asyncio does not log it as never retrieved."""
     if not ended.cancelled():
         ended.exception()
 
 
 async def first_of(*waits: Coroutine[Any, Any, object]) -> None:
-    """Wait until one of several events occurs, and cancel the waits for the others."""
+    """Wait until the first of several coroutines finishes, and cancel the rest."""
     tasks = [asyncio.ensure_future(wait) for wait in waits]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -58,12 +58,12 @@ class LocalClient(HeimdallClient):
     and a `store` have no effect. It works without `async with` too.
 
     Args:
-        url: checked, but never connected to, so that this class can replace `HeimdallClient` where one is made.
+        url: validated but never used, so that this class is a drop-in replacement for `HeimdallClient`.
         model: an ONNX file with its contract; default: the built-in model.
         **connection: the other arguments of `HeimdallClient`. `routing_key` is checked, and recorded with each job.
 
     Attributes:
-        jobs: every job so far, in order, including repeats and those that failed.
+        jobs: every job so far, in order, including retries and failed jobs.
 
     Examples:
         >>> client = heimdall.testing.LocalClient()
@@ -94,12 +94,12 @@ class LocalClient(HeimdallClient):
         self._is_closed = True
 
     def fail_next(self, error: Exception | str, *, times: int = 1) -> None:
-        """Make the next jobs fail, after any failures that were ordered before.
+        """Make the next `times` jobs fail, after any failures that are already scheduled.
 
         Args:
-            error: an exception, such as `BrokerUnreachable("down")`, is raised to the caller, and nothing is stored.
-                An `ErrorCode`, or a reason such as `no_common_signal`, is the worker's answer, and is stored.
-            times: the number of jobs that fail so.
+            error: an exception, such as `BrokerUnreachable("down")`, is raised to the caller, and nothing is stored. An
+                `ErrorCode`, or a reason such as `no_common_signal`, becomes the worker's reply and is stored.
+            times: the number of jobs that fail with this error.
 
         Raises:
             ValueError: the text is neither a code nor a reason.
@@ -113,7 +113,7 @@ class LocalClient(HeimdallClient):
         return await self._receive(job)
 
     def sender(self, *, outstanding: int = DEFAULT_OUTSTANDING, patience_s: float = DEFAULT_PATIENCE_S) -> Sender:
-        """Create a sender whose jobs come to this client."""
+        """Create a sender that delivers jobs to this test client instead of a broker."""
         return _LocalSender(self._receive, self._connection, outstanding=outstanding, patience_s=patience_s)
 
     async def _deposited(self, job: JobMessage, store: ClaimStore) -> JobMessage:  # noqa: ARG002
@@ -163,7 +163,7 @@ class _LocalSender(Sender):
         self._receive = receive
 
     async def connect(self) -> None:
-        """There is nothing to connect to."""
+        """Do nothing, since there is no broker to connect to."""
 
     async def send(self, job: JobMessage) -> None:
         await self._receive(job)

@@ -1,4 +1,4 @@
-"""What goes through the client's steps: a job, with all that only the reader of its input knows."""
+"""The unit of work in the client: a job, together with the context that was known when its input was read."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
@@ -17,13 +17,13 @@ Job = Capture | Arrivals
 
 
 class LocalArrivals(Arrivals):
-    """The stamps of receivers in local metres. The frame is no part of the body."""
+    """Times of arrival at receivers with local coordinates. The coordinate frame is not serialised."""
 
     frame: LocalFrame = Field(exclude=True)
 
 
 def frame_of_job(job: Job | HeimdallError) -> LocalFrame | None:
-    """The frame of a job whose receivers were given in local metres."""
+    """Return a job's local coordinate frame, or None if its receivers have geographic positions."""
     if isinstance(job, Capture):
         return frame_of(job.receivers)
     return job.frame if isinstance(job, LocalArrivals) else None
@@ -31,7 +31,7 @@ def frame_of_job(job: Job | HeimdallError) -> LocalFrame | None:
 
 @dataclass(slots=True)
 class Receipt:
-    """Notes that an input is done, once all that was cut from it has been answered and written."""
+    """Counts the pending outcomes of one input, and calls `note` once all of them have been written."""
 
     note: Callable[[], None]
     outstanding: int = 1
@@ -45,23 +45,23 @@ class Receipt:
 
 @dataclass(slots=True)
 class Transmission:
-    """What the receivers heard of one transmission.
+    """One transmission to locate: its recording or times of arrival, and the context from its input.
 
     Attributes:
-        name: as in the table, or of the file.
-        job: its arrivals or its recording; or what is wrong with them.
-        place: its known position, with `height_m` as the altitude; None if the table states none.
-        ignored: the receivers that were left out of the job, and why.
-        source: the name of its transmitter, if that is stated.
-        frame: of receivers in local metres; default: the job's.
-        job_id: default: a new one.
-        start_s: seconds of the files before the recording's first sample.
-        middle: of all receivers of its table, of which only some may have heard it.
-        time_s: when it was sent, from any origin, if neither a date nor its stamps tell that.
-        doubts: code and text of each warning that its reader has raised.
-        reread: reads it again at another sample rate.
-        receipt: of a watched input.
-        begins_track: whether the earlier fixes of its source may have been another transmitter's.
+        name: the transmission's name in its table, or the name of its file.
+        job: the times of arrival or the recording, or the error that makes them unusable.
+        place: the transmitter's known position, with `height_m` as the altitude, or None if the table has none.
+        ignored: the receivers that were excluded from the job, each with the reason.
+        source: the transmitter's name, if the input gives one.
+        frame: the receivers' local coordinate frame. The default is the job's frame.
+        job_id: the id for the job. By default, a new id is generated.
+        start_s: the offset of the recording's first sample within its files, in seconds.
+        middle: the centroid of all receivers in the table, including those that missed this transmission.
+        time_s: the time of transmission from any origin, if neither a date nor the timestamps provide it.
+        doubts: the warnings raised while reading, as {code: message}.
+        reread: a function that reads the recording again at another sample rate.
+        receipt: tracks when an input from a watched folder has been fully processed.
+        begins_track: whether to start a new track, because the source's earlier fixes may be another transmitter's.
     """
 
     name: str

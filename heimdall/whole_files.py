@@ -1,4 +1,4 @@
-"""Write a file so that a failure keeps its old content, and it stays the same file to its other users."""
+"""Write files safely: keep the old content on failure, and preserve links, ownership and permissions."""
 
 import errno
 import os
@@ -13,15 +13,18 @@ _DESCRIPTOR: Final = re.compile(r"(?:/dev|/proc/(?P<process>\d+))/fd/(?P<number>
 _NOT_REPLACEABLE: Final = frozenset(
     {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.EXDEV, errno.EINVAL, errno.ENOTSUP}
 )
-"""The folder may not be changed, the file is a mount point, or its owner or attributes cannot be copied."""
+"""Error numbers which mean that a file cannot be replaced atomically, and must be overwritten in place.
+
+They occur if the folder is read-only, the file is a mount point, or its owner or attributes cannot be copied.
+"""
 
 
 def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:
-    """Write a file, or the one that it links to. It keeps its owner, and its permissions unless `mode` is given.
+    """Write a file, following symbolic links. Keep its owner and, unless `mode` is given, its permissions.
 
-    The file is replaced atomically, so that neither a reader nor a power cut finds a part of it. Where a replacement
-    would be noticed, as with a hard link or a bind mount, it is overwritten in place instead. A device, a pipe or an
-    open descriptor such as `/dev/stdout` is written to as a stream.
+    The file is replaced atomically, so that it is never left half written, even by a power cut. Where a replacement
+    would break a link, as with a hard link or a bind mount, it is overwritten in place instead. A device, a pipe or
+    an open descriptor such as `/dev/stdout` is written to as a stream.
 
     Raises:
         OSError: it cannot be written. A regular file keeps its old content.
@@ -45,7 +48,7 @@ def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:
 
 
 def _descriptor_behind(path: Path) -> int | None:
-    """The open descriptor of this process that an existing path names, directly or through symbolic links."""
+    """Return the file descriptor that a path such as `/dev/stdout` refers to in this process, or None."""
     path = path.parent.resolve() / path.name
     match = _DESCRIPTOR.fullmatch(str(path))
     if match and match["process"] in {None, str(os.getpid())}:
@@ -98,7 +101,7 @@ def _overwrite(path: Path, content: bytes, mode: int | None) -> None:
 
 
 def _write_from_start(path: Path, content: bytes) -> None:
-    """Truncate last, so that on a full disk the old content still has its blocks to be restored to."""
+    """Overwrite a file in place, and truncate it last, so that the old content can be restored on a full disk."""
     with path.open("r+b") as file:
         file.write(content)
         file.truncate()

@@ -1,1 +1,1 @@
-"""How a model is fed and read: contract, features, session, outputs."""
+"""Run ONNX models: the contract that describes a model, its input features, its session and its outputs."""

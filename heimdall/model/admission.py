@@ -1,4 +1,4 @@
-"""Check whether a model accepts a job, from its metadata alone, and whether a fix lies in its area. Pure."""
+"""Check from its metadata whether a model accepts a job, and whether a fix lies in the model's valid area."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -26,7 +26,7 @@ RATE_TOLERANCE: Final = 1e-3
 SLOT_TOLERANCE_M: Final = 200.0
 AREA_TOLERANCE_M: Final = 500_000.0
 _MAX_APPROVED: Final = 256
-"""Each combination keeps up to 64 receivers of its own in memory, 1 KB each."""
+"""Size of the caches of validated receivers. An entry holds up to 64 receivers, of about 1 KB each."""
 Stated = tuple[float, float, float, float] | dict[str, Any] | None
 
 
@@ -47,12 +47,12 @@ class Admission:
         self._area = Area(contract.area)
         self._rows = slot_rows(contract)
         self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
-        """Remembers valid receivers, because most jobs of a network have the same."""
+        """Cached validation of a whole set of receivers. Most jobs from a network use the same set."""
         self._check_one = lru_cache(maxsize=_MAX_APPROVED)(self._check_receiver)
-        """The same for networks in which other receivers hear each transmission."""
+        """Cached validation of a single receiver, for networks where the set differs between transmissions."""
 
     def check(self, recording: JobDataset) -> None:
-        """Refuse jobs that the model does not accept, based on their metadata.
+        """Raise an error if the job's metadata shows that the model cannot accept it.
 
         Raises:
             SampleRateMismatch, TooFewSamples, MalformedMetadata, ReceiverMismatch: the message says what would be
@@ -68,7 +68,7 @@ class Admission:
         self._check_receivers(recording)
 
     def outside_area(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
-        """Whether each fix lies outside the area the model is valid in, (B,)."""
+        """Return a boolean array that is true for each fix outside the model's valid area."""
         return self._area.outside(latitude_deg, longitude_deg)
 
     def _check_rate(self, rate: float | None) -> None:
@@ -84,7 +84,7 @@ class Admission:
         )
 
     def _check_timing(self, rate: float | None) -> None:
-        """Check the rate against `timing`; a rate fixed by the contract was checked with the contract."""
+        """Check that times of arrival can be measured at this sample rate, if the model accepts any rate."""
         timing = self._contract.timing
         refused = None if rate is None or timing is None else timing.refuse_rate(rate)
         if refused and self._contract.sample_rate is None:
@@ -139,7 +139,7 @@ class Admission:
         self._check_named(recording.receivers, with_iq=recording.arrivals is None)
 
     def _example(self) -> str:
-        """Outline of a JSON job that the model accepts."""
+        """Return the outline of a JSON job that the model accepts, for error messages."""
         fields = [
             f'"id": "{next(iter(self._rows), "a")}"',
             '"geolocation": {"type": "Point", "coordinates": [LON, LAT]}',
@@ -205,7 +205,7 @@ def _some(names: Sequence[str] | dict[str, int], limit: int = 8) -> str:
 
 
 class Area:
-    """The contract's area; the whole Earth if it has none.
+    """The geographic area in which a model is valid. It is the whole Earth if the contract specifies none.
 
     Args:
         stated: [west, south, east, north], or a GeoJSON Polygon.
@@ -219,19 +219,19 @@ class Area:
         self._corners: list[list[float]] = shapely.get_coordinates(self._shape)[:1].tolist()
 
     def outside(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
-        """Whether each position lies outside, (B,)."""
+        """Return a boolean array that is true for each position outside the area."""
         if self._shape is None:
             return np.zeros(len(latitude_deg), dtype=bool)
         return np.asarray(~shapely.intersects_xy(self._shape, longitude_deg, latitude_deg))
 
     def within(self, latitude: float, longitude: float, limit_m: float) -> bool:
-        """Whether a position is at most this far from the area."""
+        """Return whether a position is at most `limit_m` from the area."""
         # The distance to one corner takes a fraction of the time, and usually decides it.
         near = any(distance_m(latitude, longitude, north, east) <= limit_m for east, north in self._corners)
         return near or self.metres_to(latitude, longitude) <= limit_m
 
     def metres_to(self, latitude: float, longitude: float) -> float:
-        """Distance of a position from the area, metres; 0 inside."""
+        """Return the distance from a position to the area in metres, or 0 if it is inside."""
         if self._shape is None or shapely.intersects_xy(self._shape, longitude, latitude):
             return 0.0
         nearest = shapely.shortest_line(shapely.Point(longitude, latitude), self._shape).coords[1]

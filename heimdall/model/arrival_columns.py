@@ -1,4 +1,4 @@
-"""The columns of receiver features that hold times of arrival. Pure."""
+"""Measure times of arrival in IQ, and return them as per-receiver feature columns for a model."""
 
 import math
 from collections import defaultdict
@@ -33,33 +33,36 @@ _NS: Final = 1e9
 _SPHERE_ERROR: Final = 1.005
 """Distances on the ellipsoid exceed those on a sphere by up to this factor."""
 _CLOCK_SIGMAS: Final = 4.0
-"""Lags are searched this far beyond the geometry; the two worst clocks exceed it in 1 of 16,000 jobs."""
+"""Margin of the lag search for clock errors, in standard deviations.
+
+The difference between the two worst clocks exceeds it in 1 of 16,000 jobs.
+"""
 _ECHO_S: Final = 30e-6
-"""Allowance for a receiver that hears only a reflection, and for the receivers' heights."""
+"""Margin of the lag search for multipath and for the receivers' heights."""
 _SKY_WAVE_BELOW_HZ: Final = 30e6
-"""The upper end of short wave."""
+"""The upper edge of the HF band, below which sky-wave propagation is possible."""
 _SKY_WAVE_S: Final = 2e-3
-"""Allowance for one receiver that hears the ground wave while another hears a reflection 300 km up."""
+"""Margin of the lag search for sky waves: the extra delay of a reflection at a height of 300 km."""
 _TOGETHER_SAMPLES: Final = 1 << 19
-"""Samples of the jobs that are measured at once; more would not stay in the processor's cache."""
+"""Maximum total number of IQ samples measured in one batch. More would not fit in the CPU cache."""
 _ALIGNED: Final = 0.1
-"""Clock errors within this share of a fixed range of lags are only subtracted from the result."""
+"""Fraction of the lag search range below which clock errors are subtracted without realigning the samples."""
 _OSCILLATOR_ERROR: Final = 1e-6
-"""Relative error of a receiver's frequency that is searched: that of a temperature-compensated crystal."""
+"""Relative frequency error to allow for in each receiver. This is the tolerance of a TCXO."""
 _MAX_OSCILLATOR_ERROR_HZ: Final = 250.0
-"""Chosen to bound the time of the search, which grows with the range of offsets."""
+"""Cap on the frequency error allowed for in each receiver. Search time grows with the range of offsets."""
 
 Columns = dict[str, NDArray[np.float64]]
 
 
 @dataclass(frozen=True, slots=True)
 class TimingJob:
-    """Recordings of one transmission, and what is known about them.
+    """The recordings of one transmission, with the metadata needed to measure times of arrival.
 
     Attributes:
-        samples: (R, N), in memory or in files, with equal time stamps of the first samples.
-        receivers: one for each row.
-        windows: number of windows in the job that these are cut from; they share the budget of the search.
+        samples: shape (R, N), in memory or in files. All rows start at the same timestamp.
+        receivers: one receiver per row.
+        windows: number of windows in the parent job, which share the signal search's compute budget.
     """
 
     samples: NDArray[np.complex64] | StreamedSamples
@@ -72,16 +75,16 @@ class TimingJob:
 
 @dataclass(frozen=True, slots=True)
 class ArrivalMeasurement:
-    """What was measured in a job.
+    """The times of arrival and the diagnostics that were measured in a job.
 
     Attributes:
-        columns: all that need `timing`, each float64 (R,).
+        columns: the timing feature columns by name, each a float64 array with one value per receiver.
         signal: the band and the time span that were used.
-        second_transmitter: whether the receivers seem to hear more than one transmitter there.
-        echo_ns: typical error of an arrival due to echoes; `arrival_sigma_ns` includes it. 0 = none seen.
-        faults: what is wrong with recordings, by their rows.
-        jump: where a receiver has lost samples.
-        late_s: by how much the rows with `Fault.CLOCK_OFFSET` have the signal after the others.
+        second_transmitter: whether that band and span seem to contain more than one transmitter.
+        echo_ns: typical multipath error of an arrival, or 0 if none was detected. `arrival_sigma_ns` includes it.
+        faults: the detected recording faults, by row.
+        jump: where a receiver lost samples, if one did.
+        late_s: for each row with `Fault.CLOCK_OFFSET`, its delay relative to the other receivers.
     """
 
     columns: Columns
@@ -112,7 +115,10 @@ def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalM
         for group in (indices[first : first + step] for first in range(0, len(indices), step)):
             errors_s = np.array([_time_errors_s(jobs[index].receivers) for index in group])
             estimates = arrivals_together([np.asarray(jobs[index].samples) for index in group], rate, spec, errors_s)
-            found |= {i: FoundSignal(one, spec.edges_hz, (0, length)) for i, one in zip(group, estimates, strict=True)}
+            found |= {
+                i: FoundSignal(estimate, spec.edges_hz, (0, length))
+                for i, estimate in zip(group, estimates, strict=True)
+            }
     measured = [_measurement(job, timing, found[index], chosen[index][1]) for index, job in enumerate(jobs)]
     report_progress(1.0)
     return measured
@@ -125,7 +131,7 @@ def required_samples(
     center_frequency_hz: float | None = None,
     transmitter: Transmitter | None = None,
 ) -> int:
-    """Minimum number of samples per receiver, so that enough is left after aligning the recordings."""
+    """Return the minimum number of samples per receiver, including those lost by aligning the recordings."""
     minimum = timing.min_samples(sample_rate_hz)
     spread_s = _clock_spread_s(receivers)
     if not timing.searches:
@@ -135,7 +141,7 @@ def required_samples(
 
 
 def clock_sigma_ns(receiver: Receiver, timing: Timing) -> float:
-    """Standard deviation of a receiver's clock: its own statement, or else the contract's."""
+    """Return the standard deviation of a receiver's clock, falling back to the model contract's default."""
     stated = timing.time_sigma_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
     assert stated is not None, "admission refuses a receiver that must state it and does not"
     return stated
@@ -160,7 +166,10 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
-    """The bands to measure, and who says so. Fixed bands hold whatever the job states: the model was made for them."""
+    """Return the bands to measure (None to search for them) and their source: "contract", "stated" or "found".
+
+    Bands fixed in the contract override the job's band, because the model was made for them.
+    """
     if timing.bands != "auto":
         return tuple(timing.bands), "contract"
     stated = job.transmitter.band_hz if job.transmitter else None
@@ -197,7 +206,7 @@ def _in_parts(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:
 
 
 def _needs_aligning(receivers: Sequence[Receiver], spec: ArrivalSpec) -> bool:
-    """Whether the stated clock errors may move an arrival beyond a fixed range of lags."""
+    """Return whether the known clock errors could move an arrival outside the fixed lag search range."""
     spread_s = _clock_spread_s(receivers)
     return spread_s > _ALIGNED * spec.max_lag_s and spread_s + _crossing_s(receivers) > spec.max_lag_s
 
@@ -214,7 +223,7 @@ def _time_errors_s(receivers: Sequence[Receiver]) -> list[float]:
 def _max_lag_s(
     timing: Timing, receivers: Sequence[Receiver], center_frequency_hz: float | None, transmitter: Transmitter | None
 ) -> float:
-    """Greatest difference of two arrivals, once the stated clock errors are taken out."""
+    """Return the largest time difference of arrival to search for, after known clock errors are removed."""
     if timing.max_lag_s != "auto":
         return timing.max_lag_s
     propagation = transmitter.propagation if transmitter else None
@@ -226,14 +235,14 @@ def _max_lag_s(
 
 
 def _max_offset_hz(timing: Timing, center_frequency_hz: float | None) -> float:
-    """Greatest difference of two receivers' frequencies."""
+    """Return the largest frequency offset between two receivers to search for."""
     if timing.max_offset_hz != "auto":
         return timing.max_offset_hz
     return 2 * min(_OSCILLATOR_ERROR * abs(center_frequency_hz or math.inf), _MAX_OSCILLATOR_ERROR_HZ)
 
 
 def _crossing_s(receivers: Sequence[Receiver]) -> float:
-    """Time that a signal takes between the two receivers that are farthest apart."""
+    """Return the signal's travel time over the longest baseline between two receivers."""
     places = tuple((receiver.geolocation.latitude, receiver.geolocation.longitude) for receiver in receivers)
     return _SPHERE_ERROR * _longest_baseline_m(places) / SPEED_OF_LIGHT_M_S if places else 0.0
 

@@ -1,4 +1,4 @@
-"""Compute a graph's input tensors from captures, according to the contract. Pure.
+"""Compute a graph's input tensors from captures, as the model contract specifies.
 
 Tensors have a canonical axis order (batch, receiver, then the feature's axes), so that an item is a contiguous row.
 `FeaturePlan.feed` transposes them for graphs with another order.
@@ -35,14 +35,17 @@ from heimdall.model.stated_arrivals import STATED_DELAY
 Tensors = dict[str, NDArray[np.generic]]
 
 FEATURES_VERSION: Final = 5
-"""Raise it when the same contract and input give other features. The cache and golden vectors depend on it."""
+"""Version of the feature computation, on which cached outputs and golden vectors depend.
+
+Increment it whenever the same contract and input start to give different features.
+"""
 
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
 _IQ_COMPONENTS: Final = 2
 
 
 class FeaturePlan:
-    """Computes the inputs of a contract; prepares everything that does not depend on the job.
+    """Computes a model's input tensors. Everything that does not depend on the job is prepared once.
 
     Raises:
         ValueError: the parameters of a spectrogram contradict each other.
@@ -54,23 +57,23 @@ class FeaturePlan:
         self.uses_path = contract.needs_path
         self.uses_within = contract.needs_within
         self.assigner = RowAssigner(contract)
-        """Assigns receivers to rows."""
+        """Assigns a job's receivers to rows of the input tensors."""
         self._measures = Measures(contract)
         self._columns = ReceiverColumns(contract)
         self._log_mels = {n: LogMel(i.spec) for n, i in contract.inputs.items() if isinstance(i, LogMelInput)}
         self._layout = lru_cache(maxsize=64)(self._layout_of)
         self.item_bytes = lru_cache(maxsize=64)(self._item_bytes)
-        """Bytes of an item in the tensors of a run, given its number of samples per receiver."""
+        """Returns the bytes that one item takes in the input tensors, given its number of samples per receiver."""
         self.shape_key = lru_cache(maxsize=64)(self._shape_key)
-        """Key that must be equal for items of one run, given the same."""
+        """Returns a key for a number of samples per receiver. Only items with equal keys can share an ONNX run."""
 
     @property
     def measures(self) -> tuple[str, ...]:
-        """Names of the additional tensors that only the checks and the result use."""
+        """Names of the auxiliary tensors, which feed the quality checks and the result instead of the graph."""
         return self._measures.names
 
     def item(self, capture: IqCapture) -> Item:
-        """Assign the receivers of a capture to rows; measure them first if the contract depends on their signals."""
+        """Assign a capture's receivers to tensor rows, measuring their SNR first if the contract requires it."""
         measured: dict[str, ReceiverFeatures] = {}
 
         def silent(channels: Sequence[int]) -> tuple[int, ...]:
@@ -84,7 +87,7 @@ class FeaturePlan:
         return Item(capture, assigned, measured["all"].of(assigned.occupied[1]) if measured else None)
 
     def _shape_key(self, n_samples: int) -> tuple[int, ...]:
-        """The number of frames of each spectrogram."""
+        """Return the number of frames of each spectrogram input."""
         return tuple(log_mel.spec.frames_in(n_samples) for log_mel in self._log_mels.values())
 
     def allocate(self, n_items: int, n_samples: int) -> Tensors:
@@ -97,7 +100,7 @@ class FeaturePlan:
         return sum(math.prod(shape) * np.dtype(dtype).itemsize for _, shape, _, dtype in self._layout(n_samples))
 
     def fill(self, tensors: Tensors, first: int, *items: Item) -> None:
-        """Compute the features of items with equal layout into the rows from `first` on.
+        """Compute the features of items with the same layout, and write them to the batch from index `first`.
 
         Raises:
             NonFiniteIq: the features overflow because samples are far beyond full scale.
@@ -115,7 +118,7 @@ class FeaturePlan:
         if timed is None or timed.measured is not None:
             self._measures.fill(tensors, first, group, timed.measured if timed else None)
         else:
-            # Stamps have no measures but these.
+            # A job of timestamps has only these two measurements.
             filled = slice(first, first + len(items))
             tensors[HEARD][filled, group.rows] = timed.columns["arrival_heard"]
             tensors[ARRIVALS][filled, ARRIVAL_FIGURES.index("arrival_ns"), group.rows] = timed.columns[STATED_DELAY]
@@ -129,13 +132,13 @@ class FeaturePlan:
         canonical = [axis for axis in _CANONICAL if axis in axes or axis == "receiver"]
         ordered = [canonical.index(axis) for axis in axes]
         if "receiver" not in axes:
-            return np.ascontiguousarray(tensor[:, 0].transpose([i - (i > 1) for i in ordered]))
+            return np.ascontiguousarray(tensor[:, 0].transpose([i - 1 if i > 1 else i for i in ordered]))
         if ordered == list(range(len(ordered))):
             return tensor
         return np.ascontiguousarray(tensor.transpose(ordered))
 
     def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: GroupArrivals | None) -> None:
-        """Compute one input's features into the rows (B, receiver, …) of the items."""
+        """Compute the named input for a group of items, and write it to `target` (batch, receiver, …)."""
         rows = group.rows
         match self._contract.inputs[name]:
             case LogMelInput() if len(rows) == target.shape[1]:
@@ -156,7 +159,7 @@ class FeaturePlan:
                 target[:, rows] = self._columns.compute(name, group, timed.columns if timed else {})
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
-        """Name, item shape, fill value and dtype of each tensor."""
+        """Return the name, per-item shape, fill value and dtype of each input tensor."""
         capacity = self._contract.capacity
         return [
             (name, (capacity, *self._item_shape(name, n_samples)), self._fill_value(name), bound.dtype)
@@ -180,7 +183,7 @@ class FeaturePlan:
 
 
 def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, assigned: ReceiverRows) -> bytes:
-    """Digest of an item's row in every tensor and of the origin that decoding uses; 32 bytes."""
+    """Return a 32-byte digest of one item's input tensors and of its position origin."""
     digest = blake3(repr(assigned.origin).encode())
     for name in sorted(tensors):
         row = tensors[name][index]
@@ -190,7 +193,7 @@ def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, assigned:
 
 
 def _repeat(target: NDArray[np.generic], rows: NDArray[np.intp]) -> None:
-    """Fill the rows (B, row, …) of absent receivers by repeating the others in turn."""
+    """Fill the tensor rows of absent receivers by cycling through the rows of the present ones."""
     if len(rows) == target.shape[1]:
         return
     empty = np.ones(target.shape[1], dtype=bool)

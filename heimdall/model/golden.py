@@ -1,9 +1,11 @@
-"""Judge whether a model's outputs reproduce a golden test vector. Pure.
+"""Decide whether a model's outputs reproduce a golden test vector.
 
-Outputs must match within the vector's tolerances. The exception is a recording for the searching estimator, which
-need only give the same fix, in units of that fix's uncertainty. The limits are narrow for a vector of this version of
-the features, because compiled kernels and numpy differ only in rounding. They are wide for another version, because
-registered models outlive releases, and releases improve the estimator.
+Normally the outputs must match within the vector's tolerances. For a model that searches for the signal automatically,
+it is enough that the fix matches, relative to its own uncertainty.
+
+The limits on the fix are tight if the vector was made with the current feature version, because the compiled kernels
+and numpy differ only in rounding. They are loose for other versions, because registered models must keep working when a
+release improves the estimator.
 """
 
 import math
@@ -20,14 +22,26 @@ from heimdall.model.model import Model, Outputs
 from heimdall.model.receiver_rows import Item
 
 VERSION_KEY: Final = "heimdall:features_version"
-"""In the global object of a vector's SigMF metadata, because earlier workers refuse unknown fields of a contract."""
+"""The SigMF global field that records a golden vector's feature version.
+
+It is not a contract field, because older workers reject contracts with unknown fields.
+"""
 MAX_SHIFT_SIGMAS: Final = 1.0
-"""Two sound estimators of one recording share most of their error. Those of past releases differ by up to 0.9 sigma."""
+"""Largest allowed shift of a golden vector's fix between feature versions, in standard deviations.
+
+Two good estimators share most of their error on one recording. Past releases differ by up to 0.9 sigma.
+"""
 MAX_SIGMA_RATIO: Final = math.sqrt(2)
-"""Twice or half the variance. The sigmas of past releases differ by a factor of up to 1.25."""
+"""Largest factor by which a golden vector's uncertainty may change between feature versions.
+
+It allows twice or half the variance. The sigmas of past releases differ by a factor of up to 1.25.
+"""
 ROUNDING_SHIFT_SIGMAS: Final = 0.01
 ROUNDING_SIGMA_RATIO: Final = 1.01
-"""Rounding moves an ordinary fix by less than a tenth of these."""
+"""Largest factor by which the uncertainty may change within one feature version, where only rounding differs.
+
+Rounding changes an ordinary fix by less than a tenth of this limit and of `ROUNDING_SHIFT_SIGMAS`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +66,7 @@ class FixDeviation:
 
     @property
     def is_acceptable(self) -> bool:
-        """Whether rounding or another version of the estimator explains it."""
+        """Whether the deviation is small enough to be due to rounding or to a different estimator version."""
         max_shift, max_ratio = self._limits
         return self.shift_sigmas <= max_shift and self.sigma_ratio <= max_ratio
 
@@ -71,13 +85,15 @@ def with_features_version(sigmf: dict[str, Any]) -> dict[str, Any]:
 
 
 def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], tolerance: Tolerance) -> float:
-    """Largest |got - expected| in units of a tolerance, for arrays of equal shape."""
+    """Return the largest |got - expected| as a multiple of the tolerance. The shapes must be equal."""
     allowed = np.maximum(tolerance.atol + tolerance.rtol * np.abs(expected), np.finfo(float).tiny)
     return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
 
 
 def fix_deviation(model: Model, golden: Golden, item: Item | None) -> FixDeviation | None:
-    """Compare the fix of a vector that has missed its tolerances. Returns None if only the tolerances count.
+    """Measure how far the model's fix is from a golden vector's, or return None if fixes cannot be compared.
+
+    This is the fallback for a vector whose raw outputs exceed their tolerances.
 
     Args:
         golden: a vector whose expected outputs have the right shapes.

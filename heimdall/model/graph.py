@@ -1,4 +1,4 @@
-"""Compare a contract with its graph: names, types, ranks and fixed sizes of inputs and outputs. Pure."""
+"""Check a model contract against the names, types, ranks and fixed sizes of its ONNX graph's tensors."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -37,14 +37,14 @@ class Tensor:
     shape: tuple[Size, ...] | None
 
     def __str__(self) -> str:
-        """For example `mel_spectrogram float32 [batch, 3, 128, 32]`."""
+        """Format the tensor as in `mel_spectrogram float32 [batch, 3, 128, 32]`."""
         sizes = "?" if self.shape is None else ", ".join("?" if size is None else str(size) for size in self.shape)
         return f"{self.name} {self.dtype} [{sizes}]"
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Where contract and graph do not fit together."""
+    """A mismatch between a contract and its graph, with advice on how to correct it."""
 
     found: str
     remedy: str
@@ -66,12 +66,12 @@ def differences(inputs: Sequence[Tensor], outputs: Sequence[Tensor], contract: M
 
 
 def names(tensors: Sequence[Tensor]) -> str:
-    """List tensors, for messages."""
+    """Format tensors as a comma-separated list for messages."""
     return ", ".join(map(str, tensors)) or "none"
 
 
 def axis_sizes(bound: Input, capacity: int) -> dict[str, int]:
-    """Axis → size, as the contract defines them for an input."""
+    """Return the size that the contract defines for each axis of an input."""
     sizes = {"receiver": capacity, "iq": _PAIR}
     match bound:
         case LogMelInput():
@@ -111,7 +111,7 @@ def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator
 
 
 def _read(contract: ModelContract) -> Iterator[tuple[str, tuple[str, tuple[int, ...]]]]:
-    """Outputs that the contract reads: name, meaning, and allowed numbers of components per item."""
+    """Yield the name, description and allowed per-item sizes of each output that the contract reads."""
     yield contract.position.output, ("position", (_PAIR,))
     kind = contract.uncertainty.kind
     yield contract.uncertainty.output, (f"uncertainty ({kind})", expected_components(contract))
@@ -141,7 +141,7 @@ def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence
 
 
 def _components(tensor: Tensor) -> int | None:
-    """Number of components per item; None if unknown."""
+    """Return a tensor's number of elements per batch item, or None if that is not fixed."""
     sizes = (tensor.shape or (None, None))[1:]
     fixed = [size for size in sizes if isinstance(size, int)]
     return prod(fixed) if len(fixed) == len(sizes) else None

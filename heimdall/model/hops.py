@@ -1,7 +1,8 @@
-"""What the ionosphere does beyond the one hop at one height that the solver assumes (docs/methods.md, "Solver"). Pure.
+"""Inflate the covariance of a sky-wave fix to allow for multiple hops and varying reflection heights.
 
-Times of arrival rarely tell: with few receivers, another position and height explain a further hop just as well. So
-the fix stays, and its covariance grows by what other heights and modes would do to it.
+The solver assumes one hop at one height (docs/methods.md, "Solver"). With few receivers, the arrivals rarely reveal an
+extra hop, since another position and height explain it equally well. The position is therefore kept, and its covariance
+grows by the effect that other heights and modes would have.
 """
 
 import math
@@ -18,27 +19,35 @@ from heimdall.model.propagation import MAX_PRIOR_M, SKY_SIGMA_M, PathPrior
 from heimdall.wire.geo import Receiver
 
 _LOWEST_ELEVATION: Final = math.radians(10)
-"""Few antennas radiate well below this, so more and steeper hops may be stronger. Chosen so that one hop is trusted
-up to 2,000 km by the F layer, and 950 km by the E layer."""
+"""Lowest take-off angle at which a single hop is assumed.
+
+Few antennas radiate well below this angle, so a path with more, steeper hops may be stronger. The value trusts one hop
+up to 2,000 km via the F layer, and 950 km via the E layer.
+"""
 _CHANCE: Final = 0.5
-"""That such a path has taken the further hops: nothing says which is more likely."""
+"""Probability that a path too long for a reliable single hop took several. Neither case is known to be likelier."""
 _HEIGHT_SHARE: Final = 30 / 260
-"""The virtual heights of two paths by the F layer differ by 30 km: they rise with the elevation, and with the time of
-day and the latitude below each. Those of a lower layer differ by less."""
+"""Relative variation of the virtual reflection height between paths: 30 km for the F layer at 260 km.
+
+The height depends on the elevation angle, the local time and the latitude. It varies less for a lower layer.
+"""
 _FURTHER_HOP: Final = 11
-"""The chance that two hops are the strongest mode is the ratio of the paths to this power. It is fitted to rays traced
-through a model ionosphere: 1 % at 550 km, where two hops are far longer and weaker, and 25 % at 1,600 km."""
+"""Exponent n of the probability that two hops dominate, modelled as (one-hop length / two-hop length)^n.
+
+It was fitted to rays traced through a model ionosphere. It gives 1 % at 550 km, where two hops are much longer and
+weaker, and 25 % at 1,600 km.
+"""
 _E_LAYER: Final = 0.05
-"""Chance that the E layer reflects it."""
+"""Probability that a sky wave is reflected by the E layer."""
 _NOTICED: Final = 9.0
-"""χ² in the residuals, three sigmas, at which such a mode is noticed half of the time."""
+"""The residual χ² (three sigmas) at which an unmodelled propagation mode is detected half of the time."""
 _E_LAYER_M: Final = 110e3
 _STEP_M: Final = 1e3
-"""For the slopes of the paths: small against their lengths."""
+"""Finite-difference step for the derivatives of the path lengths. It is small compared with the paths."""
 
 
 def hop_counts(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -> NDArray[np.float64]:
-    """The fewest hops to each receiver that leave the ground steeply enough."""
+    """Return, for each receiver, the fewest hops that keep the take-off angle above the minimum."""
     # The triangle of transmitter, reflection and the Earth's centre, by the law of sines.
     at_reflection = math.asin(MEAN_RADIUS_M * math.cos(_LOWEST_ELEVATION) / (MEAN_RADIUS_M + prior.height_m))
     longest_hop_m = 2 * MEAN_RADIUS_M * (math.pi / 2 - _LOWEST_ELEVATION - at_reflection)
@@ -47,7 +56,7 @@ def hop_counts(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -
 
 
 def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -> Estimate:
-    """The fix of a sky wave, with a covariance that includes other heights, other modes, and `hop_counts`."""
+    """Return a sky-wave fix with its covariance inflated for other reflection heights, layers and hop counts."""
     hops, places = hop_counts(fix, prior, receivers), _places(receivers)
     # The fix, then a step from it towards east, north and up.
     east_m, north_m, up_m = (_STEP_M * np.eye(3, 4, 1))[..., np.newaxis]
@@ -67,7 +76,10 @@ def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Recei
         return np.asarray((path_length_m((*fix[:2], height_m), places, "sky", count) - one_hop_m) ** 2)
 
     def unnoticed_m2(chance: NDArray[np.float64] | float, square_m2: NDArray[np.float64]) -> NDArray[np.float64]:
-        """A mode that shows in the residuals has mostly widened the covariance, or had its receiver left out."""
+        """Return the variance that a propagation mode adds, discounted by the chance that it was detected.
+
+        If a mode shows in the residuals, the solver has usually widened the covariance or excluded the receiver.
+        """
         return np.asarray(chance * square_m2 / (1 + in_residual * square_m2 / (_NOTICED * of_height_m2)))
 
     further_m2 = longer_m2(prior.height_m, np.maximum(hops, 2))
@@ -82,4 +94,8 @@ def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Recei
 
 
 def _places(receivers: Sequence[Receiver]) -> Place:
-    return [one.geolocation.latitude for one in receivers], [one.geolocation.longitude for one in receivers], 0.0
+    return (
+        [receiver.geolocation.latitude for receiver in receivers],
+        [receiver.geolocation.longitude for receiver in receivers],
+        0.0,
+    )

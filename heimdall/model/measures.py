@@ -1,7 +1,7 @@
-"""Measurements for the checks of a fix, in addition to the graph's inputs. Pure.
+"""Auxiliary measurements that the quality checks of a fix need, beyond the graph's inputs.
 
-They are tensors with a row per item, like the inputs. So they stay with an item in its batch, and with its raw output
-in the cache, where the IQ is no longer available.
+Like the inputs, they are tensors with one row per item. They therefore travel with an item through its batch and into
+the cache, where the IQ is no longer available.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,29 +17,37 @@ from heimdall.model.receiver_columns import ItemArrivals
 from heimdall.model.receiver_rows import ItemGroup
 
 HEARD: Final = "heimdall.heard"
-"""(B, R): 1 if a receiver hears the transmission. Without times of arrival, 1 for every receiver that is not known to
-have no signal."""
+"""Name of the (batch, receiver) tensor that is 1 where a receiver detected the transmission.
+
+For models without times of arrival, it is 1 unless the receiver is known to have no signal.
+"""
 UNFAMILIARITY: Final = "heimdall.unfamiliarity"
-"""(B, 1): squared Mahalanobis distance of a job's statistics from the training data's."""
+"""Name of the (batch, 1) tensor with each job's squared Mahalanobis distance from the training data."""
 ARRIVALS: Final = "heimdall.arrivals"
-"""(B, 3, R): the `ARRIVAL_FIGURES` of each receiver; NaN = not measured."""
+"""Name of the (batch, 3, receiver) tensor with each arrival's coherence, time and frequency offset, or NaN."""
 ARRIVAL_FIGURES: Final = ("arrival_coherence", "arrival_ns", "arrival_offset_hz")
 SIGNAL: Final = "heimdall.signal"
-"""(B, 6): edges of the band, start, duration, index into `SIGNAL_SOURCES`, and the `Company` of a second
-transmitter; NaN for a job without IQ."""
+"""Name of the (batch, 6) tensor that describes the measured signal. It is NaN for a job without IQ.
+
+The columns are the lower and upper band edge, the start, the duration, an index into `SIGNAL_SOURCES`, and a `Company`
+value that indicates a second transmitter.
+"""
 SIGNAL_SOURCES: Final = ("found", "stated", "contract")
 FAULTS: Final = "heimdall.faults"
-"""(B, 3, R): each receiver's `Fault`; and, if its lag jumps, by how many samples and after how many seconds, else 0.
-With `Fault.CLOCK_OFFSET`, the seconds are those by which it is late."""
+"""Name of the (batch, 3, receiver) tensor of recording faults.
+
+Row 0 holds each receiver's `Fault` flags. If its lag jumps, row 1 holds the size of the jump in samples and row 2 its
+time in seconds. With `Fault.CLOCK_OFFSET`, row 2 holds the offset instead. Unused entries are 0.
+"""
 SHRINKAGE: Final = 0.02
-"""Shrinkage of correlations towards 0, because those estimated from few jobs are mostly chance."""
+"""Fraction by which correlations are shrunk towards 0, because estimates from few jobs are noisy."""
 _DIGITS: Final = 6
 
 Floats = NDArray[np.float64]
 
 
 class Measures:
-    """Measures what a contract's checks and the result need."""
+    """Computes the auxiliary tensors that the quality checks and the result need."""
 
     def __init__(self, contract: ModelContract) -> None:
         statistics = next((check.statistics for check in contract.checks if check.statistics), None)
@@ -67,7 +75,10 @@ class Measures:
         group: ItemGroup,
         arrivals: Sequence[ItemArrivals] | None,
     ) -> None:
-        """Measure items into the rows from `first` on. `arrivals` has one per item, if the contract uses them."""
+        """Write the measurements of a group of items into the tensors, starting at batch index `first`.
+
+        `arrivals` has one entry per item, or is None if the model does not use times of arrival.
+        """
         if not self.names:
             return
         for index, (item, samples) in enumerate(zip(group.items, group.samples, strict=True)):
@@ -100,11 +111,7 @@ def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.int
 
 
 class Familiarity:
-    """Measures the distance of jobs from the training data.
-
-    Args:
-        statistics: of the training data's jobs.
-    """
+    """Scores how far a job's signal statistics are from those of the training data."""
 
     def __init__(self, statistics: Statistics) -> None:
         self._chosen = [STATISTICS.index(name) for name in statistics.names]
@@ -112,18 +119,18 @@ class Familiarity:
         self._precision = np.array(statistics.precision)
 
     def __call__(self, values: Floats) -> float:
-        """Squared Mahalanobis distance of a job's statistics, (len(STATISTICS),) in their order."""
+        """Return the squared Mahalanobis distance of a job's statistics, given in the order of `STATISTICS`."""
         off = values[self._chosen] - self._mean
         return float(off @ self._precision @ off)
 
 
 def fit(trained: Floats, held_out: Floats, false_alarm: float) -> Check:
-    """Fit the check `unfamiliar` to the statistics of jobs.
+    """Fit the out-of-distribution check, which sets the `unfamiliar` flag, to the signal statistics of jobs.
 
     Args:
-        trained: statistics of jobs like the training data (n, len(STATISTICS)).
-        held_out: of other such jobs (m, len(STATISTICS)), for the threshold; a χ² quantile would be far off.
-        false_alarm: share of such jobs that may be flagged.
+        trained: statistics of in-distribution jobs, shape (n, len(STATISTICS)).
+        held_out: statistics of further such jobs. They set the threshold, since a χ² quantile would be far off.
+        false_alarm: the fraction of in-distribution jobs that may be flagged.
 
     Raises:
         ValueError: there are too few jobs for the statistics or the threshold.

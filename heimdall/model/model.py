@@ -1,4 +1,4 @@
-"""A loaded model: from a recording to rows, features, raw outputs and fixes."""
+"""A loaded model, with the steps that turn a recording into features, raw outputs and fixes."""
 
 import base64
 import binascii
@@ -55,7 +55,7 @@ class Model:
             raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
 
     def item(self, recording: JobDataset, index: int = 0) -> Item:
-        """Decode one sample of a recording, and assign its receivers to rows.
+        """Decode one window of a recording, and assign its receivers to tensor rows.
 
         Raises:
             JobError: its samples are not valid, or the model does not accept its receivers.
@@ -64,7 +64,7 @@ class Model:
         return self.plan.item(decode_capture(recording, index, self.contract.level, may_stream=may_stream))
 
     def _only_times(self, channels: int) -> bool:
-        """Whether nothing but times of arrival is measured, not even which receivers are the strongest."""
+        """Return whether the IQ is needed only to measure times of arrival, so that it can be streamed."""
         contract = self.contract
         return contract.needs_arrivals and not contract.needs_iq_for and channels <= contract.capacity
 
@@ -105,8 +105,9 @@ class Model:
         """Run a golden vector.
 
         Returns:
-            The outputs that the vector expects (without batch axis for a job); the graph's inputs in its own axis
-            order; the item, if the vector is a job.
+            A tuple (outputs, inputs, item). The outputs are those that the vector names, and the inputs are in the
+            graph's axis order. If the vector is a job, `item` is the decoded job and the outputs have no batch axis.
+            Otherwise `item` is None.
 
         Raises:
             JobError: the model does not accept its recording.

@@ -1,6 +1,6 @@
-"""Read positions and covariances from a graph's raw outputs, according to the contract. Pure.
+"""Read positions and covariances from a graph's raw outputs, as the model contract specifies.
 
-Each item is read on its own, with Python's floats. Up to a full batch, this is no slower than numpy's calls on all.
+Items are read one by one with Python floats. At the batch sizes in use, this is no slower than vectorised numpy.
 """
 
 import math
@@ -19,8 +19,10 @@ from heimdall.model.contract.document import CORRELATED_KINDS, EASTWARDS, ModelC
 Outputs = Mapping[str, NDArray[np.generic]]
 
 FARTHEST_M: Final = 2.01e7
-"""Slightly more than half the Earth's circumference (20,004 km along a meridian, 20,038 km along the equator): the
-largest possible distance between two places, and so of a fix from its origin."""
+"""Upper bound on the distance between two points on Earth, and therefore between a fix and its origin.
+
+Half the circumference is 20,004 km along a meridian, and 20,038 km along the equator.
+"""
 NOT_FINITE: Final = "the model's position is not finite"
 LARGER_THAN_EARTH: Final = f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
 _MAX_EXPONENT: Final = math.log(sys.float_info.max)
@@ -37,11 +39,11 @@ class Estimate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Estimates:
-    """Positions of a batch.
+    """The position estimates of a batch.
 
     Attributes:
-        items: the fix of each item, including invalid ones.
-        faults: per item, why its position is not valid; None = valid.
+        items: the estimate of each item, including invalid ones.
+        faults: for each item, the reason why its estimate is invalid, or None if it is valid.
     """
 
     items: Sequence[Estimate]
@@ -91,7 +93,7 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
 
 
 def read_second_position(contract: ModelContract, row: Outputs, origin: tuple[float, float] | None) -> Estimate | None:
-    """Read `details/second_position` of one item; None if there is none, or it is not valid."""
+    """Read the alternative position from one item's outputs. Return None if it is absent or invalid."""
     raw = row[contract.details.second_position or ""].ravel().tolist()
     if not any(raw):
         return None
@@ -103,7 +105,7 @@ def read_second_position(contract: ModelContract, row: Outputs, origin: tuple[fl
 
 
 def _position(position: Position, raw: Sequence[float], origin: tuple[float, float]) -> tuple[float, float]:
-    """Latitude and longitude; not finite if there is no such place."""
+    """Convert a raw position output to latitude and longitude. An impossible distance gives NaN."""
     scale, offset = position.scale, position.offset
     east, north = raw[0] * scale[0] + offset[0], raw[1] * scale[1] + offset[1]
     if position.axes[0] not in EASTWARDS:
@@ -133,7 +135,7 @@ def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[floa
 
 
 def _metres(position: Position, unit: str, latitude_deg: float) -> tuple[float, float]:
-    """Metres per unit: north and east."""
+    """Return the length in metres of one output unit, northwards and eastwards."""
     if unit == "m":
         return 1.0, 1.0
     if position.metres_per_degree is not None:
@@ -142,9 +144,9 @@ def _metres(position: Position, unit: str, latitude_deg: float) -> tuple[float, 
 
 
 def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[float, float, float]:
-    """Variance of the first axis, covariance, variance of the second, in the contract's order and units.
+    """Convert a raw uncertainty output to (variance 1, covariance, variance 2), in the contract's axes and units.
 
-    Squares are products, because `**` raises an exception on overflow.
+    Squares are written as products, because `**` raises an exception on overflow.
     """
     first, last = raw[0], raw[-1]
     match uncertainty.kind:
@@ -166,13 +168,13 @@ def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[flo
 
 
 def _rotated(along: float, across: float, angle_rad: float) -> tuple[float, float, float]:
-    """R diag(along, across) Rᵀ, where R turns the first axis towards the second."""
+    """Return the three distinct entries of R diag(along, across) Rᵀ, where R rotates by `angle_rad`."""
     cos, sin = (math.cos(angle_rad), math.sin(angle_rad)) if math.isfinite(angle_rad) else (math.nan, math.nan)
     return along * cos * cos + across * sin * sin, (along - across) * cos * sin, along * sin * sin + across * cos * cos
 
 
 def expected_components(contract: ModelContract) -> tuple[int, ...]:
-    """Allowed numbers of components of the uncertainty output per item."""
+    """Return the allowed numbers of values per item in the model's uncertainty output."""
     return (3,) if contract.uncertainty.kind in CORRELATED_KINDS else (1, 2)
 
 
@@ -191,7 +193,7 @@ def check_components(contract: ModelContract, found: int) -> None:
 
 
 def _fault(raw: Sequence[float], fix: Estimate) -> str | None:
-    """Why a fix is not valid, or None."""
+    """Return the reason why a fix is invalid, or None if it is valid."""
     latitude, longitude, covariance, confidence = fix
     if not (math.isfinite(latitude) and math.isfinite(longitude)):
         far = all(map(math.isfinite, raw))

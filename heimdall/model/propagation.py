@@ -1,4 +1,4 @@
-"""Decide how a job's signal travelled, from what job and contract state, its frequency and its receivers. Pure."""
+"""Choose a job's propagation mode and height prior from its metadata, its frequency and its receivers."""
 
 import math
 from collections.abc import Sequence
@@ -11,46 +11,56 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import REFLECTION_RANGE_M, Propagation, Transmitter
 
 SHORT_WAVE_HZ: Final = (1.6e6, 30e6)
-"""Below, the ground wave reaches far; above, the ionosphere rarely reflects."""
+"""The frequency range of sky waves. Below it the ground wave reaches far, and above it reflection is rare."""
 REFLECTION_M: Final = 260e3
 """Virtual height of the F layer."""
 REFLECTION_SIGMA_M: Final = 60e3
-"""Chosen so that 140 to 380 km are within two sigmas."""
+"""Standard deviation of the ionospheric reflection height. Two sigmas cover 140 to 380 km."""
 SKY_SIGMA_M: Final = 17e3
-"""Of each path of a sky wave. Reflection heights are taken to differ by 10 km, which lengthens each of two legs by
-10 km times the sine of the elevation, here 60°."""
-PRIOR_RADII: Final = 10.0
-"""Sigma of transmitters about the receivers' middle, in distances from there to the farthest receiver.
+"""Standard deviation of the length of a sky-wave path.
 
-Chosen so wide that it does not move a fix which the arrivals determine, but still picks the nearer of two that fit."""
+Reflection heights are assumed to vary by 10 km. That lengthens each of the two legs by 10 km times the sine of the
+elevation, taken as 60°.
+"""
+PRIOR_RADII: Final = 10.0
+"""Standard deviation of the position prior around the receivers' centroid, in network radii.
+
+The prior is too wide to move a well-determined fix, but it selects the nearer of two ambiguous solutions.
+"""
 WITHIN_DEGREES: Final = 4.0
-"""Of freedom, of the Student prior of a stated circle: a usual choice for robust fits."""
+"""Degrees of freedom of the Student's t prior for a job's `within` circle. Four is common in robust fits."""
 MAX_PRIOR_M: Final = 3000e3
-"""Largest sigma of transmitters about the receivers' middle: about the longest single hop of a sky wave."""
+"""Cap on the standard deviation of the position prior. It is about the longest single sky-wave hop."""
 _STATED_REFLECTION_SHARE: Final = 0.1
-"""Default sigma of a stated reflection's height: chosen so that 100 km means the E layer's 90 to 110 km."""
+"""Default relative sigma of a user-specified reflection height. 100 km then means the E layer, 90 to 110 km."""
 _GROUND_WAVE_M: Final = 200e3
-"""Reach of the ground wave over land at 1 MHz. It falls about with the root of the frequency."""
+"""Range of the ground wave over land at 1 MHz. It scales roughly as 1/√frequency."""
 _STATED_SHARE, _STATED_MAX_M = 0.02, 200.0
-"""Default sigma of a stated height: a share of the longest baseline, at most that of an aircraft's altimeter."""
+"""Default sigma of a specified height: a fraction of the longest baseline, capped at an altimeter's error."""
 _UNSTATED_SHARE, _UNSTATED_MAX_M = 0.1, 5000.0
-"""The same if no height is stated. The transmitter is then expected one sigma above the lowest receiver."""
+"""Sigma of an unspecified transmitter height: a fraction of the longest baseline, and its cap.
+
+The transmitter is then expected one sigma above the lowest receiver.
+"""
 _STEEP: Final = 0.05
-"""A network is not flat if its heights span more than this share of its longest baseline. Ignoring such a height
-shortens a path of a quarter baseline by 0.5 % of the baseline: 5 cm in a room, as much as UWB resolves."""
+"""Ratio of height span to longest baseline above which a network is treated as three-dimensional.
+
+Ignoring such a height shortens a path of a quarter baseline by 0.5 % of the baseline. In a room that is 5 cm, about the
+resolution of UWB.
+"""
 _CEILING_M: Final = (3.0, 10.0)
-"""The floor may be this far below the highest receiver, even if all hang at one height: from a room to a hall."""
+"""Range of assumed ceiling heights, from a room to a hall. The floor may be this far below the receivers."""
 _CEILING_SHARE: Final = 0.1
-"""Between those limits, the height of the ceiling as a share of the longest baseline."""
+"""Assumed ceiling height as a fraction of the longest baseline, before it is clipped to `_CEILING_M`."""
 
 
 class PathPrior(NamedTuple):
-    """What the solver is told about the signal's path.
+    """The solver's prior on the propagation path.
 
     Attributes:
-        height_m: of the transmitter above the ellipsoid, or of the reflection of a sky wave.
-        height_sigma_m: its standard deviation.
-        stated: whether job or contract state the propagation.
+        height_m: the transmitter's height above the ellipsoid or, for a sky wave, the reflection height.
+        height_sigma_m: the standard deviation of that height.
+        stated: whether the job or the contract specified the propagation mode.
         baseline_m: the longest distance between two receivers.
     """
 
@@ -72,12 +82,12 @@ class PathPrior(NamedTuple):
 
 
 def is_short_wave(frequency_hz: float | None) -> bool:
-    """Whether a signal of this frequency may arrive by the ionosphere."""
+    """Return whether the frequency is in the HF range, where sky-wave propagation is possible."""
     return frequency_hz is not None and SHORT_WAVE_HZ[0] <= frequency_hz <= SHORT_WAVE_HZ[1]
 
 
 def stated_propagation(transmitter: Transmitter | None) -> Propagation | None:
-    """The propagation that is stated, or implied by a height."""
+    """Return the specified propagation mode, `line_of_sight` if only a height is given, or else None."""
     if transmitter is None:
         return None
     return transmitter.propagation or (None if transmitter.height_m is None else "line_of_sight")
@@ -91,24 +101,24 @@ def path_prior(
     job: Transmitter | None,
     contract: Transmitter | None,
 ) -> PathPrior:
-    """Choose the propagation and the prior of the height. What the job states replaces what the contract states.
+    """Choose the propagation mode and the height prior. The job's settings override the contract's.
 
     Args:
-        channels: those in use; negative ones are skipped.
-        job: its statement.
-        contract: the model's default.
+        channels: indices of the receivers in use. Negative entries are skipped.
+        job: the transmitter properties that the job specifies.
+        contract: the model's default transmitter properties.
     """
     used = [receivers[channel] for channel in channels if channel >= 0]
-    baseline_m = longest_baseline_m([one.geolocation.coordinates[1::-1] for one in used])
+    baseline_m = longest_baseline_m([receiver.geolocation.coordinates[1::-1] for receiver in used])
     stated = stated_propagation(job) or stated_propagation(contract)
-    for given in (job, contract):
-        if given is None or given.height_m is None or stated_propagation(given) != stated:
+    for transmitter in (job, contract):
+        if transmitter is None or transmitter.height_m is None or stated_propagation(transmitter) != stated:
             continue
-        if stated == "sky" or _means_reflection(given, frequency_hz):
-            sigma_m = given.height_sigma_m or _STATED_REFLECTION_SHARE * given.height_m
-            return PathPrior("sky", given.height_m, sigma_m, True, baseline_m)
-        sigma_m = given.height_sigma_m or min(_STATED_SHARE * baseline_m, _STATED_MAX_M)
-        return PathPrior("line_of_sight", given.height_m, sigma_m, True, baseline_m)
+        if stated == "sky" or _means_reflection(transmitter, frequency_hz):
+            sigma_m = transmitter.height_sigma_m or _STATED_REFLECTION_SHARE * transmitter.height_m
+            return PathPrior("sky", transmitter.height_m, sigma_m, True, baseline_m)
+        sigma_m = transmitter.height_sigma_m or min(_STATED_SHARE * baseline_m, _STATED_MAX_M)
+        return PathPrior("line_of_sight", transmitter.height_m, sigma_m, True, baseline_m)
     if (stated or _likely(frequency_hz, baseline_m)) == "sky":
         return PathPrior("sky", REFLECTION_M, REFLECTION_SIGMA_M, bool(stated), baseline_m)
     if stated != "ground" and (heights_m := _steep_heights_m(used, baseline_m)):
@@ -123,14 +133,14 @@ def path_prior(
 
 
 def _means_reflection(given: Transmitter, frequency_hz: float | None) -> bool:
-    """Whether a height without a propagation lies in the ionosphere, at a frequency that it reflects."""
+    """Return whether a height given without a propagation mode should be read as an ionospheric reflection."""
     reflected = frequency_hz is not None and 0 < frequency_hz <= SHORT_WAVE_HZ[1]
     return reflected and given.propagation is None and (given.height_m or 0.0) >= REFLECTION_RANGE_M[0]
 
 
 def _steep_heights_m(receivers: Sequence[Receiver], baseline_m: float) -> tuple[float, float] | None:
-    """The heights between which a transmitter among the receivers is expected; None if the network is flat."""
-    altitudes_m = [one.geolocation.altitude_m for one in receivers]
+    """Return the expected range of the transmitter's height, or None if the receiver network is flat."""
+    altitudes_m = [receiver.geolocation.altitude_m for receiver in receivers]
     # An unknown altitude passes for 0 only beside others that could be in the same hall.
     are_known = all(map(_has_altitude, receivers))
     if not any(altitudes_m) or (not are_known and max(map(abs, altitudes_m)) > _CEILING_M[1]):
@@ -142,18 +152,21 @@ def _steep_heights_m(receivers: Sequence[Receiver], baseline_m: float) -> tuple[
 
 
 def _likely(frequency_hz: float | None, baseline_m: float) -> Propagation:
-    """A sky wave, if no transmitter's ground wave could reach both of the receivers that are farthest apart."""
+    """Guess the propagation mode: sky wave if the signal is HF and the baseline too long for a ground wave."""
     if frequency_hz is None or not is_short_wave(frequency_hz):
         return "ground"
     return "sky" if baseline_m > 2 * _GROUND_WAVE_M / math.sqrt(frequency_hz / 1e6) else "ground"
 
 
 def _lowest_m(receivers: Sequence[Receiver]) -> float:
-    """Altitude of the lowest receiver that has one."""
+    """Return the lowest known receiver altitude, or 0 if none is known."""
     return min((receiver.geolocation.altitude_m for receiver in filter(_has_altitude, receivers)), default=0.0)
 
 
 def _has_altitude(receiver: Receiver) -> bool:
-    """On Earth, files write 0 for an unknown altitude. In local metres, a stated 0 is the floor."""
+    """Return whether a receiver's altitude is known.
+
+    With geographic coordinates, files use 0 for "unknown". With local coordinates, 0 is the floor.
+    """
     longitude, latitude, *stated = receiver.geolocation.coordinates
     return any(stated) or (bool(stated) and is_local(latitude, longitude))

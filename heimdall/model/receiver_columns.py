@@ -1,4 +1,4 @@
-"""The columns of a contract's `receiver_features` and `receiver_positions`: figures of each receiver. Pure."""
+"""Compute the per-receiver feature columns of a model's `receiver_features` and `receiver_positions` inputs."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -22,21 +22,24 @@ _DB_PER_KILO: Final = 30.0
 
 
 class ItemArrivals(NamedTuple):
-    """The columns of an item that need `timing`, and how they were measured; None if the job states them."""
+    """One item's time-of-arrival columns, and the measurement behind them (None if the job supplied the times)."""
 
     columns: Columns
     measurement: ArrivalMeasurement | None
 
 
 class GroupArrivals(NamedTuple):
-    """The same columns (B, R) for all items of a group, and each item's; None if the jobs state them."""
+    """The time-of-arrival columns (batch, receiver) of a group of items, and the measurement of each item.
+
+    `measured` is None if the jobs supplied their times of arrival.
+    """
 
     columns: Columns
     measured: list[ItemArrivals] | None
 
 
 class ReceiverColumns:
-    """Computes the columns of the receivers of a group's items, all at once."""
+    """Computes the per-receiver feature columns for a group of items."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
@@ -54,7 +57,7 @@ class ReceiverColumns:
         return receiver_features(capture.samples, self._rate(capture), self._spec)
 
     def arrivals(self, group: ItemGroup) -> GroupArrivals:
-        """Measure the times of arrival of each item, or take those that it states."""
+        """Return each item's times of arrival, either measured from its IQ or supplied by the job."""
         timing, channels = self._contract.timing, group.channels.tolist()
         assert timing is not None, "the contract has it where a column needs it"
         captures = [item.capture for item in group.items]
@@ -62,18 +65,20 @@ class ReceiverColumns:
             return GroupArrivals(stated_columns(group.items, channels, timing), None)
         jobs = [
             TimingJob(
-                iq if one.streamed is None else one.streamed.rows(channels),
-                self._rate(one),
-                [one.receivers[c] for c in channels],
-                one.center_frequency_hz,
-                one.transmitter,
-                one.windows,
+                iq if capture.streamed is None else capture.streamed.rows(channels),
+                self._rate(capture),
+                [capture.receivers[c] for c in channels],
+                capture.center_frequency_hz,
+                capture.transmitter,
+                capture.windows,
             )
-            for one, iq in zip(captures, group.samples, strict=True)
+            for capture, iq in zip(captures, group.samples, strict=True)
         ]
         measured = measure_arrivals(jobs, timing)
-        columns = {name: np.array([one.columns[name] for one in measured]) for name in measured[0].columns}
-        return GroupArrivals(columns, [ItemArrivals(one.columns, one) for one in measured])
+        columns = {
+            name: np.array([measurement.columns[name] for measurement in measured]) for name in measured[0].columns
+        }
+        return GroupArrivals(columns, [ItemArrivals(measurement.columns, measurement) for measurement in measured])
 
     def compute(self, name: str, group: ItemGroup, timed: Columns) -> NDArray[np.float64]:
         """Compute an input's columns for the items of a group, (B, R, columns).
@@ -96,21 +101,21 @@ class ReceiverColumns:
         # The formulas expect watts, but with the level dBm the samples are in milliwatts.
         too_much_db = _DB_PER_KILO if self._contract.level == "dbm" else 0.0
         return {
-            "snr_db": np.array([one.snr_db for one in measured]),
-            "psd_dbm_hz": np.array([one.psd_dbm_hz for one in measured]) - too_much_db,
-            "freq_offset_hz": np.array([one.freq_offset_hz for one in measured]),
-            "rssi_dbm": np.array([one.power_dbm for one in measured]) - too_much_db,
+            "snr_db": np.array([features.snr_db for features in measured]),
+            "psd_dbm_hz": np.array([features.psd_dbm_hz for features in measured]) - too_much_db,
+            "freq_offset_hz": np.array([features.freq_offset_hz for features in measured]),
+            "rssi_dbm": np.array([features.power_dbm for features in measured]) - too_much_db,
         }
 
     def _metadata_columns(self, group: ItemGroup) -> Columns:
-        """The columns that do not depend on the samples: (B, R), or (B, 1) if an item's receivers share a value."""
+        """Compute the columns that depend only on metadata. Their shape is (batch, receiver) or (batch, 1)."""
         channels, items = group.channels.tolist(), group.items
         # A point without an altitude gets 0.
         points = (item.capture.receivers[c].geolocation.coordinates for item in items for c in channels)
         places = np.fromiter(chain.from_iterable((*point, 0.0)[:3] for point in points), np.float64)
         longitude, latitude, altitude = places.reshape(len(items), -1, 3).transpose(2, 0, 1)
         common = [self._common_columns(item) for item in items]
-        shared = np.array([list(one.values()) for one in common]).T[:, :, np.newaxis]
+        shared = np.array([list(columns.values()) for columns in common]).T[:, :, np.newaxis]
         values = {"lat": latitude, "lon": longitude, "alt": altitude} | dict(zip(common[0], shared, strict=True))
         if items[0].rows.origin is None:
             return values
@@ -143,7 +148,7 @@ class ReceiverColumns:
 
 
 def _within_columns(items: Sequence[Item]) -> Columns:
-    """The columns (B, 1) of each job's `within`; zeros if it states none."""
+    """Return the (batch, 1) columns that describe each job's `within` circle. They are zero for jobs without one."""
     values = np.zeros((3, len(items), 1))
     for index, item in enumerate(items):
         if (within := item.capture.within) and (origin := item.rows.origin):

@@ -1,4 +1,4 @@
-"""Assign the receivers of a job to rows of the tensors, and group jobs that have the same rows. Pure."""
+"""Assign a job's receivers to rows of the input tensors, and group jobs with the same assignment."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -17,20 +17,20 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Within
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
-"""Returns those of the given channels that have no signal."""
+"""A callback that takes channel indices and returns the ones without a signal."""
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReceiverRows:
-    """The rows assigned to the receivers of a job.
+    """The assignment of a job's channels to rows of the tensors' receiver axis.
 
     Attributes:
-        channels: channel in each row of the receiver axis; -1 = empty.
-        ignored: receivers that are not used: (id, reason).
-        origin: (latitude, longitude) of the origin of relative positions, degrees; None for absolute ones.
-        silent: channels with a row but without a signal, if the contract distinguishes them.
+        channels: the channel index in each row, or -1 for an empty row.
+        ignored: the (id, reason) of each unused receiver.
+        origin: (latitude, longitude) in degrees of the origin for relative positions, or None if they are absolute.
+        silent: the channels that have a row but no signal, if the contract distinguishes them.
     """
 
     channels: tuple[int, ...]
@@ -40,17 +40,17 @@ class ReceiverRows:
 
     @property
     def occupied(self) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-        """The occupied rows, and the channel in each; read-only."""
+        """Two read-only arrays: the indices of the occupied rows, and the channel in each of them."""
         return _occupied(self.channels)
 
     def of(self, receivers: tuple[Receiver, ...]) -> tuple[Receiver, ...]:
-        """The job's receivers in the order of the occupied rows."""
+        """Return the job's receivers in the order of their tensor rows."""
         order = _order(self.channels, len(receivers))
         return receivers if order is None else tuple(receivers[channel] for channel in order)
 
     @property
     def used(self) -> tuple[int, ...]:
-        """Channels with a row that are not known to have no signal."""
+        """The channels that were given to the model, except those found to have no signal."""
         return _used(self.channels, self.silent)
 
     @property
@@ -60,14 +60,14 @@ class ReceiverRows:
 
 
 class RowAssigner:
-    """Assigns receivers to rows by the contract: to their slots, or the strongest in the order of their channels."""
+    """Assigns receivers to tensor rows: by id for a fixed network, or else in channel order, keeping the strongest."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
         self._needs_signals = contract.needs_signals
         self._rows = slot_rows(contract)
         self._assign_all = lru_cache(maxsize=256)(partial(self._assign, powers=_never_needed, silent=None))
-        """Cached rows of jobs whose receivers all have a row: in a fixed network, every job has the same."""
+        """Cached assignment for jobs in which every receiver gets a row. Jobs from a fixed network share one entry."""
 
     def assign(
         self,
@@ -112,7 +112,7 @@ class RowAssigner:
     def restore(
         self, receivers: tuple[Receiver, ...], n_channels: int, channels: Sequence[int], silent: tuple[int, ...] = ()
     ) -> ReceiverRows:
-        """Restore the rows of an identical earlier job without its samples."""
+        """Rebuild the row assignment of an identical earlier job from its channel list, without reading samples."""
         kept = set(channels)
         powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
         return self.assign(receivers, n_channels, lambda: powers, lambda _: silent)
@@ -150,15 +150,15 @@ class RowAssigner:
 
 
 def slot_rows(contract: ModelContract) -> dict[str, int]:
-    """The row of each receiver with a slot of its own; empty if the contract has no slots."""
+    """Map each receiver id of a fixed network to its tensor row. The map is empty if the model takes any receivers."""
     receivers = contract.receivers
     return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
 
 
 def centre_of(within: Within, receivers: Sequence[Receiver]) -> tuple[float, float]:
-    """Latitude and longitude of the middle of the circle in which a job expects its transmitter."""
+    """Return the (latitude, longitude) of a `within` circle's centre, which defaults to the receivers' centroid."""
     centre = within.centre
-    return (centre.latitude, centre.longitude) if centre else centroid([one.geolocation for one in receivers])
+    return (centre.latitude, centre.longitude) if centre else centroid([receiver.geolocation for receiver in receivers])
 
 
 def _never_needed() -> NDArray[np.float64]:
@@ -178,7 +178,7 @@ def _occupied(channels: tuple[int, ...]) -> tuple[NDArray[np.intp], NDArray[np.i
 
 @lru_cache(maxsize=1024)
 def _order(channels: tuple[int, ...], count: int) -> tuple[int, ...] | None:
-    """The channels of the occupied rows; None if these are all, in their own order."""
+    """Return the channels in row order, or None if all `count` channels are used in their original order."""
     order = _used(channels, ())
     return None if order == tuple(range(count)) else order
 
@@ -189,10 +189,10 @@ def _used(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]
 
 
 class Item(NamedTuple):
-    """A capture and the rows of its receivers.
+    """A decoded capture, with the assignment of its receivers to tensor rows.
 
     Attributes:
-        measured: figures of the receivers in the order of their rows, if assigning the rows needed them.
+        measured: the receivers' signal features in row order, if they were already needed for the assignment.
     """
 
     capture: IqCapture
@@ -201,13 +201,19 @@ class Item(NamedTuple):
 
     @property
     def layout(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Key that must be equal for items computed together: shape of the samples, and channel per row."""
+        """The shape of the samples and the row assignment. Only items with equal layouts are processed together."""
         return self.capture.samples.shape, self.rows.channels
 
 
 @dataclass(frozen=True)
 class ItemGroup:
-    """Items with equal layout: occupied rows, the channel of each, and each item's samples (R, N) in this order."""
+    """Items that share a sample shape and a row assignment, so that their features can be computed together.
+
+    Attributes:
+        rows: indices of the occupied tensor rows.
+        channels: the channel in each of those rows.
+        samples: each item's samples (R, N), in row order.
+    """
 
     items: Sequence[Item]
     rows: NDArray[np.intp]
@@ -220,15 +226,12 @@ class ItemGroup:
         return self.samples[0][np.newaxis] if len(self.samples) == 1 else np.array(self.samples)
 
     def silent_rows(self, item: Item) -> NDArray[np.intp]:
-        """Rows of an item's receivers that have no signal."""
+        """Return the tensor rows of an item's receivers that have no signal."""
         return self.rows[np.isin(self.channels, item.rows.silent)]
 
     @classmethod
     def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
-        """Combine items.
-
-        Args:
-            items: one or more.
+        """Build a group from one or more items with the same layout.
 
         Raises:
             ValueError: the items differ in layout or level.

@@ -28,7 +28,7 @@ _CUDA: Final = "CUDAExecutionProvider"
 _MAX_TEXT: Final = 600
 _SILENT: Final = 4  # Whatever fails is raised, too.
 _PLACE_IN_SOURCE: Final = re.compile(r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?")
-"""File and signature of the C++ function that failed. They are often longer than the reason, which follows them."""
+"""Matches the C++ file and function signature in an ONNX Runtime error, which often dwarf the actual reason."""
 _RUN_OPTIONS: Final[ContextVar[ort.RunOptions | None]] = ContextVar("run_options", default=None)
 
 ResultT = TypeVar("ResultT")
@@ -50,13 +50,13 @@ class SessionOptions:
 
 
 class Interrupter:
-    """Lets another thread stop the graphs that a piece of work runs. Other runs of the same session go on."""
+    """Lets another thread abort the ONNX runs of one task, without affecting other runs of the same session."""
 
     def __init__(self) -> None:
         self._options = ort.RunOptions()
 
     def call(self, work: Callable[[], ResultT]) -> ResultT:
-        """Do the work in this thread."""
+        """Call `work` in this thread, so that `interrupt` can abort the ONNX runs that it starts."""
         token = _RUN_OPTIONS.set(self._options)
         try:
             return work()
@@ -64,7 +64,7 @@ class Interrupter:
             _RUN_OPTIONS.reset(token)
 
     def interrupt(self) -> None:
-        """Make the work's runs fail from their next operator on. An operator that has begun is not stopped."""
+        """Abort the task's ONNX runs at their next operator. An operator that has already started will finish."""
         self._options.terminate = True
 
 
@@ -72,7 +72,7 @@ class OnnxSession:
     """A loaded graph. Thread-safe.
 
     Args:
-        path: of the verified file. Loading from bytes would block the caller ten times longer.
+        path: the verified model file. Loading from bytes instead would block the caller ten times longer.
 
     Raises:
         ModelRejected: the runtime cannot load it, or cannot start a configured provider.

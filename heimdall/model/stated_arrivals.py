@@ -1,4 +1,4 @@
-"""The columns of jobs that state their times of arrival, without the stamps that no position could explain. Pure."""
+"""Compute the feature columns of jobs that supply times of arrival, excluding physically impossible ones."""
 
 import math
 from collections import Counter
@@ -19,21 +19,27 @@ from heimdall.model.receiver_rows import Item
 
 _NAMES: Final = ("arrival_ns", "arrival_sigma_ns", "time_sigma_ns", "arrival_heard")
 STATED_DELAY: Final = "stated_delay_ns"
-"""A column beside the contract's: the delay for the result, also of a stamp that is left out."""
+"""Name of an extra column with each receiver's delay as reported in the result, even if it was excluded."""
 
 _NS_PER_M: Final = 1e9 / SPEED_IN_AIR_M_S
 _STAMP_SIGMAS: Final = 6.0
-"""A normal error exceeds this in 2 of 10⁹ pairs. Smaller faults are for the solver, which tests all stamps at once."""
+"""Margin, in standard deviations, before the difference of two timestamps counts as impossible.
+
+Gaussian noise exceeds it in 2 of 10⁹ pairs. Smaller errors are left to the solver, which tests all timestamps jointly.
+"""
 ECHO_NS: Final = 30e3
-"""A detour of 9 km, for a receiver that hears only a reflection; the search in IQ allows the same."""
+"""Largest multipath delay to allow for, which is a detour of 9 km. The lag search in IQ uses the same value."""
 SKY_WAVE_NS: Final = 5e6
-"""Two hops at a height of 375 km arrive at most this long after a ground wave."""
+"""Largest delay of a sky wave behind the ground wave: two hops at a height of 375 km."""
 _FLATTENING_ALLOWANCE: Final = 1.01
 """Arcs on the ellipsoid differ from those on a sphere by less than this factor."""
 
 
 def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timing) -> Columns:
-    """The columns (B, R) of jobs whose receivers have the same channels. No echo is known, so tilts are 0."""
+    """Return the (batch, receiver) timing columns for jobs that supply times of arrival.
+
+    All jobs must use the same channels. The spectral tilt is 0, since multipath cannot be measured without IQ.
+    """
     values = np.array([_figures(item, channels, timing) for item in items]).transpose(1, 0, 2)
     columns = dict(zip(_NAMES, values, strict=True))
     delay_ns, heard = columns["arrival_ns"], columns["arrival_heard"]
@@ -42,7 +48,7 @@ def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timin
 
 
 def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[float]]:
-    """The values of `_NAMES` for each receiver of one job."""
+    """Return one job's delays, arrival sigmas, clock sigmas and validity flags, each with one value per receiver."""
     capture = item.capture
     stated = capture.arrivals
     assert stated is not None, "items of one group have the same number of samples: all have IQ, or none"
@@ -52,14 +58,14 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     clock_ns = [clock_sigma_ns(receiver, timing) for receiver in receivers]
     heard = [1.0] * len(channels)
     apart_m = separations_m(receivers)
-    differences_m = map(abs, starmap(sub, combinations([one / _NS_PER_M for one in delay_ns], 2)))
+    differences_m = map(abs, starmap(sub, combinations([delay / _NS_PER_M for delay in delay_ns], 2)))
     if any(map(gt, differences_m, apart_m)):
         errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
         for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture)):
-            # A model that does not read `arrival_heard` sees a stamp that says nothing, as for IQ without the signal.
+            # A huge sigma makes the timestamp harmless even for a model that does not read `arrival_heard`.
             heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + ECHO_NS
     for site in shared_sites(receivers):
-        # They share their echoes, and often their clock: together they weigh as much as one.
+        # Co-located receivers share their multipath and often their clock, so together they weigh as one.
         widening = math.sqrt(max(sum(heard[index] for index in site), 1.0))
         for index in site:
             sigma_ns[index] *= widening
@@ -68,14 +74,14 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
 
 
 def _detour_ns(capture: IqCapture) -> float:
-    """How much longer than the direct path a signal's path may be."""
+    """Return the largest plausible delay relative to the direct path, due to multipath or a sky wave."""
     propagation = capture.transmitter.propagation if capture.transmitter else None
     may_reflect = propagation is None and 0 < (capture.center_frequency_hz or 0) <= SHORT_WAVE_HZ[1]
     return SKY_WAVE_NS if may_reflect or propagation == "sky" else ECHO_NS
 
 
 def greatest_difference_ns(chord_m: float, sigma_ns: float, detour_ns: float) -> float:
-    """The most by which the times of arrival at two receivers can differ.
+    """Return the largest physically possible difference between the times of arrival at two receivers.
 
     Args:
         chord_m: the straight distance between the receivers.
@@ -89,9 +95,9 @@ def greatest_difference_ns(chord_m: float, sigma_ns: float, detour_ns: float) ->
 def _impossible(
     delay_ns: Sequence[float], sigma_ns: Sequence[float], apart_m: Sequence[float], detour_ns: float
 ) -> set[int]:
-    """The receivers whose stamps contradict most of the others.
+    """Return the indices of the receivers whose timestamps conflict with most of the other timestamps.
 
-    Two stamps contradict each other if they differ by more than the signal needs from one receiver to the other.
+    Two timestamps conflict if they differ by more than the signal's travel time between the receivers, plus margins.
     """
     conflicts = []
     for (a, b), chord_m in zip(combinations(range(len(delay_ns)), 2), apart_m, strict=True):

@@ -1,1 +1,1 @@
-"""Receivers as their tables list them: with further names, a calibrated clock, and a frame of local metres."""
+"""Receiver tables, and the extra data that they can hold: aliases, clock calibration and local coordinates."""

@@ -1,4 +1,4 @@
-"""A receiver's calibrated clock: a straight line, and the curve of its wander. Pure. See docs/methods.md, "Clocks"."""
+"""The model of a calibrated receiver clock: offset, drift and wander. See docs/methods.md, "Clocks"."""
 
 import math
 from bisect import bisect_right
@@ -11,25 +11,25 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
 MOST_ERROR_NS: Final = 2.0**63
-"""Of a clock: 292 years, the range of a stamp."""
+"""The largest accepted clock error: 292 years, the range of a 64-bit nanosecond timestamp."""
 _MOST_PPM: Final = 500_000.0
-"""Of drift and mistuning. No oscillator is off by half, and at -1,000,000 ppm a clock would stand still."""
+"""The largest accepted drift or frequency error. No oscillator is 50 % off, and at -100 % a clock would stop."""
 _ADVICE: Final = "calibrate with references that are nearer in time, or with a greater --max-age"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Clock:
-    """A receiver's clock. Its stamp of the true time t is t + offset + drift·(t - epoch) + wander(t).
+    """A calibrated receiver clock. At the true time t, it reads t + offset + drift·(t - epoch) + wander(t).
 
     Attributes:
-        from_ns: the first true time for which this holds.
-        until_ns: the last.
-        frequency_ppm: by how much the receiver tunes too high; None if it was not measured.
-        scatter_ns: standard deviation of an arrival, for a job that states none.
-        curve: the wander, and how well the clock is known; None = it is straight and exact.
+        from_ns: the start of the period in which the calibration is valid, in true time.
+        until_ns: the end of that period.
+        frequency_ppm: the tuning error, positive if the receiver tunes too high, or None if it was not measured.
+        scatter_ns: the standard deviation of a time of arrival, for jobs that specify none.
+        curve: the wander and the uncertainty over time. If None, the linear model is taken as exact.
 
     Raises:
-        CaptureError: no clock has these values.
+        CaptureError: the values are implausible or inconsistent.
     """
 
     offset_ns: float
@@ -52,11 +52,11 @@ class Clock:
             raise CaptureError("clock_times_s ends before clock_until: calibrate again, with a greater --max-age")
 
     def error_ns(self, stamp_ns: float) -> float:
-        """Stamp minus true time."""
+        """Return the clock's error (timestamp minus true time) at a timestamp."""
         return self.at(stamp_ns)[0]
 
     def knots_ns(self, start_ns: int, duration_ns: int) -> list[float]:
-        """The stamps within a span at which the wander bends, counted from its start."""
+        """Return the breakpoints of the wander curve within a time span, as offsets from the span's start."""
         if self.curve is None:
             return []
         drift, times_s = self.drift_ppm * 1e-6, self.curve.times_s
@@ -66,7 +66,10 @@ class Clock:
         return [first_ns + time_s * per_s for time_s in times_s[begin:end]]
 
     def at(self, stamp_ns: float) -> tuple[float, float]:
-        """Stamp minus true time, and its standard deviation, which is not finite in a long gap between references."""
+        """Return the clock's error (timestamp minus true time) and its standard deviation at a timestamp.
+
+        The standard deviation is not finite in a long gap between reference transmissions.
+        """
         drift = self.drift_ppm * 1e-6
         line_ns = (self.offset_ns + drift * (stamp_ns - self.epoch_ns)) / (1 + drift)
         if self.curve is None:
@@ -75,7 +78,7 @@ class Clock:
         return line_ns + wander_ns / (1 + drift), sigma_ns
 
     def stated(self, receiver: Receiver, stamp_ns: float) -> dict[str, float]:
-        """A receiver's `time_error_ns` with this clock's error, and its `time_sigma_ns` with the uncertainty.
+        """Return a receiver's `time_error_ns` and `time_sigma_ns` with this clock's error and uncertainty added.
 
         Raises:
             CaptureError: the calibration does not hold at that time.
@@ -85,7 +88,7 @@ class Clock:
         error_ns, sigma_ns = self.at(stamp_ns)
         true_ns, whose = round(stamp_ns) - round(error_ns), f"the calibration of {receiver.id}"
         if (beyond_ns := max(self.from_ns - true_ns, true_ns - self.until_ns)) > 0:
-            first, last = (format_datetime_ns(one)[:19] for one in (self.from_ns, self.until_ns))
+            first, last = (format_datetime_ns(time_ns)[:19] for time_ns in (self.from_ns, self.until_ns))
             raise CaptureError(
                 f"{whose} holds from {first} to {last}, and this is {beyond_ns / NANOSECONDS:,.1f} s outside: {_ADVICE}"
             )
@@ -94,15 +97,18 @@ class Clock:
             raise CaptureError(f"{whose} has a long gap between references at {when}: {_ADVICE}")
         stated = {"time_error_ns": (receiver.time_error_ns or 0.0) + error_ns}
         if self.curve:
-            own_ns = self.scatter_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
-            stated["time_sigma_ns"] = math.hypot(own_ns, sigma_ns)
+            arrival_sigma_ns = self.scatter_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
+            stated["time_sigma_ns"] = math.hypot(arrival_sigma_ns, sigma_ns)
         return stated
 
     def stopped(self, stamp_ns: float) -> Self:
-        """The clock that keeps its error of this time: all that is left once the samples have been steadied."""
+        """Return this clock with its error frozen at a timestamp, for samples already compensated for drift."""
         curve = self.curve and replace(self.curve, wander_ns=(0.0,) * len(self.curve.times_s))
         return replace(self, offset_ns=self.error_ns(stamp_ns), drift_ppm=0.0, curve=curve)
 
 
 UNCALIBRATED: Final = Clock(offset_ns=0.0, drift_ppm=0.0, epoch_ns=0, from_ns=NANOSECONDS, until_ns=0)
-"""A clock that holds at no time. It keeps a receiver's row in a table whose rows stand for a file's channels."""
+"""A placeholder calibration that is never valid.
+
+It lets an uncalibrated receiver keep its row in a table whose rows correspond to a file's channels.
+"""

@@ -1,4 +1,7 @@
-"""The columns of calibrated clocks in a receivers' table. Format 1 has no `clock_format`, and no curves."""
+"""Read and write the clock calibration columns of a receiver table.
+
+Format 1 lacks the `clock_format` column and the wander curves.
+"""
 
 from typing import Final
 
@@ -18,7 +21,7 @@ CLOCK_COLUMNS: Final = ("clock_format", *_NUMBERS, *_TIMES, *_LISTS)
 
 
 def clock_in(row: TableRow) -> Clock | None:
-    """The clock of a row, if it has one.
+    """Parse the clock calibration in a table row. Return None if the row has no clock columns.
 
     Raises:
         CaptureError: its cells are not valid.
@@ -56,7 +59,7 @@ def _list(row: TableRow, name: str) -> tuple[float, ...]:
 
 
 def clock_cells(clock: Clock | None) -> dict[str, object]:
-    """The cells that `clock_in` reads."""
+    """Format a clock calibration as table cells, keyed by column name."""
     cells: dict[str, object] = dict.fromkeys(CLOCK_COLUMNS)
     if clock is None:
         return cells
@@ -67,14 +70,14 @@ def clock_cells(clock: Clock | None) -> dict[str, object]:
     if curve := clock.curve:
         lists = (
             map(str, curve.times_s),
-            (str(round(one, 3)) for one in curve.wander_ns),
-            (f"{one:.3g}" for one in curve.sigma_ns),
+            (str(round(wander, 3)) for wander in curve.wander_ns),
+            (f"{sigma:.3g}" for sigma in curve.sigma_ns),
         )
-        cells |= zip(_LISTS, (as_text(" ".join(one)) for one in lists), strict=True)
+        cells |= zip(_LISTS, (as_text(" ".join(values)) for values in lists), strict=True)
         cells["clock_format"] = _FORMAT
     return cells
 
 
 def as_text(cell: str) -> str:
-    """After a space, which reading drops, a spreadsheet does not take a cell for a formula."""
+    """Prefix a space if a spreadsheet would treat the cell as a formula. The table reader strips it again."""
     return f" {cell}" if cell.startswith(("=", "+", "-", "@")) else cell

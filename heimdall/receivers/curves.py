@@ -1,4 +1,4 @@
-"""A clock's wander and its sigma as points that are joined by straight lines, and as few of them as will do. Pure."""
+"""Compact piecewise-linear curves of a clock's wander and its uncertainty."""
 
 from bisect import bisect_right
 from dataclasses import dataclass
@@ -10,19 +10,22 @@ from numpy.typing import NDArray
 from heimdall.errors import CaptureError
 
 _TOLERANCE: Final = 0.05
-"""By how much of a job's sigma the lines may miss the wander or its sigma. It changes a variance by a tenth at most."""
+"""Allowed error of a simplified curve, as a fraction of the total timing sigma. A variance changes by ≤ 10 %."""
 _GROWTH: Final = 2**0.5
-"""Of the distances of samples from a knot. A line between two such samples misses a sigma ∝ t^1.5 by 1 %."""
+"""Ratio between the distances of successive sample times from a knot.
+
+With this spacing, linear interpolation of a sigma ∝ t^1.5 is accurate to 1 %.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """What a straight line leaves of a clock.
+    """A clock's deviation from its linear model, as a piecewise-linear function of time.
 
     Attributes:
-        times_s: ascending, by the clock's line, after the first time for which the calibration holds.
-        wander_ns: to be added to the line.
-        sigma_ns: standard deviation of that sum; infinite where the calibration does not hold.
+        times_s: ascending times since the start of the calibration's validity, according to the linear model.
+        wander_ns: the deviation, which is added to the linear model's error.
+        sigma_ns: the standard deviation of the total error. It is infinite where the calibration is not valid.
     """
 
     times_s: tuple[float, ...]
@@ -44,7 +47,10 @@ class Curve:
         sigma_ns: NDArray[np.float64],
         least_ns: float,
     ) -> Self:
-        """The curve through few of these samples, within a small part of a job's sigma, which includes `least_ns`."""
+        """Simplify densely sampled wander and sigma to a curve with few points (Douglas-Peucker).
+
+        The error is at most `_TOLERANCE` times the total timing sigma, hypot(least_ns, sigma_ns).
+        """
         holds = np.isfinite(sigma_ns)
         kept = np.zeros(len(times_s), bool)
         edges = np.flatnonzero(holds[1:] != holds[:-1])
@@ -52,15 +58,15 @@ class Curve:
         tolerance_ns = _TOLERANCE * np.hypot(least_ns, sigma_ns)
         series = wander_ns, np.hypot(least_ns, np.where(holds, sigma_ns, 0))
         while True:  # Douglas and Peucker's rule: split each line at the sample that it misses most.
-            missed_ns = [np.abs(one - np.interp(times_s, times_s[kept], one[kept])) for one in series]
+            missed_ns = [np.abs(values - np.interp(times_s, times_s[kept], values[kept])) for values in series]
             misses = np.maximum(*missed_ns) / tolerance_ns
             worst = np.maximum.reduceat(misses, np.flatnonzero(kept))[np.cumsum(kept) - 1]
             if not (splits := (misses > 1) & (misses == worst)).any():
-                return cls(*(tuple(one[kept].tolist()) for one in (times_s, wander_ns, sigma_ns)))
+                return cls(*(tuple(values[kept].tolist()) for values in (times_s, wander_ns, sigma_ns)))
             kept |= splits
 
     def at(self, time_s: float) -> tuple[float, float]:
-        """Wander and sigma at a time; beyond the ends, those of the end."""
+        """Interpolate the wander and its sigma at a time. Outside the curve, return the values at the nearer end."""
         late = min(max(bisect_right(self.times_s, time_s), 1), len(self.times_s) - 1)
         early = late - 1
         part = min(max((time_s - self.times_s[early]) / (self.times_s[late] - self.times_s[early]), 0.0), 1.0)
@@ -69,7 +75,7 @@ class Curve:
 
 
 def sample_times(knots_s: NDArray[np.float64], nearest_s: float, reach_s: float) -> NDArray[np.float64]:
-    """Times at which to sample a curve: densely at the knots, and ever more sparsely between and beyond them."""
+    """Return times at which to sample a curve: dense near the knots, and geometrically sparser away from them."""
     halves_s = np.concatenate([[reach_s], np.diff(knots_s) / 2, [reach_s]])
     samples = [knots_s, knots_s[:-1] + halves_s[1:-1], knots_s[[0, -1]] + [-reach_s, reach_s]]
     distance_s = nearest_s

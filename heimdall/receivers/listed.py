@@ -1,4 +1,4 @@
-"""A receiver with what only its table knows. That travels with it to where it is needed, and is never sent."""
+"""Receivers that carry extra data from their table. That data stays in the client and is never serialised."""
 
 import math
 from collections.abc import Generator, Iterable
@@ -16,13 +16,13 @@ from heimdall.wire.validation import explain
 
 
 class ListedReceiver(Receiver):
-    """A receiver of a table.
+    """A receiver with the extra data from its row in a receiver table.
 
     Attributes:
-        aliases: further names, which match files and arrivals.
-        position_sigma_m: standard deviation of a position that is known only by its locator.
-        frame: of a position in local metres.
-        clock: calibrated, and not yet applied; see `Capture.corrected`.
+        aliases: alternative names by which file names and arrival tables may refer to the receiver.
+        position_sigma_m: the position's standard deviation, if it was given only as a Maidenhead locator.
+        frame: the local coordinate frame, if the position was given in metres.
+        clock: a clock calibration that has not been applied yet. See `Capture.corrected`.
     """
 
     aliases: tuple[str, ...] = Field((), exclude=True)
@@ -31,11 +31,11 @@ class ListedReceiver(Receiver):
     clock: Clock | None = Field(None, exclude=True, repr=False)
 
     def __iter__(self) -> Generator[tuple[str, Any]]:
-        """The fields of the wire, so that `Arrival(**dict(receiver), …)` takes any receiver."""
+        """Iterate over only the base `Receiver` fields, so that `Arrival(**dict(receiver), …)` works."""
         return ((name, getattr(self, name)) for name in Receiver.model_fields)
 
     def with_time_sigma(self, sigma_ns: float | None) -> Self:
-        """Includes the position's error, since a misplaced antenna shifts arrivals as a wrong clock does."""
+        """Apply a default clock sigma, widened by the position uncertainty, which also shifts the arrivals."""
         position_ns = self.position_sigma_m / SPEED_IN_AIR_M_S * NANOSECONDS
         return super().with_time_sigma(None if sigma_ns is None else math.hypot(sigma_ns, position_ns))
 
@@ -50,16 +50,16 @@ def receiver(  # noqa: PLR0913 - the properties of a receiver
     time_sigma_ns: float | None = None,
     full_scale_dbm: float | None = None,
 ) -> Receiver:
-    """Describe a receiver.
+    """Create a `Receiver` from its name and position.
 
     Args:
         name: the receiver's id, as the model knows it.
-        latitude: of the antenna, degrees north, WGS84.
-        longitude: of the antenna, degrees east.
-        altitude_m: metres above the ellipsoid.
-        time_error_ns: known clock error, nanoseconds: true time = stamp - error; positive if stamps are late.
-        time_sigma_ns: standard deviation of the remaining clock error, nanoseconds.
-        full_scale_dbm: power at the antenna of a full-scale tone, dBm.
+        latitude: the antenna's WGS84 latitude, in degrees north.
+        longitude: the antenna's WGS84 longitude, in degrees east.
+        altitude_m: the antenna's height above the ellipsoid, in metres.
+        time_error_ns: the known clock error in nanoseconds, such that true time = timestamp - error.
+        time_sigma_ns: the standard deviation of the remaining clock error, in nanoseconds.
+        full_scale_dbm: the power at the antenna that produces a full-scale tone, in dBm.
 
     Raises:
         CaptureError: the position does not exist on Earth, or the name is not valid.
@@ -79,24 +79,24 @@ def receiver(  # noqa: PLR0913 - the properties of a receiver
         ) from None
 
 
-def listed(one: Receiver, **known: Any) -> Receiver:
-    """The receiver with these fields of `ListedReceiver`; a plain one if its table adds nothing."""
-    fields = {name: value for name, value in (vars(one) | known).items() if value or name in Receiver.model_fields}
+def listed(receiver: Receiver, **known: Any) -> Receiver:
+    """Return a copy of a receiver with the given fields. It is a `ListedReceiver` only if it has table data."""
+    fields = {name: value for name, value in (vars(receiver) | known).items() if value or name in Receiver.model_fields}
     return (Receiver if fields.keys() == Receiver.model_fields.keys() else ListedReceiver).model_construct(**fields)
 
 
-def names_of(one: Receiver) -> tuple[str, ...]:
-    """A receiver's id, then its further names."""
-    return (one.id, *one.aliases) if isinstance(one, ListedReceiver) else (one.id,)
+def names_of(receiver: Receiver) -> tuple[str, ...]:
+    """Return a receiver's id, followed by its aliases."""
+    return (receiver.id, *receiver.aliases) if isinstance(receiver, ListedReceiver) else (receiver.id,)
 
 
-def clock_of(one: Receiver) -> Clock | None:
-    """A receiver's calibrated clock, unless that has been applied."""
-    if type(one) is Receiver:  # The usual case, for which pydantic's `isinstance` is slow.
+def clock_of(receiver: Receiver) -> Clock | None:
+    """Return a receiver's clock calibration, or None if it has none or it has already been applied."""
+    if type(receiver) is Receiver:  # The usual case, for which pydantic's `isinstance` is slow.
         return None
-    return one.clock if isinstance(one, ListedReceiver) else None
+    return receiver.clock if isinstance(receiver, ListedReceiver) else None
 
 
 def frame_of(receivers: Iterable[Receiver]) -> LocalFrame | None:
-    """The frame of receivers whose table has local metres; None for others."""
-    return next((one.frame for one in receivers if isinstance(one, ListedReceiver)), None)
+    """Return the receivers' local coordinate frame, or None if their positions are geographic."""
+    return next((entry.frame for entry in receivers if isinstance(entry, ListedReceiver)), None)

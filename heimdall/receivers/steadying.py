@@ -1,4 +1,4 @@
-"""Take out of samples what their receivers' calibrated clocks did while they were recorded. Pure."""
+"""Compensate samples for calibrated clock drift and frequency offset."""
 
 import math
 from collections.abc import Sequence
@@ -13,25 +13,28 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 _NEGLIGIBLE_SIGMAS: Final = 0.3
-"""A clock that stays so near its error of the middle adds at most 9 % to the variance of a burst at either end."""
+"""Largest clock drift within a recording that is left uncompensated, as a fraction of the timing sigma.
+
+It adds at most 9 % to the variance of a burst at either end of the recording.
+"""
 _NEGLIGIBLE_SAMPLES: Final = 0.125
-"""With a wide sigma, this is the limit: more would smear the peak of the correlation."""
+"""Largest clock drift, in samples, that is left uncompensated. More would smear the correlation peak."""
 
 
 def oscillators_of(
     receivers: Sequence[Receiver], middle_ns: int, length: int, rate_hz: float, center_frequency_hz: float | None
 ) -> tuple[list[Oscillator], list[Receiver]]:
-    """What to take out of each receiver's samples, and the receivers with what is then left of their clocks."""
+    """Return each receiver's drift and frequency correction, and the receivers with their residual clocks."""
     duration_ns = round(length / rate_hz * NANOSECONDS)
     start_ns, oscillators, steadied = middle_ns - duration_ns // 2, [], []
-    for one in receivers:
-        oscillator, clock = Oscillator(), clock_of(one)
+    for receiver in receivers:
+        oscillator, clock = Oscillator(), clock_of(receiver)
         if clock is not None:
             # Between its knots, a clock is straight.
             since_ns = np.array([0, duration_ns // 2, duration_ns, *clock.knots_ns(start_ns, duration_ns)]).round()
             since_ns = np.unique(since_ns).astype(np.int64)
             late_ns = np.array([clock.error_ns(start_ns + at) for at in since_ns.tolist()]) - clock.error_ns(middle_ns)
-            sigma_ns = one.time_sigma_ns or clock.scatter_ns or math.inf
+            sigma_ns = receiver.time_sigma_ns or clock.scatter_ns or math.inf
             if np.abs(late_ns).max() > min(_NEGLIGIBLE_SIGMAS * sigma_ns, _NEGLIGIBLE_SAMPLES * NANOSECONDS / rate_hz):
                 at, late = (np.array([since_ns - late_ns, late_ns]) * rate_hz / NANOSECONDS).tolist()
                 oscillator = Oscillator(tuple(at), tuple(late))
@@ -39,5 +42,5 @@ def oscillators_of(
             tuning_hz = 1e-6 * (clock.frequency_ppm or 0.0) * (center_frequency_hz or 0.0)
             oscillator, clock = oscillator._replace(tuning_hz=tuning_hz), replace(clock, frequency_ppm=None)
         oscillators.append(oscillator)
-        steadied.append(listed(one, clock=clock))
+        steadied.append(listed(receiver, clock=clock))
     return oscillators, steadied

@@ -52,9 +52,9 @@ RECEIVER_COLUMNS: Final = {
     **dict.fromkeys(("locator", "maidenhead", "grid", "gridsquare", "grid_square", "qth_locator"), "locator"),
     **{name: name for name in (*_LOCAL, *_STATED, *CLOCK_COLUMNS)},
 }
-"""Accepted column name → field."""
+"""Maps each accepted column name to the receiver field that it sets."""
 _ONLY_IN_TABLES: Final = ("altitude_m", *CLOCK_COLUMNS)
-"""In GeoJSON, the altitude is the third coordinate."""
+"""Fields that a CSV table can set but GeoJSON properties cannot. GeoJSON has the altitude as a coordinate."""
 _NEEDED: Final = ("name", "latitude", "longitude")
 
 
@@ -62,8 +62,8 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     """Read receivers from GeoJSON or a CSV table.
 
     A GeoJSON feature's id is its `id`, or its property `id` or `name`. Its properties `time_error_ns`, `time_sigma_ns`
-    and `full_scale_dbm` are used too. The receivers carry a table's calibrated clocks and local metres with them, and
-    both apply wherever they are located.
+    and `full_scale_dbm` are used too. If a CSV table has clock calibration or local coordinates, the returned receivers
+    carry them, and they are applied to every job that uses these receivers.
 
     Raises:
         CaptureError: the file is missing or has another format; the message names the feature or the line.
@@ -71,16 +71,16 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     where = f"--receivers {path}"
     text = read_text(Path(path), where)
     if text.lstrip()[:1] in {"{", "["}:
-        found = tuple(_features(parse_json(text.encode(), where), where))
+        receivers = tuple(_features(parse_json(text.encode(), where), where))
     else:
-        found = _of_table(_with_unique_serials(list(read_table(text, where, RECEIVER_COLUMNS, _NEEDED))), where)
-    if not found:
+        receivers = _of_table(_with_unique_serials(list(read_table(text, where, RECEIVER_COLUMNS, _NEEDED))), where)
+    if not receivers:
         raise CaptureError(f"{where}: it contains no receivers")
-    return found
+    return receivers
 
 
 def read_clocks(path: Path) -> dict[str, Clock]:
-    """The clocks in a receivers' table under each name of their receivers, which need no positions.
+    """Read the clock calibrations in a receiver table, keyed by receiver id and alias. Positions are not required.
 
     Raises:
         CaptureError: the file cannot be read, or a clock's cells are not valid.
@@ -94,8 +94,8 @@ def read_clocks(path: Path) -> dict[str, Clock]:
 
 
 def receivers_table(receivers: Sequence[Receiver], clocks: Mapping[str, Clock]) -> str:
-    """A receivers' table (CSV) with the columns of the clocks."""
-    rows = [_receiver_cells(one) | clock_cells(clocks.get(one.id)) for one in receivers]
+    """Format receivers and their clock calibrations as a CSV table."""
+    rows = [_receiver_cells(entry) | clock_cells(clocks.get(entry.id)) for entry in receivers]
     columns = [name for name in rows[0] if any(row[name] is not None for row in rows)]
     text = io.StringIO()
     writer = csv.DictWriter(text, columns, extrasaction="ignore", lineterminator="\n")
@@ -104,21 +104,21 @@ def receivers_table(receivers: Sequence[Receiver], clocks: Mapping[str, Clock]) 
     return text.getvalue()
 
 
-def _receiver_cells(one: Receiver) -> dict[str, object]:
-    names = [as_text(name) for name in names_of(one)]
+def _receiver_cells(receiver: Receiver) -> dict[str, object]:
+    names = [as_text(name) for name in names_of(receiver)]
     return {
         "id": names[0],
-        "name": names[1] if names[1:] else None,
-        **position_cells(one),
-        **{name: getattr(one, name) for name in _STATED},
+        "name": names[1] if len(names) > 1 else None,
+        **position_cells(receiver),
+        **{name: getattr(receiver, name) for name in _STATED},
     }
 
 
-def position_cells(one: Receiver) -> dict[str, float | None]:
-    """The cells that state a receiver's position in a table, in local metres if it was read in those."""
-    longitude, latitude, *altitude = one.geolocation.coordinates
+def position_cells(receiver: Receiver) -> dict[str, float | None]:
+    """Return a receiver's position as table cells, in local metres if it was read that way."""
+    longitude, latitude, *altitude = receiver.geolocation.coordinates
     height_m = altitude[0] if altitude else None
-    if frame := frame_of([one]):
+    if frame := frame_of([receiver]):
         # To a micrometre, which drops the last digits' noise from the way through degrees.
         x_m, y_m = (round(metres, 6) for metres in frame.metres(latitude, longitude))
         return {"x_m": x_m, "y_m": y_m, "z_m": height_m}
@@ -131,7 +131,9 @@ def _features(document: Any, where: str) -> Iterator[Receiver]:
         raise CaptureError(f"{where}: it must be a GeoJSON FeatureCollection with at least one Point")
     for index, feature in enumerate(features):
         yield _feature(feature, f"{where}: features[{index}]")
-    stated = (key for one in features for key, value in (one.get("properties") or {}).items() if value is not None)
+    stated = (
+        key for feature in features for key, value in (feature.get("properties") or {}).items() if value is not None
+    )
     if ignored := dict.fromkeys(key for key in stated if RECEIVER_COLUMNS.get(key.lower()) in _ONLY_IN_TABLES):
         logger.warning("%s: properties ignored: %s; only a CSV table can state them", where, ", ".join(ignored))
 
@@ -141,21 +143,21 @@ def _feature(feature: Any, where: str) -> Receiver:
     if not isinstance(properties, dict):
         raise CaptureError(f"{where}: it must be a GeoJSON Feature, and its properties an object")
     stated = (feature.get("id"), *(properties.get(key) for key in ("id", "name", "Name", "NAME")))
-    names = [str(one) for one in stated if isinstance(one, str | int)]
+    names = [str(value) for value in stated if isinstance(value, str | int)]
     if not names:
         raise CaptureError(f"{where}: give it an `id`, or a property `id` or `name`")
     place = read_place(feature.get("geometry"), f"{where}: geometry")
     for note in place.notes:
         logger.info("%s", note)
     try:
-        found = Receiver(id=names[0], geolocation=place.point, **{one: properties.get(one) for one in _STATED})
+        parsed = Receiver(id=names[0], geolocation=place.point, **{field: properties.get(field) for field in _STATED})
     except ValidationError as error:
         raise CaptureError(f"{where}: {explain(error)}") from None
-    return listed(found, aliases=tuple(name for name in names if name != found.id))
+    return listed(parsed, aliases=tuple(name for name in names if name != parsed.id))
 
 
 def _with_unique_serials(rows: list[TableRow]) -> list[TableRow]:
-    """Drop the serial numbers beside a name that could mean another receiver too; cheap dongles all have the same."""
+    """Drop ambiguous serial numbers from rows that have another name. Cheap dongles often share one serial."""
     owners = Counter(name for row in rows for name in set(map(words_of, _names(row))))
     kept = []
     for row in rows:
@@ -170,14 +172,17 @@ def _without(row: TableRow, fields: Collection[str]) -> TableRow:
 
 
 def _of_table(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
-    """Tables have been valid with anything in columns of cm or mm, so these never fail one that can do without."""
+    """Convert table rows to receivers. If that fails, try again without the columns in cm and mm.
+
+    Earlier releases ignored those columns, so existing tables may have anything in them.
+    """
     try:
         return _rows(rows, where)
     except CaptureError as error:
         with suppress(CaptureError):
-            found = _rows([_without(row, row.units) for row in rows], where)
+            receivers = _rows([_without(row, row.units) for row in rows], where)
             logger.warning("%s; the columns in cm and mm are ignored", error)
-            return found
+            return receivers
         raise
 
 
@@ -188,22 +193,25 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
             row.require(_LOCAL[:2])
         x_m, y_m = zip(*(row.numbers(_LOCAL[:2]).values() for row in rows), strict=True)
         frame = LocalFrame.around(x_m, y_m)
-    found = tuple(_row(row, frame) for row in rows)
-    if coarse := {
-        one.id: one.position_sigma_m for one in found if isinstance(one, ListedReceiver) and one.position_sigma_m
-    }:
+    receivers = tuple(_row(row, frame) for row in rows)
+    coarse = {
+        entry.id: entry.position_sigma_m
+        for entry in receivers
+        if isinstance(entry, ListedReceiver) and entry.position_sigma_m
+    }
+    if coarse:
         logger.warning(
             "%s: only a locator places %s: the error of up to %.0f m (one sigma) counts as one of the clock",
             where,
             ", ".join(coarse),
             max(coarse.values()),
         )
-    return found
+    return receivers
 
 
 def _names(row: TableRow) -> list[str]:
     fields = (field for field in row.cells if field.startswith("name"))
-    return [row.cells[field] for field in sorted(fields, key=lambda one: ("serial" in one, "callsign" in one))]
+    return [row.cells[field] for field in sorted(fields, key=lambda key: ("serial" in key, "callsign" in key))]
 
 
 def _row(row: TableRow, frame: LocalFrame | None) -> Receiver:
@@ -211,15 +219,15 @@ def _row(row: TableRow, frame: LocalFrame | None) -> Receiver:
         row.require(["name"])
     (name, *others), (numbers, known) = _names(row), _position(row, frame)
     try:
-        found = receiver(name, **numbers)
+        parsed = receiver(name, **numbers)
     except CaptureError as error:
         raise CaptureError(f"{row.where}: {error}") from None
     known |= {"aliases": tuple(other for other in others if other != name), "clock": clock_in(row)}
-    return listed(found, **known, time_sigma_ns=None).with_time_sigma(found.time_sigma_ns)
+    return listed(parsed, **known, time_sigma_ns=None).with_time_sigma(parsed.time_sigma_ns)
 
 
 def _position(row: TableRow, frame: LocalFrame | None) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The numbers of a row, with its position in degrees, and what a `ListedReceiver` keeps of that position."""
+    """Return a row's numeric fields, with the position in degrees, and its local frame or position sigma."""
     if frame is not None:
         numbers = row.numbers((*_LOCAL, "altitude_m", *_STATED))
         numbers["latitude"], numbers["longitude"] = frame.degrees(numbers.pop("x_m"), numbers.pop("y_m"))

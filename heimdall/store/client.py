@@ -1,4 +1,4 @@
-"""One interface to redis-py's clients for a single Redis, for Sentinel and for Cluster, with a time limit per call."""
+"""A uniform interface to redis-py's standalone, Sentinel and Cluster clients, with a timeout on every call."""
 
 import asyncio
 from collections.abc import Awaitable, Sequence
@@ -20,17 +20,20 @@ from heimdall.wire.urls import RedisAddress, redis_address
 
 Word = bytes | str | int | float
 FAILURES: Final = (RedisError, OSError, TimeoutError)
-"""What a call raises if Redis does not answer, or refuses."""
+"""The exceptions that a call raises if Redis does not respond or rejects it."""
 _IGNORED: Final = ("decode_responses", "encoding", "legacy_responses", "timeout")
-"""URL parameters without effect: replies must keep their form, and no call waits for a free connection."""
+"""URL parameters that are ignored, because they would change the reply format or only apply to a blocking pool."""
 _MAX_CONNECTIONS: Final = 10_000
-"""Redis's own default limit. With redis-py's, the 101st concurrent call would fail."""
+"""Connection pool size, equal to Redis's default client limit. redis-py's default would fail the 101st call."""
 _NODE_TIME: Final = 0.4
-"""Fraction of the time limit for one Sentinel or cluster node, so that a silent one leaves time to ask another."""
+"""Fraction of the timeout allowed for one Sentinel or cluster node, which leaves time to try another."""
 _SENTINEL_POLL_S: Final = 0.25
-"""Adds to the second that a Sentinel needs to notice a promotion. A planned failover loses the writes of both."""
+"""Seconds between queries to the Sentinels for the current primary.
+
+A planned failover loses the writes of this interval, plus the second that a Sentinel needs to notice the promotion.
+"""
 _PROBED_KEYS: Final = 2000
-"""So many keys miss a primary with 1 % of the slots with a probability of 2e-9."""
+"""Number of keys tried to find one on each cluster primary. A node with 1 % of the slots is missed with p = 2e-9."""
 # ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
 # set.
 _SET_NEW: Final = """
@@ -43,7 +46,9 @@ return before
 
 
 def connect(url: str, timeout: float) -> "RedisClient":
-    """Make a client whose calls end within `timeout` seconds, or the URL's `socket_timeout`. It connects on first use.
+    """Create a Redis client, which connects on first use.
+
+    Each call times out after `timeout` seconds, unless the URL sets `socket_timeout`.
 
     Raises:
         ValueError: the URL or one of its parameters is not valid.
@@ -69,7 +74,7 @@ def connect(url: str, timeout: float) -> "RedisClient":
 
 
 class RedisClient:
-    """The client of a single Redis. Made by `connect`. Calls raise `FAILURES`, and may be cancelled."""
+    """A client for a standalone Redis, created by `connect`. Calls can be cancelled, and raise one of `FAILURES`."""
 
     def __init__(self, address: RedisAddress, options: dict[str, Any], timeout_s: float) -> None:
         self.kind = address.kind
@@ -86,18 +91,18 @@ class RedisClient:
         return [await self.execute(*words)]
 
     async def key_on_each_primary(self, prefix: str) -> list[str]:
-        """Names for test keys that together reach every primary."""
+        """Return key names with this prefix, such that every primary is responsible for at least one."""
         return [f"{prefix}0", f"{prefix}1"]  # Keys of two slots reveal a cluster behind the URL of a single Redis.
 
     async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:
-        """The value of each key; None if it is missing or not a string."""
+        """Return the value of each key, or None where the key is missing or not a string."""
         return list(await self.execute("MGET", *keys))
 
     async def set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
-        """Set keys unless they exist. An entry has key, value, and lifetime in seconds.
+        """Set each key unless it already exists. Each entry is (key, value, TTL in seconds).
 
         Returns:
-            For each entry None if it was set, the value that it had already, or Redis's refusal.
+            For each entry: None if the key was set, its existing value if it had one, or the error from Redis.
         """
         # One script, because parsing a reply for each key takes longer than Redis needs to set it.
         arguments = [word for entry in entries for word in entry[1:]]
@@ -123,7 +128,7 @@ class RedisClient:
             return await self.execute(*words)
 
     async def rediscover(self) -> None:
-        """Look for the primary again after a failure: idle connections may lead to what has become a replica."""
+        """Close idle connections after a failure, since they may lead to a former primary that is now a replica."""
         await self._call(self._redis.connection_pool.disconnect(inuse_connections=False))
 
     async def close(self) -> None:
@@ -135,7 +140,7 @@ class RedisClient:
         return _checked(Redis.from_pool(ConnectionPool(**options)))
 
     def _call(self, call: Awaitable[Any]) -> Awaitable[Any]:
-        """Every command passes through here, so that subclasses can add to it."""
+        """Apply the timeout to a call. Subclasses override this hook, through which every command passes."""
         return self._limited(call)
 
     async def _limited(self, call: Awaitable[Any]) -> Any:
@@ -155,7 +160,7 @@ class RedisClient:
 
 
 class _SentinelClient(RedisClient):
-    """The client of the primary that Sentinels name. From its first call until `close`, it follows failovers."""
+    """A client that finds the primary through Sentinel, and follows failovers from its first call until `close`."""
 
     _following: asyncio.Task[None] | None = None
 
@@ -192,7 +197,7 @@ class _SentinelClient(RedisClient):
         return self._limited(call)
 
     async def _follow_primary(self) -> None:
-        """Leave a primary that was replaced. redis-py asks the Sentinels only when it connects.
+        """Poll the Sentinels, and disconnect when the primary changes. redis-py only asks them when connecting.
 
         After a planned failover, the old primary accepts writes for another ten seconds, and then discards them.
         """
@@ -207,7 +212,7 @@ class _SentinelClient(RedisClient):
 
 
 class _ClusterClient(RedisClient):
-    """The client of a Redis Cluster, where one command cannot have keys of several slots."""
+    """A client for Redis Cluster, where all keys of one command must be in the same hash slot."""
 
     async def on_primaries(self, *words: Word) -> list[Any]:
         await self._call(self._redis.initialize())
@@ -257,7 +262,10 @@ class _ClusterClient(RedisClient):
 
 
 async def _replies(pipeline: Any, returned: tuple[type[Exception], ...] = ()) -> list[Any]:
-    """Run a pipeline, and raise its first error that is not to be `returned`. redis-py would quote the values."""
+    """Run a pipeline and return its replies. Raise the first error whose type is not in `returned`.
+
+    redis-py's own `raise_on_error` is avoided because its message quotes the stored values.
+    """
     replies: list[Any] = await pipeline.execute(raise_on_error=False)
     for reply in replies:
         if isinstance(reply, Exception) and not isinstance(reply, returned):
@@ -272,7 +280,7 @@ def _checked(client: Any) -> Any:
 
 
 def _for_any_node(options: dict[str, Any]) -> dict[str, Any]:
-    """The options of the URL's first node, without its address."""
+    """Return the connection options without the host and port, so that they apply to every node."""
     if "connection_class" not in options and any(name.startswith("ssl") for name in options):
         raise ValueError("ssl parameters have no effect without TLS: the scheme must start with rediss+")
     common = {name: value for name, value in options.items() if name not in ("host", "port", "connection_class")}

@@ -6,16 +6,16 @@ from redis.exceptions import AuthenticationError, RedisError
 
 
 class Sentinels(Sentinel):
-    """Names a new primary as soon as it is promoted, and explains why none is found.
+    """A Sentinel client that sees a new primary as soon as it is promoted, and reports why discovery failed.
 
     redis-py reads `SENTINEL MASTERS`, which names the old primary until all replicas have been reconfigured.
     """
 
     async def discover_master(self, service_name: str) -> tuple[str, int]:
-        """Host and port of the primary, according to the first Sentinel that knows the service.
+        """Return the primary's host and port, according to the first Sentinel that knows the service.
 
         Raises:
-            MasterNotFoundError: none does; the message has the reason of each.
+            MasterNotFoundError: no Sentinel knows it. The message gives the reason for each Sentinel.
         """
         reasons: list[str] = []
         cause: RedisError | None = None
@@ -38,7 +38,7 @@ class Sentinels(Sentinel):
         raise MasterNotFoundError(f"no Sentinel names the primary of {service_name!r} ({listed})") from cause
 
     def rotate(self) -> None:
-        """Ask another Sentinel first. One that is cut off from the others keeps naming a dead primary."""
+        """Move the first Sentinel to the end of the list. A partitioned Sentinel keeps reporting a dead primary."""
         self._ask_last(self.sentinels[0])
 
     def _ask_last(self, sentinel: Redis) -> None:

@@ -1,1 +1,1 @@
-"""Text as people and their programs write it: documents, tables and times."""
+"""Tolerant parsers for JSON documents, CSV tables and timestamps."""

@@ -1,4 +1,4 @@
-"""Read text, JSON and GeoJSON as real programs write them: with a byte order mark, NaN or foreign members."""
+"""Read text, JSON and GeoJSON leniently, accepting byte order marks, NaN and unknown fields."""
 
 import json
 import math
@@ -19,7 +19,7 @@ Model = TypeVar("Model", bound=BaseModel)
 _BOM: Final = b"\xef\xbb\xbf"
 _BOMS: Final = ((_BOM, "utf-8-sig"), (b"\xff\xfe", "utf-16"), (b"\xfe\xff", "utf-16"))
 _DIGITS: Final = 18
-"""Every integer with so many digits fits 64 bits."""
+"""The largest number of decimal digits that always fits in a 64-bit integer."""
 _AXES: Final = 3
 _READ: Final = frozenset({"type", "coordinates"})
 
@@ -28,7 +28,7 @@ def read_bytes(path: Path, where: str) -> bytes:
     """Read a file.
 
     Args:
-        where: for the message.
+        where: the file's name, for error messages.
 
     Raises:
         CaptureError: the file is unreadable.
@@ -45,7 +45,7 @@ def decode_text(data: bytes, where: str) -> str:
     """Decode a text file: UTF-8, unless its byte order mark says otherwise.
 
     Args:
-        where: for the message.
+        where: the file's name, for error messages.
 
     Raises:
         CaptureError: the file has another encoding.
@@ -63,7 +63,7 @@ def parse_json(text: bytes, where: str) -> Any:
 
     Args:
         text: UTF-8, with or without a byte order mark.
-        where: for the message.
+        where: the file's name, for error messages.
 
     Raises:
         CaptureError: it is not JSON.
@@ -114,7 +114,7 @@ def _integer(text: str) -> int | float | None:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A position, and notes about ignored members."""
+    """A position read from GeoJSON, with notes about any fields that were ignored."""
 
     point: Point
     notes: tuple[str, ...] = ()

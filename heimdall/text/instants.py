@@ -1,4 +1,4 @@
-"""Times as recorders and people write them."""
+"""Parse and format timestamps, accepting common variations of ISO 8601."""
 
 import re
 from typing import Final
@@ -35,7 +35,7 @@ def read_instant(text: str, where: str) -> int:
         raise CaptureError(
             f"{where}: {text[:64]!r} is not an ISO 8601 instant such as 2020-01-09T15:00:02.123456789Z"
         ) from None
-    return instant_ns + leap * NANOSECONDS
+    return instant_ns + NANOSECONDS if leap else instant_ns
 
 
 def write_instant(instant_ns: int, where: str) -> str:

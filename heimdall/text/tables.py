@@ -22,23 +22,23 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MAX_TABLE_BYTES: Final = 256 << 20
-"""A table is held in memory. Chosen so that the worst one, with millions of short rows, needs less than 4 GB."""
+"""Maximum size of a table file. Tables are held in memory, and the worst case then needs less than 4 GB."""
 _DELIMITERS: Final = ",;\t|"
 HEADER_WITHIN: Final = 20
-"""Rows searched for the header; a title may stand above it."""
+"""Number of lines that are searched for the header, since title rows may precede it."""
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
 _SMALL_UNIT: Final = re.compile(r"_(cm|mm)$")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
 _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
 _PIPES: Final[dict[Path, bytes]] = {}
-"""A pipe can be read only once, but a table may have several readers."""
+"""Cached contents of pipes. A pipe can be read only once, but a table may be parsed several times."""
 _DEGREES: Final[tuple[Axis, Axis]] = ("latitude", "longitude")
 _WORKBOOK: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _COMPRESSED: Final = (b"\x1f\x8b", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
 """The first bytes of gzip, xz and Zstandard."""
 _PIECE: Final = 1 << 20
-"""Bytes or characters that are handled at once."""
+"""The chunk size, in bytes or characters, for reading and splitting a table."""
 _MICRO: Final = "\N{MICRO SIGN}".casefold()
 _UNITS: Final = {
     **{unit: unit for unit in ("m", "km", "cm", "mm", "ft", "rad", "s", "ms", "us", "ns", "ps", "ticks", "ppm", "dbm")},
@@ -49,7 +49,7 @@ _UNITS: Final = {
     "°w": "°W",
     "°s": "°S",
 }
-"""What a row of units may hold, in lower case → the unit."""
+"""Maps the lower-case spellings that a table's units row may contain to canonical unit names."""
 _SUBSTITUTES: Final = {
     "name": ("name_callsign", "name_serial"),
     "latitude": ("locator", "y_m"),
@@ -61,13 +61,13 @@ _SUBSTITUTES: Final = {
         *(f"difference_{unit}" for unit in ("ns", "us", "s", "ticks", "m")),
     ),
 }
-"""A field that a header needs → the fields that may stand in for it."""
+"""Maps each required field to the alternative fields that a header may have instead."""
 _PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000}
-"""A column of metres may be in any of these, if its name or its cells say so."""
+"""The accepted length units, each with its number of units per metre."""
 _FENCE: Final = "```"
-"""Ends a table that was copied from Markdown."""
+"""A Markdown code fence, which is skipped in case the table was copied from documentation."""
 _LONGEST_CELL: Final = 16 << 20
-"""A calibrated clock's history is a list in one cell."""
+"""Maximum length of a CSV cell. It is large because one cell holds a calibrated clock's whole history."""
 
 csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))  # The module has only this global setting.
 
@@ -79,7 +79,7 @@ class TableRow:
     Attributes:
         where: file and line, for messages.
         cells: the text of each field; empty cells are absent.
-        units: of the fields of metres whose columns are in a smaller unit.
+        units: the unit, `cm` or `mm`, of each length field whose column is not in metres.
     """
 
     where: str
@@ -93,7 +93,7 @@ class TableRow:
             raise CaptureError(f"{self.where}: no {' and no '.join(missing)}")
 
     def numbers(self, fields: Iterable[str]) -> dict[str, float]:
-        """The numbers in those of the fields that are not empty, written with a decimal point or a decimal comma.
+        """Parse the given fields as numbers with a decimal point or comma. Empty fields are omitted.
 
         Raises:
             CaptureError: a cell is not a number, or its point or comma may separate thousands.
@@ -117,13 +117,13 @@ class TableRow:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The header of a table, by which its rows are read.
+    """A table's header, which maps the cells of each row to fields.
 
     Attributes:
-        where: the file, for messages.
-        line: its number, from 1.
-        written: its cells.
-        fields: of each column, up to the last that has a name; None for a column that is not used.
+        where: the file's name, for messages.
+        line: the header's line number, starting at 1.
+        written: the header's cells as they appear in the file.
+        fields: the field of each column up to the last named one, or None for an unused column.
         units: see `TableRow`.
     """
 
@@ -136,7 +136,7 @@ class Header:
 
     @classmethod
     def find(cls, lines: Iterable[str], where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Self:
-        """Take lines up to the header. Columns that are not used are logged. See `read_table` for the arguments.
+        """Consume lines until the header is found, and log unused columns. See `read_table` for the arguments.
 
         Raises:
             CaptureError: there is no such header.
@@ -147,7 +147,7 @@ class Header:
             for delimiter in _DELIMITERS:
                 cells = next(parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
                 fields = _fields(cells, columns)
-                found = [one for one in needed if not {one, *_SUBSTITUTES.get(one, ())}.isdisjoint(fields)]
+                found = [field for field in needed if not {field, *_SUBSTITUTES.get(field, ())}.isdisjoint(fields)]
                 if len(found) == len(needed):
                     _log_ignored(cells, fields, columns, where)
                     width = max(index for index, cell in enumerate(cells, 1) if cell.strip())
@@ -155,20 +155,20 @@ class Header:
                 nearest = max(nearest, found, key=len)
                 if "longitude" in needed and {"x", "y"} <= set(map(_column_name, cells)):
                     hint = "; x and y need their unit: name them x_m and y_m (or _cm, _mm), or longitude and latitude"
-        missing = f"; it has no {' and no '.join(one for one in needed if one not in nearest)}" if nearest else ""
-        names = f"{', '.join(needed[:-1])} and {needed[-1]}" if needed[1:] else needed[0]
+        missing = f"; it has no {' and no '.join(field for field in needed if field not in nearest)}" if nearest else ""
+        names = f"{', '.join(needed[:-1])} and {needed[-1]}" if len(needed) > 1 else needed[0]
         raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}{hint}")
 
     def per_unit(self, field: str) -> int:
-        """By how much a column's numbers exceed those in its field's unit."""
+        """Return the divisor that converts a column to its field's unit: 100 for cm, 1000 for mm, otherwise 1."""
         return _PER_METRE[self.units.get(field, "m")]
 
     def reader(self, lines: Iterable[str]) -> "Reader":
-        """Split lines into cells; see `parsed`."""
+        """Return a CSV reader over the lines, with this table's delimiter."""
         return csv.reader(lines, delimiter=self.delimiter, skipinitialspace=True)
 
     def row(self, written: list[str], line: int) -> TableRow | None:
-        """The fields of a row; None if it is empty, repeats the header, or holds the columns' units.
+        """Map a row's cells to fields. Return None for an empty row, a repeated header or a row of units.
 
         Raises:
             CaptureError: it has more cells than the header, or states a unit that its column does not have.
@@ -190,9 +190,9 @@ def read_text(path: Path, where: str, if_too_large: str = "") -> str:
     """Read a table's file.
 
     Args:
-        path: the file, or a pipe.
-        where: the file, for messages.
-        if_too_large: ends the message about a file above `MAX_TABLE_BYTES`.
+        path: a file or a pipe.
+        where: the file's name, for messages.
+        if_too_large: advice to append to the error if the file exceeds `MAX_TABLE_BYTES`.
 
     Raises:
         CaptureError: it is unreadable, too large, a workbook, compressed, or not Unicode.
@@ -234,7 +234,7 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
 
 
 def lines_of(text: str) -> Iterator[str]:
-    """The lines with their ends. A StringIO of the whole text would take four bytes for each character."""
+    """Iterate over lines, keeping their newlines. This works in chunks, as StringIO takes 4 bytes per character."""
 
     def pieces() -> Iterator[io.StringIO]:
         start = 0
@@ -266,7 +266,7 @@ def _read_within_limit(path: Path, where: str, if_too_large: str) -> bytes:
 
 
 def _log_ignored(header: Sequence[str], fields: Sequence[str | None], columns: Mapping[str, str], where: str) -> None:
-    """It is a warning if a column may be a known one in another unit, as `altitude (ft)`."""
+    """Log the unused columns, as a warning if one looks like a known column in another unit: `altitude (ft)`."""
     ignored = [cell.strip() for cell, field in zip(header, fields, strict=True) if cell.strip() and not field]
     if ignored:
         with_unit = {name.rpartition("_")[0] for name in columns if name.rpartition("_")[2] in _UNITS}
@@ -281,7 +281,7 @@ def _column_name(cell: str) -> str:
 
 
 def _holds_units(row: Mapping[str, str], units: Mapping[str, str], where: str) -> bool:
-    """Whether a row has units where others have numbers. Raises CaptureError if one is not its column's."""
+    """Return whether a row lists units instead of numbers. Raise CaptureError if a unit is wrong for its column."""
     expected = {field: "deg" if field in _DEGREES else _UNITS.get(field.rpartition("_")[2]) for field in row}
     expected |= {field: unit for field, unit in units.items() if field in row}
     cells = {field: row[field].strip("[]() ").casefold() for field, unit in expected.items() if unit}
@@ -295,7 +295,7 @@ def _holds_units(row: Mapping[str, str], units: Mapping[str, str], where: str) -
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    """The field of each column. One in a small unit yields to one in metres, wherever that stands."""
+    """Map each header cell to its field. A column in cm or mm is ignored if the table also has it in metres."""
     names = list(map(_column_name, header))
     exact = set(map(columns.get, names))
     seen: dict[str | None, int] = {}
@@ -314,7 +314,7 @@ def _small_units(header: Sequence[str], fields: Sequence[str | None]) -> dict[st
 
 
 def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
-    """The rows of a CSV reader, whose errors become CaptureError."""
+    """Yield the rows of a CSV reader, converting its errors to CaptureError."""
     try:
         yield from reader
     except csv.Error as error:
@@ -324,7 +324,7 @@ def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
 def _number(cell: str, field: str, unit: str | None, where: str) -> float:
     unit = unit or field.rpartition("_")[2]
     if unit in _PER_METRE:
-        unit = next((own for own in ("cm", "mm", "m") if cell.endswith(own)), unit)
+        unit = next((suffix for suffix in ("cm", "mm", "m") if cell.endswith(suffix)), unit)
     text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(unit)
     text = _GROUPING_SPACE.sub("", text.removesuffix("°").rstrip())
     if _NUMBER.fullmatch(text):

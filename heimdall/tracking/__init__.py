@@ -1,1 +1,1 @@
-"""Tracks: one steady position from the fixes of a source. They run in the client, so that workers keep no state."""
+"""Filter a transmitter's successive fixes into a track. This runs in the client, so that workers stay stateless."""

@@ -1,8 +1,9 @@
-"""An interacting-multiple-model (IMM) filter of position and velocity in a plane, robust against outliers. Pure.
+"""An outlier-resistant interacting multiple model (IMM) filter for position and velocity in a plane.
 
-Each model is a Kalman filter with constant velocity and white acceleration noise; one of them rests. A fix is taken to
-be ordinary or an outlier, each with a multiple of its stated covariance, and the updates under these hypotheses are
-merged by their moments. The state is east, north and their rates, in metres and seconds. See docs/methods.md, "Tracks".
+Each model is a constant-velocity Kalman filter with white acceleration noise, and one of them is stationary. A fix is
+either ordinary or an outlier, and each of these hypotheses scales its covariance. The updates under the hypotheses are
+merged by moment matching. The state is (east, north, east velocity, north velocity), in metres and seconds. See
+docs/methods.md, "Tracks".
 """
 
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from numpy.typing import NDArray
 Array = NDArray[np.float64]
 
 _LEAST_WEIGHT: Final = 1e-100
-"""A model whose weight reached zero could never return. Any tiny number whose square is still a float will do."""
+"""Floor on a model's weight, since a weight of zero could never recover. Its square must not underflow."""
 
 
 class Mixture(NamedTuple):
@@ -25,18 +26,18 @@ class Mixture(NamedTuple):
     covariances: Array
 
     def merged(self) -> tuple[Array, Array]:
-        """Mean (4,) and covariance (4, 4) over all models."""
+        """Return the mean (4,) and covariance (4, 4) of the whole mixture."""
         means, covariances = _moments(self.weights[np.newaxis], self.means, self.covariances)
         return means[0], covariances[0]
 
     def sigmas_from(self, position_m: Array, covariance_m2: Array) -> float:
-        """Mahalanobis distance of a fix from the mean over all models."""
+        """Return the Mahalanobis distance between a fix and the mixture's mean position."""
         mean, spread = self.merged()
         apart_m = position_m - mean[:2]
         return float(np.sqrt(apart_m @ np.linalg.solve(spread[:2, :2] + covariance_m2, apart_m)))
 
     def moved(self, origin_m: Array, rotation: Array) -> "Mixture":
-        """The same state in a frame with another origin (2,), turned by a rotation matrix (2, 2)."""
+        """Return the state in a frame that is shifted to `origin_m` (2,) and rotated by `rotation` (2, 2)."""
         turn = np.kron(np.eye(2), rotation)
         means = (self.means - np.concatenate([origin_m, [0, 0]])) @ turn.T
         return Mixture(self.weights, means, turn @ self.covariances @ turn.T)
@@ -44,17 +45,18 @@ class Mixture(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ImmFilter:
-    """The filter's parameters, and its two steps.
+    """The parameters of the IMM filter, with its prediction and update steps.
 
-    The four default models are a transmitter at rest, on foot, in a car and in an aircraft. All defaults were chosen by
-    the errors and the coverage that `python -m bench.accuracy.tracks` prints, partly on its POWDER data.
+    The four default models describe a transmitter at rest, on foot, in a car and in an aircraft. The defaults were
+    tuned for error and coverage with `python -m bench.accuracy.tracks`, partly on its POWDER data.
 
     Attributes:
-        acceleration_noise: of each model, m²/s³.
-        speed_sigma_m_s: of each model's initial velocity; 0 = it rests.
+        acceleration_noise: each model's process noise density, in m²/s³.
+        speed_sigma_m_s: the standard deviation of each model's initial velocity. 0 makes the model stationary.
         switching_s: mean time between changes of the model.
-        noise_hypotheses: pairs of probability and multiple of a fix's covariance. An ordinary fix comes first; it has
-            half, since neighbouring fixes share the other half. Outliers are 10 and 100 times as far off as stated.
+        noise_hypotheses: pairs of (probability, factor on a fix's covariance). The first is an ordinary fix. Its factor
+            is 0.5, because the other half of the error is common to neighbouring fixes. The rest are outliers with 10
+            and 100 times the reported error.
     """
 
     acceleration_noise: tuple[float, ...] = (0.0, 0.1, 3.0, 100.0)
@@ -63,7 +65,7 @@ class ImmFilter:
     noise_hypotheses: tuple[tuple[float, float], ...] = ((0.8, 0.5), (0.18, 100.0), (0.02, 10_000.0))
 
     def start(self, covariance_m2: Array) -> Mixture:
-        """The state after a first fix, which is at the origin."""
+        """Return the initial state for a first fix at the origin."""
         count = len(self.speed_sigma_m_s)
         covariances = np.zeros((count, 4, 4))
         covariances[:, :2, :2] = covariance_m2
@@ -92,7 +94,7 @@ class ImmFilter:
         )
 
     def update(self, state: Mixture, position_m: Array, covariance_m2: Array, doubt: float = 1.0) -> Mixture:
-        """Take a fix into account. `doubt` is a factor on the probability that it is an outlier."""
+        """Update the state with a fix. `doubt` scales the prior probability that the fix is an outlier."""
         priors, multiples = np.array(self.noise_hypotheses).T
         priors[1:] *= doubt
         innovations = position_m - state.means[:, :2]
@@ -118,7 +120,7 @@ class ImmFilter:
 
 
 def _moments(shares: Array, means: Array, covariances: Array) -> tuple[Array, Array]:
-    """Means (K, 4) and covariances (K, 4, 4) of K mixtures of the models, given their shares (K, M)."""
+    """Return the means (K, 4) and covariances (K, 4, 4) of K mixtures of M models with weights (K, M)."""
     mixed = shares @ means
     apart = means - mixed[:, np.newaxis]
     return mixed, np.einsum("km,mij->kij", shares, covariances) + np.einsum("km,kmi,kmj->kij", shares, apart, apart)

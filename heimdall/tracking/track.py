@@ -1,4 +1,4 @@
-"""The track of one transmitter on the Earth, from fixes that may come late or twice. See docs/methods.md, "Tracks"."""
+"""Track one transmitter on the Earth, allowing for late and duplicate fixes. See docs/methods.md, "Tracks"."""
 
 import math
 from bisect import bisect_right
@@ -16,44 +16,54 @@ from heimdall.wire.result import LocalizationResult
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _HISTORY: Final = 16
-"""Fixes that are kept, so that a late one can be put into its place. Chosen to cover 3 s at five fixes a second."""
+"""Number of recent fixes kept so that a late one can be inserted in order. It covers 3 s at five fixes a second."""
 _LATE_IN_A_ROW: Final = 8
-"""After so many late fixes in a row, the source's time has gone back, as when a recording is published again.
-Chosen as half the history: more than a few redelivered jobs, and under 2 s at five fixes a second."""
+"""Number of consecutive late fixes that means the source's time has jumped back, as when a recording is replayed.
+
+The value is half the history. That is more than a few redelivered jobs, and under 2 s at five fixes a second.
+"""
 GAP_S: Final = 600.0
-"""Chosen as most of the filter's 1,000 s between changes of motion: after it, an old speed says little."""
+"""Default time without a fix after which a track restarts.
+
+The filter expects the motion to change every 1,000 s, so a velocity this old says little.
+"""
 _OUTLIER_SIGMAS: Final = 5.0
-"""From the prediction. A normal error in two dimensions is farther in exp(-5²/2), or 4 of a million fixes."""
+"""Mahalanobis distance from the prediction beyond which a fix is an outlier.
+
+A 2-D Gaussian error exceeds it with probability exp(-5²/2), or in 4 of a million fixes.
+"""
 _ESTABLISHED: Final = 3
-"""Fixes that agree. Two fix a speed, so the third is the first to confirm a track."""
+"""Number of consistent fixes that establish a track. Two define a velocity, so the third is the first check."""
 _UNKNOWNS: Final = 3
-"""East, north and the time of transmission. Further receivers are spare: they check the fix."""
+"""Number of unknowns in a fix: east, north and transmit time. Receivers beyond this number add redundancy."""
 _DOUBT_IF_CONFIRMED: Final = 1e-5
-"""Factor on the chance of an outlier, if spare receivers confirm a fix. Chosen so that a step after a long rest is
-believed, and a leap that no transmitter could make is not."""
+"""Factor on the outlier probability of a fix that redundant receivers have confirmed.
+
+With this value, a sudden move after a long rest is accepted, but a physically impossible jump is not.
+"""
 _KNOWN_SIGMAS: Final = 3.0
-"""A transmitter moves if its speed exceeds so many sigmas. Its course is then known to 20°."""
+"""Number of standard deviations by which the speed must exceed zero. The course is then known to 20°."""
 _KNOWN_M_S: Final = 1.0
-"""A speed with a smaller sigma is known, even if it may be zero: that tells a walk from a ride."""
+"""Speed sigma below which the speed counts as known, even near zero. It distinguishes walking from driving."""
 _LEAST_VARIANCE_M2: Final = 1e-6
-"""A millimetre squared: below any radio fix, and it keeps a covariance of zero invertible."""
+"""Floor on a fix's variance, which keeps its covariance invertible. No radio fix is as good as this 1 mm²."""
 _LEAST_VARIANCE_RATIO: Final = 1e-10
-"""Of a covariance's two axes. Inverting such a needle leaves six of float64's sixteen digits."""
+"""Floor on the ratio of a covariance's eigenvalues. Inverting it then keeps six of float64's sixteen digits."""
 
 
 @dataclass(frozen=True, slots=True)
 class TrackPoint:
-    """Where a track is at the time of its latest fix.
+    """A track's filtered position and velocity at the time of its latest fix.
 
     Attributes:
-        time_s: of that fix.
+        time_s: the time of the latest fix, in seconds.
         latitude: degrees north, WGS84.
         longitude: degrees east.
-        covariance_m2: [[ee, en], [en, nn]], east and north.
-        speed_m_s: over the ground; meaningless unless `speed_known`.
-        course_deg: clockwise from true north; meaningless unless `course_known`.
+        covariance_m2: the position's covariance in east and north, [[ee, en], [en, nn]].
+        speed_m_s: the ground speed. It is meaningful only if `speed_known` is true.
+        course_deg: the course, clockwise from true north. It is meaningful only if `course_known` is true.
         fixes: number of fixes since the track began.
-        speed_sigma_m_s: standard deviation of the velocity, in the direction in which it is known least.
+        speed_sigma_m_s: standard deviation of the velocity in its most uncertain direction.
     """
 
     time_s: float
@@ -67,12 +77,12 @@ class TrackPoint:
 
     @property
     def course_known(self) -> bool:
-        """Whether the transmitter clearly moves."""
+        """Whether the speed is significantly above zero, so that `course_deg` is meaningful."""
         return self.speed_m_s > _KNOWN_SIGMAS * self.speed_sigma_m_s
 
     @property
     def speed_known(self) -> bool:
-        """Whether it clearly moves, or clearly is slow."""
+        """Whether `speed_m_s` is meaningful: it is significantly above zero, or its uncertainty is small."""
         return self.course_known or self.speed_sigma_m_s < _KNOWN_M_S
 
 
@@ -85,11 +95,11 @@ class _Observation(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A fix, and the track after it. The state's origin is the point, so the plane travels with the track.
+    """A fix and the track's state after it. The state's local plane is centred on `point`.
 
     Attributes:
-        support: number of its fixes that were no outliers.
-        rival: the track of the latest fixes, if they were outliers.
+        support: number of the track's fixes that were not outliers.
+        rival: a competing track formed by the latest fixes, if they were outliers.
     """
 
     fix: _Observation
@@ -100,7 +110,7 @@ class _Step(NamedTuple):
 
     @property
     def shown(self) -> TrackPoint:
-        """The point to report. Two fixes cannot tell motion from an outlier, so until the third it is the fix."""
+        """The point to report. The first two fixes are reported unfiltered, since they cannot reveal an outlier."""
         if self.point.fixes >= _ESTABLISHED:
             return self.point
         fix = self.fix
@@ -116,13 +126,14 @@ class _Step(NamedTuple):
 
 
 class Track:
-    """Follows one transmitter, at rest or fast, and rejects outliers.
+    """Tracks one stationary or moving transmitter from its fixes, and rejects outliers.
 
     Args:
-        shared_error: the part of a fix's covariance that neighbouring fixes share, such as that of echoes or a clock's
-            offset. Averaging cannot reduce it, so it is added to the track's covariance. Use 1 if fixes hardly vary.
-        max_gap_s: time without a fix after which the track begins again.
-        imm: parameters of the filter.
+        shared_error: the fraction of a fix's covariance that is common to neighbouring fixes, for example due to
+            multipath or a clock offset. Averaging cannot reduce it, so it is added to the track's covariance. Use 1 if
+            successive fixes hardly vary.
+        max_gap_s: time without a fix after which the track restarts.
+        imm: the parameters of the interacting multiple model filter.
 
     Attributes:
         late: number of fixes that came too late to be used.
@@ -153,12 +164,12 @@ class Track:
     ) -> TrackPoint:
         """Add a fix, given as a result or as four values, and return the track's latest point.
 
-        A repeated fix changes nothing. A late one is put into its place, or counted in `late` if it is too old.
-        A result without flags, whose spare receivers agree, is hardly ever taken for an outlier.
+        A duplicate fix is ignored. A late fix is inserted in time order, or counted in `late` if it is too old.
+        An unflagged result that redundant receivers confirm is almost never treated as an outlier.
 
         Args:
-            time_s: of the transmission, seconds from any origin. Or a result, alone: its time is its `capture_time`,
-                else the time at which it was located.
+            time_s: the time of the transmission, in seconds from any origin. Alternatively, pass a result as the only
+                argument. Its `capture_time` is used or, failing that, the time at which it was located.
             latitude: degrees north, WGS84.
             longitude: degrees east.
             covariance_m2: [[ee, en], [en, nn]], east and north, as in a result.
@@ -189,13 +200,13 @@ class Track:
             return steps[-1].shown
         pending = [fix, *(step.fix for step in steps[place:])]
         del steps[place:]
-        for one in pending:
-            steps.append(self._step(steps[-1] if steps else None, one))
+        for observation in pending:
+            steps.append(self._step(steps[-1] if steps else None, observation))
         del steps[:-_HISTORY]
         return steps[-1].shown
 
     def _misdated(self, place: int, late: _Observation) -> bool:
-        """Whether the fixes from `place` on are ahead of the source's time, rather than this one behind it."""
+        """Return whether the stored fixes from index `place` on are dated too far ahead, so that `late` is on time."""
         if self._late_in_a_row >= _LATE_IN_A_ROW:
             return True
         if self._late_in_a_row == 1 or not place:
@@ -205,7 +216,10 @@ class Track:
         return self._steps[place].fix.time_s - late.time_s > _HISTORY * interval_s
 
     def _step(self, last: _Step | None, fix: _Observation) -> _Step:
-        """The track after a fix. Outliers in a row form a rival track, which takes over if it is better supported."""
+        """Return the track's state after a fix.
+
+        Consecutive outliers form a competing track, which takes over once it has enough consistent fixes.
+        """
         if last is None or fix.time_s - last.fix.time_s > self._max_gap_s:
             return self._first(fix)
         step = self._filtered(last, fix)
@@ -253,23 +267,23 @@ class Track:
             speed_sigma_m_s=_speed_sigma_m_s(spread),
         )
         expected = predicted.sigmas_from(position_m, covariance_m2) <= _OUTLIER_SIGMAS
-        return _Step(fix, state, point, last.support + expected)
+        return _Step(fix, state, point, last.support + 1 if expected else last.support)
 
 
 def _is_confirmed(result: LocalizationResult | SampleResult) -> bool:
-    """Whether more receivers agree on a fix than it needs. That it was stale when located says nothing against it."""
+    """Return whether a fix has redundant receivers, a consistency check, and no flag other than `stale`."""
     is_tested = result.quality is not None and result.quality.consistency is not None
     return is_tested and len(result.receivers_used) > _UNKNOWNS and set(result.flags) <= {"stale"}
 
 
 def _speed_sigma_m_s(covariance: Array) -> float:
-    """From the covariance (4, 4) of position and velocity."""
+    """Return the velocity's standard deviation along its major axis, from the state covariance (4, 4)."""
     (east, cross), (_, north) = covariance[2:, 2:].tolist()
     return math.sqrt(max((east + north) / 2 + math.hypot((east - north) / 2, cross), 0.0))
 
 
 def _seen_from(origin: TrackPoint, latitude: float, longitude: float) -> tuple[Array, Array]:
-    """A place in metres east and north of a point, and the rotation from its own east and north into those."""
+    """Return a position in metres east and north of `origin`, and the rotation from its local axes to the origin's."""
     line = Geodesic.WGS84.Inverse(origin.latitude, origin.longitude, latitude, longitude)
     return _rotation(line["azi1"]) @ [0, line["s12"]], _rotation(line["azi1"] - line["azi2"])
 
@@ -292,7 +306,7 @@ def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: Ar
 
 
 def _rotation(clockwise_deg: float) -> Array:
-    """The matrix that turns a vector (east, north) clockwise."""
+    """Return the matrix that rotates an (east, north) vector clockwise."""
     sine, cosine = math.sin(math.radians(clockwise_deg)), math.cos(math.radians(clockwise_deg))
     return np.array([[cosine, sine], [-sine, cosine]])
 

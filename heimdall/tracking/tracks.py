@@ -1,4 +1,4 @@
-"""The tracks of all sources that results come from."""
+"""Maintain a separate track for each source in a stream of results."""
 
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
@@ -10,9 +10,9 @@ from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
 
 _MOST_TRACKS: Final = 1000
-"""Chosen to bound the memory that publishers can occupy with ever new sessions, at some tens of megabytes."""
+"""Default limit on the number of tracks. It keeps memory to tens of megabytes however many sessions appear."""
 _REMEMBERED_JOBS: Final = 128
-"""Per source, to know a redelivered result. Chosen as four batches of 32, which one worker may have in flight."""
+"""Number of job ids remembered per source to detect redelivery. A worker may have four batches of 32 in flight."""
 
 
 @dataclass(slots=True)
@@ -23,14 +23,14 @@ class _Source:
 
 
 class Tracks:
-    """One track for each publisher and session.
+    """Keeps one track for each combination of publisher and session.
 
     Args:
-        limit: number of tracks; the one that has waited longest for a fix gives way to a new one.
+        limit: maximum number of tracks. Beyond it, the least recently updated track is evicted.
         shared_error: see `Track`.
 
     Attributes:
-        is_crowded: whether a track has had to give way while it could still go on.
+        is_crowded: whether a track that was still active has been evicted.
     """
 
     def __init__(self, *, limit: int = _MOST_TRACKS, shared_error: float = 0.5) -> None:
@@ -43,7 +43,7 @@ class Tracks:
         return len(self._sources)
 
     def forget(self, publisher: str | None, session_id: str) -> None:
-        """Let a source's track begin again with its next fix."""
+        """Discard a source's track, so that its next fix starts a new one."""
         self._sources.pop((publisher, session_id), None)
 
     def update(self, result: LocalizationResult | SampleResult) -> TrackPoint | None:

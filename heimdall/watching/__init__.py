@@ -1,1 +1,1 @@
-"""Scenes from folders into which each receiver writes its own files."""
+"""Watch folders that receivers write their files to, and group simultaneous recordings into "scenes"."""

@@ -1,4 +1,4 @@
-"""Decide which files were recorded together, and when to stop waiting for more. Pure."""
+"""Decide which files were recorded together, and when to stop waiting for more."""
 
 from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass, field
@@ -8,22 +8,25 @@ from typing import Final
 from heimdall.files.spans import ENOUGH_RECEIVERS
 
 _SHARED: Final = 0.25
-"""Least overlap of two files of a group, as a share of the shorter. Chosen to be above the tenths of a second by which
-recorders differ when they begin new files together, and below the third that three out of step still share."""
+"""Minimum overlap in time between two files of a group, as a fraction of the shorter file.
+
+It exceeds the tenths of a second by which synchronised recorders differ. It is below the third that three
+unsynchronised recorders still have in common.
+"""
 _MINUTE_NS: Final = 60 * 10**9
 _REMEMBERED: Final = 1000
-"""Groups that a late file can still be matched with: hours of files of 30 s."""
+"""Number of past groups with which a late file can still be matched. With files of 30 s, this covers hours."""
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """A complete file of one receiver.
+    """A completely written file from one receiver.
 
     Attributes:
-        receiver: equal for the files of one receiver.
-        start_ns: Unix time that the file states for its first sample.
-        frequency_hz: its centre; None if it states none.
-        width_hz: its sample rate.
+        receiver: a key that identifies the receiver.
+        start_ns: the Unix time of the first sample, according to the file.
+        frequency_hz: the centre frequency, or None if the file does not give it.
+        width_hz: the sample rate.
     """
 
     path: Path
@@ -35,16 +38,16 @@ class Delivery:
 
     @property
     def duration_ns(self) -> int:
-        """From the first sample to the last."""
+        """The duration of the recording, in nanoseconds."""
         return self.end_ns - self.start_ns
 
     @property
     def minutes(self) -> range:
-        """Those that it has samples of, counted from 1970."""
+        """The minutes since the Unix epoch that the recording overlaps."""
         return range(self.start_ns // _MINUTE_NS, self.end_ns // _MINUTE_NS + 1)
 
     def share_with(self, other: "Delivery") -> float:
-        """The share of the shorter file's time in which both record; 0 if they are tuned to different signals."""
+        """Return the overlap in time as a fraction of the shorter file, or 0 if the frequencies differ too much."""
         if self.frequency_hz is not None and other.frequency_hz is not None:
             narrower_hz = min(self.width_hz, other.width_hz)
             if abs(self.frequency_hz - other.frequency_hz) > _SHARED * narrower_hz:
@@ -55,10 +58,10 @@ class Delivery:
 
 @dataclass(eq=False, slots=True)
 class Group:
-    """Files of one time and frequency.
+    """Files that were recorded at the same time and frequency.
 
     Attributes:
-        changed_s: when a file last joined; None once the group has been handed out.
+        changed_s: the time at which a file was last added, or None once the group has been released.
     """
 
     files: dict[Path, Delivery] = field(default_factory=dict)
@@ -67,35 +70,37 @@ class Group:
 
     @property
     def receivers(self) -> set[Hashable]:
-        """Those that have delivered."""
-        return {one.receiver for one in self.files.values()}
+        """The receivers that have a file in this group."""
+        return {file.receiver for file in self.files.values()}
 
     @property
     def is_enough(self) -> bool:
-        """Whether a position can come of it."""
+        """Whether the group has enough receivers for a fix."""
         return len(self.receivers) >= ENOUGH_RECEIVERS
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has been used. A group of too few stays open for files that come late."""
+        """Whether the group has been released for locating. With too few receivers, it stays open for late files."""
         return self.changed_s is None and self.is_enough
 
     @property
     def longest(self) -> Delivery:
-        """The file that stands for the group's time."""
-        return max(self.files.values(), key=lambda one: one.duration_ns)
+        """The group's longest file, which defines its time span."""
+        return max(self.files.values(), key=lambda file: file.duration_ns)
 
     def usable(self) -> list[Delivery]:
-        """The files by name, without the stubs of dropped connections if enough others remain."""
-        files = sorted(self.files.values(), key=lambda one: one.path)
-        whole = [one for one in files if one.duration_ns >= _SHARED * self.longest.duration_ns]
-        return whole if len({one.receiver for one in whole}) >= ENOUGH_RECEIVERS else files
+        """Return the files sorted by path. Short fragments are omitted if enough receivers remain without them."""
+        files = sorted(self.files.values(), key=lambda file: file.path)
+        whole = [file for file in files if file.duration_ns >= _SHARED * self.longest.duration_ns]
+        return whole if len({file.receiver for file in whole}) >= ENOUGH_RECEIVERS else files
 
     def fit(self, file: Delivery) -> float:
-        """How much of its time a file shares with the group; 0 if it does not belong here."""
+        """Return a file's fractional overlap in time with the group, or 0 if the file does not belong to it."""
         share = file.share_with(self.longest)
         # A receiver's next file may overlap the group too; only the rest of an interrupted one lies within it.
-        is_another = any(one.receiver == file.receiver and one.path != file.path for one in self.files.values())
+        is_another = any(
+            member.receiver == file.receiver and member.path != file.path for member in self.files.values()
+        )
         return share if share >= (1 - _SHARED if is_another else _SHARED) else 0.0
 
 
@@ -103,7 +108,7 @@ class Grouper:
     """Collects files into groups.
 
     Args:
-        wait_s: how long after a group's last file the missing receivers are waited for.
+        wait_s: how long to wait for missing receivers after a group's latest file.
     """
 
     def __init__(self, wait_s: float) -> None:
@@ -111,10 +116,10 @@ class Grouper:
         self._waiting: list[Group] = []
         self._handed_out: dict[Group, None] = {}
         self._by_minute: dict[int, dict[Group, None]] = {}
-        """The groups that have samples of each minute, so that a file is compared only with those of its time."""
+        """An index of the groups by minute, so that a file is only compared with groups near its time."""
 
     def add(self, file: Delivery, now_s: float) -> bool:
-        """Put a file into its group, in place of an earlier state of it. Returns False if that group is closed."""
+        """Add a file to its group, replacing any earlier version of it. Return False if that group is closed."""
         near = dict.fromkeys(group for minute in file.minutes for group in self._by_minute.get(minute, ()))
         fitting = [(fit, group) for group in near if (fit := group.fit(file))]
         group = max(fitting, key=lambda found: found[0])[1] if fitting else Group()
@@ -128,17 +133,17 @@ class Grouper:
         return True
 
     def close(self, files: Iterable[Delivery]) -> None:
-        """Remember files that an earlier run has used together."""
-        group = Group({one.path: one for one in files})
+        """Register files that an earlier run has already processed as one group."""
+        group = Group({file.path: file for file in files})
         self._index(group)
         self._remember(group)
 
     def due(self, expected: Collection[Hashable], now_s: float) -> list[Group]:
-        """Hand out, in order of time, the groups that are complete or have waited long enough.
+        """Release and return, in time order, the groups that are complete or have waited long enough.
 
         Args:
-            expected: the receivers of a complete group; empty if they are unknown.
-            now_s: on the clock of `add`.
+            expected: the receivers that make a group complete. Empty if they are unknown.
+            now_s: the current time, on the same clock as for `add`.
         """
         due = [
             group
@@ -160,7 +165,8 @@ class Grouper:
     def _remember(self, group: Group) -> None:
         self._handed_out[group] = None
         if len(self._handed_out) > _REMEMBERED:
-            del self._handed_out[oldest := next(iter(self._handed_out))]
+            oldest = next(iter(self._handed_out))
+            del self._handed_out[oldest]
             for minute in oldest.minutes:
                 del self._by_minute[minute][oldest]
                 if not self._by_minute[minute]:

@@ -1,4 +1,4 @@
-"""Tell when the files of a watched folder come faster than they are located."""
+"""Warn when files arrive in a watched folder faster than they can be located."""
 
 import logging
 import time
@@ -12,35 +12,35 @@ from heimdall.files.folders import SETTLED_S
 logger = logging.getLogger(__name__)
 
 _RECORDINGS_AHEAD: Final = 2
-"""A group may wait for so many others of its length, as when receivers record two frequencies."""
+"""Acceptable backlog, in recording lengths. A short one is normal if the receivers record two frequencies."""
 _LEAST_S: Final = 10.0
-"""A shorter wait is not worth a warning, however short the files are."""
+"""The shortest backlog, in seconds, that can cause a warning."""
 
 
 class Pace:
-    """Warns when groups wait long for their turn, again whenever that wait doubles, and says when it is over.
+    """Warns when processing falls behind, warns again each time the delay doubles, and logs when it catches up.
 
     Args:
-        wait_s: how long missing receivers are waited for, which is no falling behind.
+        wait_s: the normal wait for missing receivers, which does not count as a delay.
     """
 
     def __init__(self, wait_s: float) -> None:
-        self._usual_s, self._began_s, self._said_s = wait_s + SETTLED_S, time.time(), 0.0
+        self._usual_s, self._began_s, self._warned_delay_s = wait_s + SETTLED_S, time.time(), 0.0
 
     def begin(self, files: Sequence[Path], duration_s: float) -> None:
-        """Note that the turn of a group has come."""
+        """Record that processing of these files starts now, and warn if they have waited too long."""
         with suppress(OSError):
-            # Unlike the time of modification, that of the status is when the file came here: copying keeps the other.
+            # Use ctime as the time of arrival in the folder, because copying can preserve mtime.
             waited_s = time.time() - max(self._began_s, *(file.stat().st_ctime for file in files))
             allowed_s = self._usual_s + max(_LEAST_S, _RECORDINGS_AHEAD * duration_s)
-            if waited_s > max(allowed_s, 2 * self._said_s):
-                self._said_s = waited_s
+            if waited_s > max(allowed_s, 2 * self._warned_delay_s):
+                self._warned_delay_s = waited_s
                 logger.warning(
                     "warning: falling behind: %s has waited %.0f s for its turn. Nothing is skipped; a narrower "
                     "--band or more workers would help",
                     files[0].name,
                     waited_s,
                 )
-            elif self._said_s and waited_s <= self._usual_s + duration_s:
-                self._said_s = 0.0
+            elif self._warned_delay_s and waited_s <= self._usual_s + duration_s:
+                self._warned_delay_s = 0.0
                 logger.info("caught up with the receivers")

@@ -1,4 +1,4 @@
-"""The receivers whose positions recorders leave beside their files."""
+"""Read receiver positions from the files that recorders write next to their recordings."""
 
 import logging
 import re
@@ -16,22 +16,22 @@ from heimdall.wire.text import printable
 logger = logging.getLogger(__name__)
 
 TABLE: Final = "receivers.csv"
-"""As `heimdall record` writes it."""
+"""The file name of the receiver table that `heimdall record` writes."""
 _STATION: Final = re.compile(rb"d\.[^=]{1,100}= *struct\('coord', *\[ *(-?\d+\.?\d*) *, *(-?\d+\.?\d*) *\]")
 """The beginning of kiwirecorder's STATION.txt, an Octave statement with latitude and longitude."""
 _STATION_BYTES: Final = 256
 
 
 def may_hold_positions(path: Path) -> bool:
-    """Whether a file has the name of one that `Positions` reads."""
+    """Return whether a file's name suggests a receiver table or a kiwirecorder station file."""
     return path.name == TABLE or path.suffix == ".txt"
 
 
 class Positions:
-    """The receivers of some folders, which may appear or change while these are watched.
+    """Keeps track of the receiver positions found in watched folders, which may appear or change at any time.
 
     Args:
-        given: the user's receivers; they replace those of the same name.
+        given: receivers specified by the user. They override discovered receivers with the same name.
     """
 
     def __init__(self, folders: Sequence[Path], given: Sequence[Receiver]) -> None:
@@ -39,17 +39,17 @@ class Positions:
         self._read: dict[Path, tuple[tuple[int, int], tuple[Receiver, ...]]] = {}
 
     def receivers(self) -> tuple[Receiver, ...]:
-        """All that are known now. A table counts more than what a receiver says of itself."""
+        """Return all receivers known now. A receiver table takes precedence over a station file."""
         stations = [path for folder in self._folders for path in sorted(folder.glob("*.txt"))]
         tables = [folder / TABLE for folder in self._folders]
-        found = [one for path in (*stations, *tables) if is_file(path) for one in self._receivers_in(path)]
+        found = [entry for path in (*stations, *tables) if is_file(path) for entry in self._receivers_in(path)]
         # The user's own list is left as it is: it may name one receiver twice, which matching the files reports.
-        given = {one.id.casefold() for one in self._given}
-        stated = {one.id.casefold(): one for one in found if one.id.casefold() not in given}
+        given = {entry.id.casefold() for entry in self._given}
+        stated = {entry.id.casefold(): entry for entry in found if entry.id.casefold() not in given}
         return (*self._given, *stated.values())
 
     def _receivers_in(self, path: Path) -> tuple[Receiver, ...]:
-        """Read a file if it has changed. While it is not valid, as when half written, what it said before holds."""
+        """Return a file's receivers, rereading it if it has changed. While it is invalid, keep its previous content."""
         before, receivers = self._read.get(path, (None, ()))
         try:
             status = path.stat()
@@ -66,7 +66,7 @@ class Positions:
 
 
 def _station(path: Path) -> tuple[Receiver, ...]:
-    """The receiver in kiwirecorder's file; none in another text, or at 0°, 0°, which is an empty setting."""
+    """Read the receiver from a kiwirecorder station file. Return () for other text files or a position of 0°, 0°."""
     with path.open("rb") as file:
         match = _STATION.match(file.read(_STATION_BYTES))
     if match is None or float(match[1]) == float(match[2]) == 0:

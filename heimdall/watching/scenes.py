@@ -1,7 +1,7 @@
-"""Watch folders, and combine the files that several receivers recorded at the same time.
+"""Watch folders, and combine the files that several receivers recorded at the same time into a "scene".
 
-A journal notes which files were used together. After a restart they form the same scene again, whatever has arrived
-since, so that the journal's entries for that scene still apply.
+A journal records which files were used together. After a restart, they form the same scene again even if more files
+have arrived, so that the journal's entries for that scene still apply.
 """
 
 import hashlib
@@ -33,24 +33,24 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 WAIT_S: Final = 10.0
-"""Default wait for missing receivers. Chosen to outlast a stalled connection, and to be short beside a file of 30 s."""
+"""Default wait for missing receivers. It outlasts a stalled connection, but is short compared with a 30 s file."""
 _DIGITS: Final = 16
-"""Of a hash in the journal: 64 bits."""
+"""Number of hexadecimal digits (64 bits) of a hash that are stored in the journal."""
 _UNNAMED: Final = "files of unknown receivers"
 
 Scene = Sequence[Source]
-"""The spans that the files of a group share; or the captures of a file that holds all receivers."""
+"""Simultaneous recordings: the time spans common to a group of files, or the captures of a multi-receiver file."""
 
 
 class SceneWatcher:
-    """Finds the scenes in folders as their files become complete. What cannot be used is logged and skipped.
+    """Finds sets of simultaneous recordings in folders as their files complete. Unusable files are skipped.
 
     Args:
-        folders: existing folders.
-        options: how to read the files. Receivers are also taken from the folders: see `Positions`.
-        journal: open.
-        wait_s: how long after a group's last file the missing receivers are waited for.
-        settled_s: seconds without a change until a file counts as complete.
+        folders: the folders to watch, which must exist.
+        options: how to read the files. Receivers are also discovered in the folders, see `Positions`.
+        journal: an open journal.
+        wait_s: how long to wait for missing receivers after a group's latest file.
+        settled_s: seconds without a change after which a file counts as complete.
     """
 
     def __init__(
@@ -64,22 +64,22 @@ class SceneWatcher:
     ) -> None:
         self._options, self._alone, self._journal = options, as_one_channel(options), journal
         self._folders = [
-            WatchedFolder(one, self._alone, settled_s, may_hold_positions, by_file=True) for one in folders
+            WatchedFolder(folder, self._alone, settled_s, may_hold_positions, by_file=True) for folder in folders
         ]
         self._paths = folders
         self._positions = Positions(folders, options.receivers)
         self._grouper = Grouper(wait_s)
         self._receivers: tuple[Receiver, ...] = ()
         self._seen: set[Hashable] = set()
-        """Receivers that have been in a group. They are the expected ones, if the files state their own positions."""
+        """All receivers seen so far. If no receiver list is known, a group is complete once it has all of them."""
         self._unnamed: set[Path] = set()
-        """Files that wait for their receiver to become known."""
+        """Files that are on hold because their receiver is not known yet."""
         self._partial: dict[int | None, tuple[float, list[Delivery]]] = {}
-        """Scenes of the journal that still lack files, and since when. Files settle one by one, also after a start."""
+        """Journalled groups that still lack files after a restart, each with the time it was first seen."""
         self._patience_s = max(wait_s, settled_s)
 
     def look(self) -> Iterator[Scene]:
-        """The scenes that have become ready since the last call; each is opened when it is asked for."""
+        """Yield the sets of recordings that have become ready since the last call, opening each lazily."""
         complete = {path: sources for folder in self._folders for path, sources in folder.look().items()}
         before, self._receivers = self._receivers, self._positions.receivers()
         files = []
@@ -90,16 +90,18 @@ class SceneWatcher:
                     yield open_sources(path, self._options)
                 elif file := self._delivery(path, captures):
                     files.append(file)
-        yield from self._resumed(sorted(files, key=lambda one: one.start_ns))
-        for group in self._grouper.due({one.id for one in self._receivers} or set(self._seen), time.monotonic()):
+        yield from self._resumed(sorted(files, key=lambda delivery: delivery.start_ns))
+        for group in self._grouper.due(
+            {receiver.id for receiver in self._receivers} or set(self._seen), time.monotonic()
+        ):
             self._seen |= group.receivers
             with _skipping(len(group.files)):
                 yield self._of_group(group)
 
     def _delivery(self, path: Path, captures: Sequence[StoredCapture]) -> Delivery | None:
-        """Who recorded a file, when and at which frequency; None while its receiver is unknown."""
+        """Return a file's receiver, time span and frequency, or None while its receiver is unknown."""
         first = captures[0]
-        times = [(one.start_ns, one.duration_s) for one in captures if one.start_ns is not None]
+        times = [(capture.start_ns, capture.duration_s) for capture in captures if capture.start_ns is not None]
         if not times:
             raise CaptureError(f"{first.title}: it states no time, so no other file can be matched with it")
         named = self._named(path)
@@ -125,14 +127,14 @@ class SceneWatcher:
         )
 
     def _named(self, path: Path) -> Receiver | None:
-        """The receiver that a file is named after; or its folder, if there are several."""
-        folders = [one.absolute().name for one in self._paths if self._paths[1:] and one in path.parents]
+        """Return the receiver named in a file's name or, when several folders are watched, in its folder's name."""
+        folders = [folder.absolute().name for folder in self._paths if len(self._paths) > 1 and folder in path.parents]
         # The name of a file of Digital RF is only its time.
         names = folders if path.name.startswith("rf@") else [path.stem, *folders]
         return next((found for name in names if (found := named_in([name], self._receivers)[0])), None)
 
     def _resumed(self, files: Sequence[Delivery]) -> Iterator[Scene]:
-        """The scenes that the journal knows. The other files go to their groups."""
+        """Yield the file groups that the journal has from an earlier run, and pass all other files to the grouper."""
         earlier: dict[int | None, list[Delivery]] = defaultdict(list)
         for file in files:
             earlier[self._journal.number_of(_key(file))].append(file)
@@ -140,7 +142,7 @@ class SceneWatcher:
         for number, members in earlier.items():
             self._grouper.close(members)
             since, held = self._partial.pop(number, (now, []))
-            held = list({one.path: one for one in (*held, *members)}.values())
+            held = list({member.path: member for member in (*held, *members)}.values())
             with _skipping(len(held)):
                 if scene := self._combined(held, number):
                     yield scene
@@ -163,29 +165,32 @@ class SceneWatcher:
                 f"{_names(files)}: only {len(group.receivers)} receiver(s) have delivered a file of this time and "
                 f"frequency, and a fix needs {ENOUGH_RECEIVERS}"
             )
-        if stubs := [one for one in group.files.values() if one not in files]:
+        if stubs := [file for file in group.files.values() if file not in files]:
             text = f"{_names(stubs)}: left out, being much shorter than the other files of that time"
             log_omissions(logger, text, [Omission("files", text, len(stubs))])
-        if missing := [one.id for one in self._receivers if one.id in self._seen - group.receivers]:
+        if missing := [receiver.id for receiver in self._receivers if receiver.id in self._seen - group.receivers]:
             _warn(f"{files[0].path.name} and {len(files) - 1} more: going on without {', '.join(missing)}")
         return self._combined(files, None)
 
     def _combined(self, files: Sequence[Delivery], journal_number: int | None) -> Scene:
-        """The scene of some files, which the journal knows from then on; empty if it has another number there."""
-        by_id: dict[Hashable, tuple[Receiver, ...]] = {one.id: (one,) for one in self._receivers}
+        """Combine files into simultaneous recordings, and record a new group in the journal.
+
+        If `journal_number` is given and the files do not match it, the result is empty.
+        """
+        by_id: dict[Hashable, tuple[Receiver, ...]] = {receiver.id: (receiver,) for receiver in self._receivers}
         opened = [
             [
                 replace(capture, receivers=by_id.get(file.receiver, capture.receivers))
                 for capture in _of_one_receiver(open_sources(file.path, self._alone))
             ]
-            for file in sorted(files, key=lambda one: one.path)
+            for file in sorted(files, key=lambda delivery: delivery.path)
         ]
         if not all(captures and captures[0].receivers for captures in opened):
             raise CaptureError(f"{_names(files)}: a file or its receiver was replaced meanwhile")
         number = int(identity(path for captures in opened for path in captures[0].files)[:_DIGITS], 16)
         if journal_number not in {None, number}:
             return ()
-        scene = combined(opened, self._options, named=all(one.receiver in by_id for one in files))
+        scene = combined(opened, self._options, named=all(file.receiver in by_id for file in files))
         if journal_number is None:
             for file in files:
                 self._journal.add(_key(file), number)
@@ -193,23 +198,23 @@ class SceneWatcher:
 
 
 def _of_one_receiver(sources: Sequence[Source]) -> list[StoredCapture]:
-    """A file's captures; none if it holds several receivers."""
-    return [one for one in sources if isinstance(one, StoredCapture) and one.channels == 1]
+    """Return a file's single-channel captures. The list is empty if the file holds several receivers."""
+    return [source for source in sources if isinstance(source, StoredCapture) and source.channels == 1]
 
 
 def _key(file: Delivery) -> str:
-    """Identify a file in the journal, also after it has grown."""
+    """Return a file's journal key, which stays the same if the file grows."""
     text = f"{file.path.resolve()} {file.frequency_hz} {round(file.start_ns / NANOSECONDS, 1)}"
     return f"file-{hashlib.sha256(text.encode(errors='surrogateescape')).hexdigest()[:_DIGITS]}"
 
 
 def _names(files: Iterable[Delivery]) -> str:
-    return ", ".join(one.path.name for one in files)
+    return ", ".join(file.path.name for file in files)
 
 
 @contextmanager
 def _skipping(files: int = 1) -> Iterator[None]:
-    """Report an error that concerns only one file or group, and go on."""
+    """Catch a CaptureError in the `with` block, and log the affected files as skipped."""
     try:
         yield
     except CaptureError as error:

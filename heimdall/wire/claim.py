@@ -13,9 +13,9 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, TypeAdapter, 
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 MAX_CLAIM_URL: Final = 1100
-"""A bucket's name has at most 63 characters, a key at most 1024 bytes."""
+"""Maximum length of a claim's URL. An S3 bucket name has at most 63 characters, and a key at most 1024 bytes."""
 MAX_CLAIM_HEADER_BYTES: Final = 32 * 1024
-"""Together with the metadata, this stays within the broker's limit on headers."""
+"""Maximum size of the `claim` header. Together with the SigMF header, it fits the broker's limit on headers."""
 
 _PATTERN: Final = r"^(?:s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]/|file:///)[^\x00-\x1f\x7f]+$"
 _KNOWN: Final = re.compile(_PATTERN)
@@ -54,22 +54,22 @@ class Claim(BaseModel):
 
     @property
     def digest(self) -> bytes:
-        """Identifies the dataset: its SHA-256, or that of the URL if the claim consists of it alone."""
+        """The dataset's SHA-256 or, if the claim has no checksum, the SHA-256 of its URL."""
         return sha256(self.url.encode()).digest() if self.sha256 is None else bytes.fromhex(self.sha256)
 
 
 ClaimHeader = Claim | Annotated[tuple[Claim, ...], Field(min_length=1, max_length=MAX_CHANNELS)]
-"""One dataset with all channels, or a list with one per channel, in their order."""
+"""The value of the `claim` header: one dataset with all channels, or one dataset per channel in order."""
 CLAIM_HEADER: Final[TypeAdapter[ClaimHeader]] = TypeAdapter(ClaimHeader)
 
 
 def claims_of(header: ClaimHeader) -> tuple[Claim, ...]:
-    """The references in a header, as a list."""
+    """Return the claims in a `claim` header as a tuple, even if there is only one."""
     return (header,) if isinstance(header, Claim) else header
 
 
 def claimed_digest(header: ClaimHeader) -> bytes:
-    """The digest that replaces the body's: that of the dataset, or the SHA-256 of a list's digests in order."""
+    """Return the digest that stands in for the job body's. For several claims, it is the SHA-256 of their digests."""
     if isinstance(header, Claim):
         return header.digest
     return sha256(b"".join(claim.digest for claim in header)).digest()

@@ -1,6 +1,6 @@
 """Operators' commands on the topic exchange `heimdall.control`, and the workers' replies.
 
-Commands name actions, never locations. Workers accept them only from users on their allow-list.
+A command never carries a URL or path. Workers accept them only from users on their allow-list.
 """
 
 from typing import Annotated, Final, Literal
@@ -23,19 +23,19 @@ class _Command(BaseModel):
 
 
 class Ping(_Command):
-    """Reply."""
+    """Asks a worker to reply, to show that it is alive."""
 
     command: Literal["ping"]
 
 
 class Info(_Command):
-    """Reply with the versions that serve."""
+    """Asks a worker for the model versions that it serves."""
 
     command: Literal["info"]
 
 
 class Reload(_Command):
-    """Read the registry, and serve the versions it names."""
+    """Asks a worker to read the model registry, and to serve the versions selected there."""
 
     command: Literal["reload"]
     expect: Annotated[str, Field(pattern=r"^[0-9]{1,12}$")] | None = Field(
@@ -44,26 +44,30 @@ class Reload(_Command):
 
 
 class Prove(_Command):
-    """Load and prove a version, and keep it ready, while the current one serves."""
+    """Asks a worker to load and validate a model version, and keep it ready without serving it."""
 
     command: Literal["prove"]
     version: Annotated[str, Field(pattern=r"^[1-9][0-9]{0,11}$")]
 
 
 class Pause(_Command):
-    """Stop taking jobs until `resume`. If sent to all workers, the registry's tag decides, also for later ones."""
+    """Asks a worker to stop taking jobs until `resume`.
+
+    If the command goes to all workers, a tag in the model registry holds the state. It also pauses workers that start
+    later.
+    """
 
     command: Literal["pause"]
 
 
 class Resume(_Command):
-    """Take jobs again."""
+    """Asks a paused worker to take jobs again."""
 
     command: Literal["resume"]
 
 
 class Drain(_Command):
-    """Stop taking jobs, and reply when none is in progress."""
+    """Asks a worker to stop taking jobs, and to reply once none is in progress."""
 
     command: Literal["drain"]
 
@@ -94,7 +98,7 @@ class Rollback(BaseModel):
 
     @property
     def verdict(self) -> str:
-        """Time and reason in words."""
+        """The time and reason of the rollback, as text for display."""
         return f"rolled back at {self.at}: {self.reason}" if self.at else f"rolled back: {self.reason}"
 
     def __str__(self) -> str:
@@ -102,7 +106,7 @@ class Rollback(BaseModel):
 
 
 class Distribution(BaseModel):
-    """Measurements as values and how often each occurred. Unlike percentiles, those of several workers add up."""
+    """A histogram of values and their counts. Unlike percentiles, histograms of several workers can be merged."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -111,13 +115,13 @@ class Distribution(BaseModel):
 
 
 class VersionFigures(BaseModel):
-    """How a model version has done in one process since it was loaded. Distributions cover the most recent jobs."""
+    """Statistics of a model version in one process since it was loaded. Distributions cover the most recent jobs."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     jobs: int = Field(description="Jobs that were assigned to this version.")
-    errors: int = Field(description="Those that ended with an error.")
-    rescued: int = Field(description="Those that production had to answer in place of this canary.")
+    errors: int = Field(description="Jobs that ended with an error.")
+    rescued: int = Field(description="Jobs that production had to answer in place of this canary.")
     samples: int = Field(description="Samples that it has located.")
     latencies_s: Distribution
     truth_fixes: int = Field(description="Samples with a ground truth that it has located.")

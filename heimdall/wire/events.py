@@ -1,4 +1,4 @@
-"""Live results on the topic exchange `heimdall.events`, one event per sample."""
+"""Live result events on the topic exchange `heimdall.events`. A batch job gives one event per item."""
 
 from typing import Final, Literal
 
@@ -14,11 +14,11 @@ FAILED: Final = "localization.failed"
 
 
 class SampleResult(PresentableFix, JobFields, Prediction):
-    """A located sample of a batch job, with the fields of its job."""
+    """The fix for one item of a batch job, together with the fields of that job."""
 
 
 class CompleteEvent(BaseModel):
-    """A sample was located; routing key `localization.complete`."""
+    """The event for a successful fix, published with the routing key `localization.complete`."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -28,7 +28,7 @@ class CompleteEvent(BaseModel):
 
 
 class FailedEvent(BaseModel):
-    """A job or a sample could not be located; routing key `localization.failed`."""
+    """The event for a failed job or batch item, published with the routing key `localization.failed`."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 

@@ -64,12 +64,12 @@ class Receiver(BaseModel):
         return hash((self.id, self.geolocation.coordinates, self.time_error_ns))
 
     def with_time_sigma(self, sigma_ns: float | None) -> Self:
-        """The receiver with this standard deviation of its clock, unless it states its own."""
+        """Return the receiver with `time_sigma_ns` set to `sigma_ns`, unless it already has a value."""
         return self.model_copy(update={"time_sigma_ns": sigma_ns}) if self.time_sigma_ns is None else self
 
 
 class Receivers(tuple[Receiver, ...]):  # noqa: SLOT001 - it keeps its hash
-    """The receivers of a source, which come with each of its jobs: their hash is computed once."""
+    """A tuple of receivers that caches its hash, because it is used as a cache key for every job."""
 
     _hash = 0
 

@@ -35,9 +35,12 @@ PROBLEM_CONTENT_TYPE: Final = "application/problem+json"
 JOB_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,128}", re.ASCII)
 MAX_CORRELATION_ID: Final = 255
 NO_TRUTH: Final = "null"
-"""As the header `truth`: the job has none, whatever its annotations say."""
+"""The value of the `truth` header that means "no ground truth", overriding any SigMF annotations."""
 LENIENT_HEADERS: Final = ("frame", "within")
-"""Earlier releases ignored these, so they may be a publisher's own. One that does not parse only causes a warning."""
+"""Headers whose invalid values cause only a warning.
+
+Earlier releases ignored these names, so existing publishers may use them for something else.
+"""
 MAX_SIGMF_HEADER_BYTES: Final = 64 * 1024
 MAX_JSON_BODY_BYTES: Final = 1024 * 1024
 MAX_SESSION_ID: Final = 128
@@ -99,7 +102,7 @@ class JobHeaders(BaseModel):
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Why headers of the message were ignored: see `LENIENT_HEADERS`."""
+        """Messages about invalid headers that were ignored. See `LENIENT_HEADERS`."""
         return ()
 
     @property
@@ -110,7 +113,7 @@ class JobHeaders(BaseModel):
 
 
 JOB_HEADERS: Final = tuple(field.alias or name for name, field in JobHeaders.model_fields.items())
-"""The names of these headers on the wire."""
+"""The names of all AMQP headers that a worker reads from a job."""
 
 
 class JsonJob(BaseModel):
@@ -143,7 +146,7 @@ class JsonJob(BaseModel):
 
 
 class Arrival(Receiver):
-    """A receiver with its time stamp of one transmission."""
+    """A receiver, together with the time at which one transmission arrived there."""
 
     arrival_ns: (
         Annotated[int, Field(gt=-(2**63), lt=2**63)] | Annotated[float, Field(gt=-_EXACT_FLOAT_NS, lt=_EXACT_FLOAT_NS)]
@@ -152,7 +155,7 @@ class Arrival(Receiver):
         "because a float would round it to 256 ns."
     )
     arrival_sigma_ns: Annotated[float, Field(ge=0, le=MAX_SIGMA_NS)] | None = Field(
-        None, description="Standard deviation of this stamp without the clock's, nanoseconds; default 0."
+        None, description="Standard deviation of this timestamp, excluding clock error, nanoseconds; default 0."
     )
 
     @field_validator("arrival_ns", mode="before")
@@ -177,7 +180,7 @@ class Arrival(Receiver):
 
 
 class Arrivals(BaseModel):
-    """Body of an `application/json` job without IQ: the times at which receivers heard one transmission."""
+    """The times of arrival of one transmission at several receivers. This is the JSON body of a job without IQ."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -200,6 +203,6 @@ class Arrivals(BaseModel):
     def _ids_differ(self) -> Self:
         ids = [receiver.id for receiver in self.receivers]
         if len(set(ids)) < len(ids):
-            twice = next(one for one in ids if ids.count(one) > 1)
+            twice = next(name for name in ids if ids.count(name) > 1)
             raise ValueError(f"receiver {twice!r} has more than one arrival")
         return self

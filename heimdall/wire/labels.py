@@ -1,4 +1,4 @@
-"""The annotations that state a transmitter's true position; see heimdall.sigmf-ext.md."""
+"""SigMF annotations that give a transmitter's ground-truth position. See heimdall.sigmf-ext.md."""
 
 from typing import Final
 
@@ -10,19 +10,19 @@ from heimdall.wire.sigmf import SampleRange
 TRUTH: Final = "heimdall:truth"
 TRUTH_SIGMA: Final = "heimdall:truth_sigma_m"
 TRUTH_SIGMA_HEADER: Final = "heimdall-truth-sigma-m"
-"""The same beside the header `truth`, in which older workers accept no further field."""
+"""The header for the ground truth's uncertainty. It is separate, as older workers reject extra fields in `truth`."""
 MAX_TRUTH_SIGMA_M: Final = 1e7
-"""A quarter of the way around the Earth."""
+"""The largest accepted ground-truth uncertainty: a quarter of the Earth's circumference."""
 BLOCK: Final = "heimdall:block"
 KEPT: Final = "heimdall:kept"
-"""In the global object of a recording that a worker has kept: the version of that format."""
+"""The SigMF global field that marks a recording as saved by a worker. Its value is the format version."""
 KEPT_VERSION: Final = 1
 WITHIN: Final = "heimdall:within"
-"""Beside `KEPT`: the header `within` of the job."""
+"""The SigMF global field in which a worker saves a job's `within` header along with its recording."""
 
 
 class Annotation(BaseModel):
-    """What an annotation says of the transmitter's position."""
+    """The ground-truth fields of a SigMF annotation, and the range of samples that they apply to."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -33,7 +33,7 @@ class Annotation(BaseModel):
     block: str | int | None = Field(None, alias=BLOCK)
 
     def covers(self, sample: SampleRange | None) -> bool:
-        """Whether the annotation overlaps a sample; None = the whole recording."""
+        """Return whether the annotation overlaps a sample range. None stands for the whole recording."""
         if sample is None:
             return True
         end = float("inf") if self.sample_count is None else self.sample_start + self.sample_count

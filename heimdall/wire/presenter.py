@@ -1,11 +1,11 @@
-"""What shows a result to people. The wire only says what that must do; the package `heimdall` provides it."""
+"""A hook through which result models reach the display code without importing it. `heimdall` registers it."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
 
 
 class Presenter(Protocol):
-    """The work behind the methods of `heimdall.wire.result.Presentable`, which describes them."""
+    """The functions that display results. `heimdall.wire.result.Presentable` delegates its methods to them."""
 
     doubts: Callable[..., list[str]]
     summary: Callable[..., str]
@@ -24,5 +24,5 @@ def provide(load: Callable[[], Presenter]) -> None:
 
 
 def presenter() -> Presenter:
-    """The presenter."""
+    """Load and return the registered implementation of the display functions."""
     return _provided[0]()

@@ -15,10 +15,10 @@ _CODE: Final = "[a-z][a-z0-9_]{0,63}"
 
 
 class ErrorCode(StrEnum):
-    """Why a job has no position; stable across releases.
+    """The code that says why a job failed. Codes are stable across releases.
 
-    Released clients refuse any other code, so what is new is a `Reason` beside the nearest of these. This client reads
-    an unknown code as a value of this class that equals its text.
+    Older clients reject unknown codes, so a new kind of error is sent as a `Reason` with the closest existing code.
+    This client accepts an unknown code, and represents it as an `ErrorCode` equal to its text.
     """
 
     MALFORMED_ENVELOPE = "malformed_envelope"
@@ -50,7 +50,7 @@ class ErrorCode(StrEnum):
 
 
 class Reason(StrEnum):
-    """A cause that is more exact than its `ErrorCode`. Later releases add reasons."""
+    """A more specific cause of failure, sent alongside an `ErrorCode`. Later releases may add reasons."""
 
     NO_COMMON_SIGNAL = "no_common_signal"
     NEEDS_IQ = "needs_iq"
@@ -59,7 +59,7 @@ class Reason(StrEnum):
 
 
 class Disposition(StrEnum):
-    """What happens to the message once its error is stored and answered."""
+    """What a worker does with a failed job's message after storing and sending the error."""
 
     DEAD = "dead"
     """A copy goes to `heimdall.dead`, then the job is acknowledged."""
@@ -69,13 +69,13 @@ class Disposition(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ErrorRow:
-    """One row of the error table."""
+    """The description of one kind of error: its code, title, remedy and handling."""
 
     code: ErrorCode
     title: str
     remedy: str
     retriable: bool = field(default=False, kw_only=True)
-    """Whether the same input may succeed later, under a new id (an id keeps its outcome)."""
+    """Whether the same input may succeed later. A retry needs a new job id, since the old id keeps its outcome."""
     disposition: Disposition = field(default=Disposition.DEAD, kw_only=True)
 
 
@@ -206,13 +206,13 @@ REASON_TABLE: Final[dict[str, ErrorRow]] = {
         "Correct or remove the line that the message names. Other transmissions are not affected.",
     ),
 }
-"""Rows that replace the row of their code."""
+"""Error descriptions by `Reason`. They take precedence over the `ERROR_TABLE` entry for the same code."""
 DEAD_CODES: Final = tuple(str(row.code) for row in ERROR_TABLE.values() if row.disposition is Disposition.DEAD)
 """Codes of the errors after which a copy of the job is kept in the dead-letter queue."""
 
 
 def error_row(code: str, reason: str | None = None) -> ErrorRow | None:
-    """The row of a reason, else of its code; None if this release knows neither."""
+    """Look up an error's description by reason, or else by code. Return None if both are unknown."""
     return REASON_TABLE.get(reason or "") or _ROWS.get(code)
 
 
@@ -250,7 +250,7 @@ class Problem(BaseModel):
 
     @property
     def remedy(self) -> str:
-        """What to do about it."""
+        """Advice on how to resolve the error."""
         row = error_row(self.code, self.reason)
         return row.remedy if row else "This error is newer than the client: follow its detail, or update the client."
 
@@ -259,7 +259,7 @@ RATE_POINTER: Final = "global/core:sample_rate"
 
 
 def model_rate(problem: Problem) -> float | None:
-    """The model's sample rate in hertz, from a `sample_rate_mismatch`; None if it is not given."""
+    """Return the model's sample rate in hertz from a `sample_rate_mismatch` problem, or None if it is absent."""
     for error in problem.errors or ():
         if error.pointer == RATE_POINTER and isinstance(error.expected, float | int) and error.expected > 0:
             return float(error.expected)

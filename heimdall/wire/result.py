@@ -1,4 +1,4 @@
-"""Results, as in replies, in stored outcomes (`heimdall:result:{job_id}`) and in events."""
+"""The result models used in replies, in events and in stored outcomes (`heimdall:result:{job_id}`)."""
 
 import os
 from collections.abc import Mapping
@@ -18,13 +18,13 @@ RESULT_KEY_PREFIX: Final = "heimdall:result:"
 Finite = Annotated[float, Field(allow_inf_nan=False)]
 NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsistent", "poor_geometry", "unfamiliar"]
-"""The flags that workers send. Released clients refuse any other, so what is new is a `FixWarning`."""
+"""The quality flags of a fix. Older clients reject unknown flags, so new conditions use `FixWarning` instead."""
 Covariance = Annotated[
     tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
     Field(description="Covariance of the position, east and north: `[[ee, en], [en, nn]]`, square metres."),
 ]
 Cell = str | float | None
-"""A value of a flat row."""
+"""The value of one cell when a result is flattened to a table row."""
 InputDigest = Annotated[
     str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of publisher, metadata and body of the job.")
 ]
@@ -51,7 +51,7 @@ class LocalPosition(_Wire):
 
 
 class SigmaUncertainty(_Wire):
-    """For older clients. Use `ellipses` to draw, not these."""
+    """East and north standard deviations, kept for older clients. To draw the uncertainty, use `ellipses`."""
 
     sigma_x: NonNegative = Field(description="1 sigma towards east, metres.")
     sigma_y: NonNegative = Field(description="1 sigma towards north, metres.")
@@ -87,7 +87,7 @@ class ModelReference(_Wire):
 
 
 class UsedReceiver(_Wire):
-    """A receiver that was used."""
+    """A receiver that contributed to the fix."""
 
     id: str = Field(description="The receiver's id; `channel 0` and so on if the job names no receivers.")
     geolocation: Point | None = Field(description="The position of its antenna; null if the job names no receivers.")
@@ -112,7 +112,7 @@ class Timings(_Wire):
 
 
 class Quality(_Wire):
-    """Figures on the quality of a fix, whether flagged or not; null = unknown."""
+    """Quality metrics of a fix, reported whether or not it is flagged. Unknown values are null."""
 
     dop: NonNegative | None = Field(description="Dilution of precision: sigma of the fix over that of one distance.")
     gap_deg: Annotated[float, Field(ge=0, le=360)] | None = Field(
@@ -122,19 +122,19 @@ class Quality(_Wire):
         description="Probability that correctly working receivers disagree as much."
     )
     unfamiliarity: NonNegative | None = Field(description="Squared Mahalanobis distance from the training data.")
-    receivers_heard: int = Field(ge=0, description="Number of receivers that hear the transmission.")
+    receivers_heard: int = Field(ge=0, description="Number of receivers that detected the transmission.")
     notes: list[str] = Field(description="Reasons of the flags in words, and what could not be checked.")
 
 
 class FixWarning(_Wire):
-    """A doubt about a fix, or an assumption behind it. The nearest flag is raised beside it."""
+    """A warning about a fix, or about an assumption behind it. The most closely related flag is also set."""
 
     code: str = Field(description="Stable name, such as `sky_wave`. Later releases add codes.")
-    detail: str = Field(description="The same in words, with figures.")
+    detail: str = Field(description="A readable explanation, with the relevant values.")
 
 
 class MeasuredArrival(_Wire):
-    """What was measured at one receiver; null = not measured."""
+    """The measurements at one receiver. Values that were not measured are null."""
 
     id: str = Field(description="The receiver's id, as the job gives it.")
     geolocation: Point = Field(description="The position of the receiver's antenna.")
@@ -161,7 +161,7 @@ class Signal(_Wire):
 
 
 class SignalPath(_Wire):
-    """How the signal was taken to travel."""
+    """The propagation path that the fix assumes."""
 
     propagation: str = Field(description="`ground`, `sky` or `line_of_sight`.")
     height_m: Finite | None = Field(
@@ -179,7 +179,7 @@ class SecondPosition(_Wire):
 
 
 class Fix(_Wire):
-    """Fields of a located sample."""
+    """An estimated position, with its uncertainty, quality and measurements."""
 
     position: Coordinates = Field(description="The estimated position of the transmitter.")
     covariance_m2: Covariance
@@ -234,28 +234,28 @@ class Fix(_Wire):
 
     @property
     def doubts(self) -> list[str]:
-        """The flags and warnings in words, and what could not be checked."""
+        """Readable messages for the fix's flags and warnings, and for any checks that could not be made."""
         return presenter().doubts(self)
 
     def parts(self) -> list[Signal]:
-        """The parts of the recording that were located."""
+        """Return the bands and time spans of the recording that the fix is based on."""
         return [self.signal] if self.signal else []
 
     def begins_s(self) -> float | None:
-        """Seconds after the capture's time at which a kind of fix has a time of its own."""
+        """Return the fix's offset from the capture time in seconds. Only subclasses have one, so this returns None."""
         return None
 
     def caption(self) -> str:
-        """What a kind of fix says about its transmitter, in a few words."""
+        """Return a short description of the transmitter. It is empty unless a subclass overrides it."""
         return ""
 
     def further_columns(self) -> dict[str, Cell]:
-        """What a kind of fix adds to its flat row."""
+        """Return extra columns for the fix's CSV row. There are none unless a subclass overrides this."""
         return {}
 
 
 class JobFields(_Wire):
-    """Fields of a job as a whole."""
+    """The result fields that describe the job, rather than an individual fix."""
 
     job_id: str = Field(description="The job's id, under which its outcome is stored.")
     session_id: str | None = Field(
@@ -276,7 +276,7 @@ class JobFields(_Wire):
 
 
 class Presentable:
-    """Lets a result print briefly, show its map in a notebook, and pass for a feature in GeoPandas or Shapely."""
+    """A mixin that gives results a short repr, a map in notebooks, and `__geo_interface__` for GeoPandas."""
 
     def __repr__(self) -> str:
         return presenter().summary(self)
@@ -291,7 +291,11 @@ class Presentable:
         return presenter().geo_interface(self)
 
     def rows(self, name: str | None = None) -> list[dict[str, Cell]]:
-        """The rows that `--csv` writes, one for each sample. `name` is their `transmission`; default: the job's id."""
+        """Return the rows that `--csv` writes, one per item of the job.
+
+        Args:
+            name: the value of the `transmission` column. The default is the job id.
+        """
         return presenter().flat_rows(self, name)
 
     def write_map(
@@ -301,12 +305,12 @@ class Presentable:
         marks: Mapping[str, tuple[float, float]] | None = None,
         capture: Any = None,
     ) -> None:
-        """Write the page of `--map`.
+        """Write an HTML report with a map of the result, as `--map` does.
 
         Args:
-            path: of the HTML file.
-            marks: latitude and longitude of known sites, by name; x and y if the receivers have local metres.
-            capture: the `Capture` that was located; with it, the page shows spectrogram and correlations.
+            path: the HTML file to write.
+            marks: known sites to show, as {name: (latitude, longitude)}. Use (x, y) with local coordinates.
+            capture: the `Capture` that was located. If given, the report also shows its spectrogram and correlations.
         """
         presenter().write_map(self, path, marks or {}, capture)
 
@@ -315,7 +319,7 @@ class PresentableFix(Presentable):
     """A result with one fix."""
 
     def row(self, name: str | None = None) -> dict[str, Cell]:
-        """The row that `--csv` writes, as a record for a DataFrame."""
+        """Return the fix as a flat dict with the columns of `--csv`, suitable as a DataFrame record."""
         return self.rows(name)[0]
 
 
@@ -332,7 +336,7 @@ class LocalizationResult(PresentableFix, JobFields, Fix):
 
     source: str | None = Field(
         None,
-        exclude_if=lambda one: one is None,
+        exclude_if=lambda source: source is None,
         description="The transmitter's name. The client adds it if its input states one.",
     )
     inference_time_ms: NonNegative = Field(
@@ -342,13 +346,13 @@ class LocalizationResult(PresentableFix, JobFields, Fix):
 
 
 class Prediction(Fix):
-    """One located sample of a batch job."""
+    """The fix for one item ("sample") of a batch job."""
 
     sample: int = Field(ge=0, description="Index of the sample within its batch job, from 0.")
 
 
 class BatchResult(Presentable, JobFields):
-    """Result of a batch job: a prediction or an error per sample, in the order of the job."""
+    """The result of a batch job, with a fix or an error for each of its items, in order."""
 
     predictions: list[Prediction | Problem] = Field(
         min_length=1, description="A fix or a problem for each sample, in the order of the job."

@@ -38,7 +38,7 @@ class Datatype:
     """A complex SigMF datatype such as `ci16_le`.
 
     Attributes:
-        kind: of one component: `f` floating point, `i` signed, `u` unsigned.
+        kind: the number type of I and Q: `f` floating point, `i` signed, `u` unsigned.
         component_bytes: bytes of one component (I or Q).
         endian: `<` little, `>` big, `|` for one-byte components.
     """
@@ -103,7 +103,7 @@ _SAME_TIME_S: Final = 1e-6
 
 
 class SampleRange(BaseModel):
-    """One sample to locate within a batch job; start and length are per channel."""
+    """A window of a recording that a batch job locates separately. Start and length are counted per channel."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -198,7 +198,7 @@ class SigmfCapture(BaseModel):
 
 
 def _continues(first: SigmfCapture, later: SigmfCapture, sample_rate: float) -> bool:
-    """Whether a capture says nothing that does not follow from the first."""
+    """Return whether a later capture segment simply continues the first, with no gap, retune or new metadata."""
     samples = later.sample_start - first.sample_start
     if samples <= 0 or later.frequency not in {None, first.frequency}:
         return False
@@ -215,7 +215,7 @@ def _continues(first: SigmfCapture, later: SigmfCapture, sample_rate: float) -> 
 
 
 def _validate_once(value: Any, validate: ValidatorFunctionWrapHandler) -> Any:
-    """Take a validated global object as it is: its own checks would run again."""
+    """Skip validation for a `SigmfGlobal` instance, whose validators would otherwise run again."""
     return value if isinstance(value, SigmfGlobal) else validate(value)
 
 
@@ -243,14 +243,14 @@ class SigmfMetadata(BaseModel):
 
     @cached_property
     def transmitter(self) -> Transmitter | None:
-        """`heimdall:transmitter`, with the band of the annotations if it states none."""
+        """The `heimdall:transmitter` field. If it has no band, the band is taken from the annotations."""
         stated = self.global_.transmitter
         if (stated and stated.band_hz) or (band := self._annotated_band()) is None:
             return stated
         return (stated or Transmitter()).model_copy(update={"band_hz": band})
 
     def _annotated_band(self) -> tuple[float, float] | None:
-        """The band that the annotations mark, from the centre frequency; None if they mark none, or separate ones."""
+        """Return the annotated band relative to the centre frequency, or None if there is none or they are disjoint."""
         half, bands = self.global_.sample_rate / 2, []
         for annotation in self.annotations:
             low, high = annotation.get("core:freq_lower_edge"), annotation.get("core:freq_upper_edge")

@@ -1,4 +1,4 @@
-"""Text that is safe to display in terminals, logs and pages."""
+"""Make text safe to display in terminals, logs and HTML."""
 
 import re
 from typing import Annotated, Final
@@ -9,14 +9,14 @@ from pydantic import Field
 _UNSHOWABLE: Final = "\\x00-\\x1f\\x7f-\\x9f\u2028-\u202e\u2066-\u2069"
 """Control characters, line separators and characters that change the writing direction. They can move the cursor, forge
 a row, or make one name look like another."""
-_ONE: Final = re.compile(f"[{_UNSHOWABLE}\ud800-\udfff\ufffe\uffff]")
-"""Also surrogates and the two characters that XML does not allow."""
+_NEEDS_ESCAPING: Final = re.compile(f"[{_UNSHOWABLE}\ud800-\udfff\ufffe\uffff]")
+"""Matches a character that must be escaped for display: an unsafe one, a surrogate, or one that XML forbids."""
 
 SHOWN_PATTERN: Final = f"^[^{_UNSHOWABLE}]*$"
 ShownText = Annotated[str, Field(pattern=SHOWN_PATTERN)]
-"""A name without such characters."""
+"""A string without control characters, line separators or bidirectional overrides."""
 
 
 def printable(text: str) -> str:
     """Make untrusted text safe to display: unsafe characters are escaped as in JSON strings."""
-    return _ONE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _NEEDS_ESCAPING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

@@ -1,4 +1,4 @@
-"""Times as integer nanoseconds. Python's datetime has microseconds, in which a signal travels 300 m."""
+"""Handle times as integer nanoseconds. Python's datetime resolves only 1 µs, in which a signal travels 300 m."""
 
 import re
 from datetime import UTC, datetime
@@ -12,10 +12,10 @@ _PATTERN: Final = (
 )
 _ISO_8601: Final = re.compile(_PATTERN)
 NANOSECONDS: Final = 1_000_000_000
-"""In a second."""
+"""The number of nanoseconds in a second."""
 _FIRST_S: Final = -62_135_596_800
 _LAST_S: Final = 253_402_300_799
-"""Limits of the years 1 to 9999, in UTC."""
+"""The Unix time of the last second of the year 9999. `_FIRST_S` is the first second of the year 1."""
 
 
 @lru_cache(maxsize=1024)  # A job's time is parsed for validation and again for its age.
@@ -48,7 +48,7 @@ def _parse_seconds(whole: str, zone: str) -> int:
 
 
 def later(text: str, seconds: float) -> str:
-    """The date and time so many seconds after another."""
+    """Add a number of seconds to an RFC 3339 time, and return the result as text."""
     return format_datetime_ns(parse_datetime_ns(text) + round(seconds * NANOSECONDS))
 
 

@@ -1,4 +1,4 @@
-"""What a publisher knows of the transmitter, beyond what was recorded."""
+"""Prior knowledge about a transmitter that a job can supply: its band, propagation, height and area."""
 
 from typing import Annotated, Final, Literal, Self
 
@@ -8,14 +8,14 @@ from heimdall.wire.geo import Point
 
 Propagation = Literal["ground", "sky", "line_of_sight"]
 MAX_HEIGHT_M: Final = 100_000
-"""Of a transmitter: the edge of space."""
+"""The maximum height of a transmitter: the edge of space."""
 REFLECTION_RANGE_M: Final = (50_000, 1_000_000)
-"""The heights of the ionosphere."""
+"""The range of accepted ionospheric reflection heights."""
 _Hertz = Annotated[float, Field(allow_inf_nan=False)]
 
 
 class Within(BaseModel):
-    """The circle in which the transmitter is expected. Good measurements overrule it."""
+    """A circle in which the transmitter is expected. It is a soft prior, which good measurements override."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -24,7 +24,7 @@ class Within(BaseModel):
 
 
 class Transmitter(BaseModel):
-    """Which signal is meant, and how it travels. The model finds or assumes what is not stated."""
+    """A transmitter's band, propagation mode and height. The model detects or assumes whatever is omitted."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 

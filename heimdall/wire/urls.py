@@ -1,6 +1,6 @@
-"""Addresses: URLs that may contain a password, and the key of the model pages in Redis.
+"""Parse broker and Redis URLs without leaking passwords, and name the Redis keys for model information.
 
-The message of each error continues a sentence about the URL, and contains no part of it.
+Error messages never quote the URL. They are written to follow a subject such as "the broker's URL".
 """
 
 import re
@@ -10,7 +10,7 @@ from urllib.parse import unquote
 from yarl import URL
 
 MODEL_PAGES_KEY: Final = "heimdall:model:pages"
-"""Workers that serve keep their `/model/*` pages here for the gateway: a JSON object of pages by path."""
+"""The Redis key at which workers store their `/model/*` responses for the gateway, as JSON keyed by path."""
 
 _REDIS: Final = ("redis", "rediss", "unix")
 _SEVERAL_NODES: Final = re.compile(
@@ -26,7 +26,7 @@ _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
 _BEFORE_NEXT_URL: Final = re.compile(r"(?:\s*[,;])?\s+(?=[A-Za-z]+://)")  # A password may contain spaces.
 _SECOND_LOGIN: Final = re.compile(r"://(.*amqps?://|[^?]*/[^?]*\s\S*:\S*@)", re.DOTALL | re.IGNORECASE)
 _VERIFYING: Final = {"no_verify_ssl": "0", "ssl_cert_reqs": "required", "ssl_check_hostname": "true"}
-"""Parameters of the AMQP and Redis libraries, each with the one value that verifies the server's certificate."""
+"""TLS parameters of AMQP and Redis URLs, each with the only value that keeps certificate verification on."""
 
 
 class RedisAddress(NamedTuple):
@@ -45,7 +45,10 @@ class RedisAddress(NamedTuple):
 
 
 def model_pages_key(routing_key: str) -> str:
-    """The key of the pages of those workers that serve a routing key. All workers also write `MODEL_PAGES_KEY`."""
+    """Return the Redis key for the `/model/*` responses of the workers that serve a routing key.
+
+    All workers also write to the shared `MODEL_PAGES_KEY`.
+    """
     return f"{MODEL_PAGES_KEY}:{routing_key}"
 
 
@@ -76,11 +79,11 @@ def parse_url(text: str) -> URL:
 
 
 def _login_is_cut(text: str) -> bool:
-    """Whether `/`, `?` or `#` in the login ends the authority early, as in `amqp://user:12345/rest@host/`."""
-    found = _AUTHORITY.search(text)
-    if found is None:
+    """Return whether the credentials contain an unescaped `/`, `?` or `#`, as in `amqp://user:12345/rest@host/`."""
+    match = _AUTHORITY.search(text)
+    if match is None:
         return False
-    authority, rest = found.groups()
+    authority, rest = match.groups()
     if "@" in authority:  # A virtual host or a parameter may contain another one.
         return _SECOND_HOST.match(rest) is not None
     before = (authority + rest).rpartition("@")[0]
@@ -88,22 +91,22 @@ def _login_is_cut(text: str) -> bool:
 
 
 def trusting_parameter(url: URL) -> str | None:
-    """The parameter by which a URL trusts any server; None if it has none."""
+    """Return the name of a URL parameter that disables TLS certificate verification, or None."""
     return next((name for name, only in _VERIFYING.items() if url.query.get(name, only).lower() != only), None)
 
 
 def redis_address(text: str) -> RedisAddress:
     """Split `redis[s]+sentinel://LOGIN@HOST,HOST/SERVICE/DB` or `redis[s]+cluster://LOGIN@HOST,HOST`.
 
-    Any other URL is taken for that of a single Redis.
+    Any other URL is treated as a standalone Redis server.
 
     Raises:
         ValueError: it is not valid.
     """
-    found = _SEVERAL_NODES.fullmatch(text)
-    if found is None:
+    match = _SEVERAL_NODES.fullmatch(text)
+    if match is None:
         return RedisAddress(text)
-    scheme, kind, login, hosts, path, query = found.groups("")
+    scheme, kind, login, hosts, path, query = match.groups("")
     if _login_is_cut(text) or "#" in query:
         raise ValueError(_INVALID)
     names = [host.strip() for host in hosts.split(",")]
@@ -123,7 +126,7 @@ def redis_address(text: str) -> RedisAddress:
 
 
 def parse_redis_url(text: str) -> URL:
-    """Parse the URL of a Redis. Of several nodes, it returns the first.
+    """Parse and validate a Redis URL. For Sentinel or Cluster, return the URL of the first node.
 
     Raises:
         ValueError: it is not valid, or names no database that a client would find.

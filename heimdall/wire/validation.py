@@ -1,4 +1,4 @@
-"""Explain pydantic's validation errors to the document's author."""
+"""Turn pydantic's validation errors into messages for the author of the document."""
 
 import re
 from typing import Final
@@ -9,35 +9,39 @@ from pydantic_core import ErrorDetails
 from heimdall.wire.text import SHOWN_PATTERN
 
 _INTERNAL: Final = re.compile(r"(?:constrained|function|lax|json|is|tagged)-[\w-]+|nullable|\w+\[.*\]")
-"""Parts of a location that name pydantic's types and not the document's keys."""
+"""Matches the parts of an error location that are pydantic type names rather than keys of the document."""
 _SHAPE: Final = frozenset({"too_long", "too_short"})
-"""Of a value that may have several lengths, these say least: the others name what is wrong in it."""
+"""Length errors, which are reported last. In a union of tuple lengths, the other errors are more informative."""
 _TYPE: Final = "_type"
 _PATTERN: Final = "string_pattern_mismatch"
 
 
 def faults(error: ValidationError, limit: int) -> list[tuple[str, str]]:
-    """The first errors in a document: the place of each ("a/0/b"; empty for the whole), and what is wrong.
+    """Return (path, message) for the first `limit` errors. A path looks like "a/0/b", and is empty for the root.
 
-    The value is not repeated, because it may be large or secret.
+    The invalid value is never included, because it may be large or secret.
     """
-    found = _of_the_matching_type(error.errors(include_url=False, include_input=False, include_context=False))
-    found.sort(key=lambda one: one["type"] in _SHAPE)
-    return [(_place(one["loc"]), _wrong(one)) for one in found[:limit]]
+    details = _of_the_matching_type(error.errors(include_url=False, include_input=False, include_context=False))
+    details.sort(key=lambda detail: detail["type"] in _SHAPE)
+    return [(_place(detail["loc"]), _wrong(detail)) for detail in details[:limit]]
 
 
 def explain(error: ValidationError, limit: int = 1) -> str:
-    """The first errors in one line."""
+    """Format the first `limit` validation errors as one line."""
     return "; ".join(f"{place}: {wrong}" if place else wrong for place, wrong in faults(error, limit))
 
 
-def _of_the_matching_type(found: list[ErrorDetails]) -> list[ErrorDetails]:
-    """Drop "should be a number" about a list with a fault of its own, where a number or a list is allowed."""
-    others = [f"{_place(one['loc'])}/" for one in found if not one["type"].endswith(_TYPE)]
+def _of_the_matching_type(details: list[ErrorDetails]) -> list[ErrorDetails]:
+    """Drop the type errors of a union's other branches if one branch has a more specific error.
+
+    For example, if a number or a list is allowed, a list with a bad element is not also told to "be a number".
+    """
+    others = [f"{_place(detail['loc'])}/" for detail in details if not detail["type"].endswith(_TYPE)]
     return [
-        one
-        for one in found
-        if not one["type"].endswith(_TYPE) or not any(other.startswith(f"{_place(one['loc'])}/") for other in others)
+        detail
+        for detail in details
+        if not detail["type"].endswith(_TYPE)
+        or not any(other.startswith(f"{_place(detail['loc'])}/") for other in others)
     ]
 
 

@@ -1,4 +1,4 @@
-"""The contract's `checks`: when to flag a fix as doubtful."""
+"""The `checks` section of a model contract, which defines when a fix is flagged as unreliable."""
 
 from typing import Final, Literal, Self
 
@@ -15,7 +15,7 @@ _SYMMETRIC: Final = 1e-6
 
 
 class Statistics(Document):
-    """Mean and inverse covariance of the statistics of the training data's jobs."""
+    """Mean and inverse covariance of signal statistics over the training data, for out-of-distribution checks."""
 
     names: list[str] = Field(min_length=1)
     mean: list[Number]
@@ -36,7 +36,7 @@ class Statistics(Document):
 
 
 class Check(Document):
-    """The condition of a flag. Flagged fixes are still delivered."""
+    """A threshold test that sets a flag on a fix. Flagged fixes are still delivered."""
 
     flag: CheckFlag
     output: str | None = Field(None, description="Graph output with one number per item; below 0 = unknown.")
@@ -55,12 +55,12 @@ class Check(Document):
         return self
 
     def raised(self, value: float | None) -> bool:
-        """Whether a value raises the flag; None (unknown) does not."""
+        """Return whether a value crosses the threshold. An unknown value (None) never does."""
         if value is None:
             return False
         return value > self.above if self.above is not None else value < (self.below or 0.0)
 
     @property
     def limit(self) -> str:
-        """The limit in words."""
+        """The threshold as text, such as "above 3"."""
         return f"above {self.above:g}" if self.above is not None else f"below {self.below:g}"

@@ -47,7 +47,7 @@ def parse_contract(text: bytes) -> Any:
 PositionAxis = Literal["latitude", "longitude", "north", "east"]
 EASTWARDS: Final = ("longitude", "east")
 CORRELATED_KINDS: Final = ("cholesky", "sigma_rho", "sigma_angle")
-"""Kinds of uncertainty that describe a whole covariance, by three numbers."""
+"""The kinds of uncertainty output whose three numbers describe a full 2-D covariance."""
 
 
 class Origin(Document):
@@ -92,10 +92,10 @@ class Uncertainty(Document):
 
     output: str
     kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho", "sigma_angle"]
-    unit: Literal["m", "deg"] | None = Field(None, description="null = that of the raw position, scaled like it.")
+    unit: Literal["m", "deg"] | None = Field(None, description="null = the unit and scaling of the raw position.")
     axes: tuple[PositionAxis, PositionAxis] | None = Field(None, description="null = the order of the position.")
     angle_unit: Literal["deg", "rad"] | None = Field(
-        None, description="Of sigma_angle, whose angle turns the first sigma from the first axis towards the second."
+        None, description="Unit of sigma_angle's angle, measured from the first axis towards the second."
     )
     of: Literal["axis", "total"] = "axis"
     scale: float = Field(1.0, gt=0, description="Factor on the standard deviations, from recalibration.")
@@ -120,7 +120,7 @@ class Confidence(Document):
 
 
 class Details(Document):
-    """Further outputs of a model that uses times of arrival. The result reports them."""
+    """Optional extra outputs of a time-of-arrival model, which are reported in the result."""
 
     height: str | None = Field(None, description="Height and its sigma, metres: the result's `path`.")
     second_position: str | None = Field(
@@ -131,7 +131,7 @@ class Details(Document):
 
     @property
     def outputs(self) -> dict[str, str]:
-        """The name of the output of each field that is set."""
+        """Maps each field that is set to the name of its graph output."""
         return {field: name for field, name in self if name is not None}
 
 
@@ -143,7 +143,7 @@ class Tolerance(Document):
 
 
 class Golden(Document):
-    """An input that the model must reproduce before it may serve: IQ or arrivals as in a job, or tensors."""
+    """A golden test vector: an input (IQ, arrivals or tensors) and the outputs that the model must give for it."""
 
     sigmf: dict[str, Any] | None = Field(None, description="Metadata of the recording, as in a job.")
     body: str | None = Field(None, description="The dataset, base64.")
@@ -154,10 +154,12 @@ class Golden(Document):
     )
     rtol: float = Field(1e-3, ge=0)
     atol: float = Field(1e-4, ge=0)
-    tolerances: dict[str, Tolerance] = Field(default_factory=dict, description="Of outputs that need others.")
+    tolerances: dict[str, Tolerance] = Field(
+        default_factory=dict, description="Tolerances that override rtol and atol, by output."
+    )
 
     def tolerance(self, output: str) -> Tolerance:
-        """The tolerance of an output."""
+        """Return the tolerance for the named output, falling back to the vector's default."""
         return self.tolerances.get(output) or Tolerance(rtol=self.rtol, atol=self.atol)
 
     @model_validator(mode="after")
@@ -169,7 +171,7 @@ class Golden(Document):
 
 
 class ModelContract(Document):
-    """The contract document."""
+    """The model contract, which describes a model's inputs, outputs and checks."""
 
     version: Literal["1"] = "1"
     sample_rate: float | None = Field(None, gt=0, description="Hertz; null = any.")
@@ -253,18 +255,18 @@ class ModelContract(Document):
 
     @property
     def capacity(self) -> int:
-        """Rows of the receiver axis."""
+        """The maximum number of receivers, which is the length of the tensors' receiver axis."""
         return self.receivers.capacity
 
     @property
     def required_samples(self) -> int:
-        """Minimum number of samples per receiver: `min_samples`, an FFT, or a segment of statistics."""
+        """Minimum number of samples per receiver: enough for `min_samples`, each FFT and the signal statistics."""
         segments = [SEGMENT for check in self.checks if check.statistics]
         spectra = [bound.n_fft for bound in self.inputs.values() if isinstance(bound, LogMelInput)]
         return max([self.min_samples, *spectra, *segments])
 
     def samples_at(self, sample_rate_hz: float) -> int:
-        """Minimum number of samples per receiver at a rate, also for a chunk and for times of arrival."""
+        """Return the minimum number of samples per receiver, including the needs that depend on the sample rate."""
         timed = self.timing.min_samples(sample_rate_hz) if self.timing and self.needs_arrivals else 0
         return max(self.required_samples, timed, self.measurement.required_samples(sample_rate_hz))
 
@@ -287,22 +289,22 @@ class ModelContract(Document):
 
     @property
     def needs_arrivals(self) -> bool:
-        """Whether a column holds times of arrival."""
+        """Whether the model takes times of arrival as input."""
         return bool(ARRIVAL_COLUMNS & self.column_names)
 
     @property
     def needs_path(self) -> bool:
-        """Whether a column says how the signal travelled."""
+        """Whether the model takes the propagation mode or height as input."""
         return bool(PATH_COLUMNS & self.column_names)
 
     @property
     def needs_within(self) -> bool:
-        """Whether a column says where the transmitter can be."""
+        """Whether the model takes the circle in which the transmitter is expected as input."""
         return bool(WITHIN_COLUMNS & self.column_names)
 
     @property
     def needs_iq_for(self) -> list[str]:
-        """What the model reads that times of arrival do not give, in words."""
+        """Descriptions of the inputs and checks that require IQ. Empty if times of arrival are enough."""
         features = {bound.feature for bound in self.inputs.values()} & {"log_mel", "iq"}
         return [
             *(f"the feature {feature}" for feature in sorted(features)),

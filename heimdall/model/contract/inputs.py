@@ -1,4 +1,4 @@
-"""The contract's `inputs` and `measurement`: the feature of each graph input, and how it is computed."""
+"""The `inputs` and `measurement` sections of a model contract, which define how each input is computed."""
 
 from typing import Annotated, Final, Literal, Self, get_args
 
@@ -13,7 +13,7 @@ Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
 
 class Document(BaseModel):
-    """A part of the contract."""
+    """Base class of the contract's sections. They are immutable and reject unknown keys."""
 
     # An unknown key is an error: a misspelt option must not silently fall back to its default.
     model_config = ConfigDict(extra="forbid", frozen=True)
@@ -27,15 +27,15 @@ class Floor(Document):
 
 
 class Peak(Document):
-    """Steps that depend on the largest value of the spectrogram, like those of librosa.power_to_db."""
+    """Scaling and clipping relative to the spectrogram's peak, as in librosa.power_to_db."""
 
     of: Literal["receiver", "sample"] = Field(description="sample = of all receivers together.")
-    top_db: Positive | None = Field(None, description="Lower values are raised to this distance from it.")
-    subtract: bool = Field(False, description="It becomes 0, as with ref=np.max.")
+    top_db: Positive | None = Field(None, description="Values are clipped at this many dB below the peak.")
+    subtract: bool = Field(False, description="Whether to subtract the peak, as with ref=np.max.")
 
 
 class Normalise(Document):
-    """Normalisation. Only fixed statistics keep the level, which is what a spectrogram tells about the position."""
+    """Normalisation of a spectrogram. Only fixed statistics preserve the signal level, which indicates position."""
 
     kind: Literal["none", "fixed", "per_sample", "per_receiver"] = "none"
     mean: Number = 0.0
@@ -147,17 +147,17 @@ ColumnName = Literal[
     _PathColumn,
 ]
 RELATIVE_COLUMNS: Final = frozenset(get_args(_RelativeColumn))
-"""Columns that need an origin."""
+"""Names of the feature columns that are relative to the position origin."""
 ARRIVAL_COLUMNS: Final = frozenset(get_args(_ArrivalColumn))
-"""Columns that need `timing`."""
+"""Names of the time-of-arrival feature columns, which require a `timing` section in the contract."""
 PATH_COLUMNS: Final = frozenset(get_args(_PathColumn))
-"""Columns that say how the signal travelled."""
+"""Names of the feature columns that describe the propagation path."""
 WITHIN_COLUMNS: Final = frozenset(get_args(_WithinColumn))
-"""Columns that say where the transmitter can be."""
+"""Names of the feature columns that describe the circle in which the transmitter is expected."""
 IQ_COLUMNS: Final = frozenset(
     {"snr_db", "psd_dbm_hz", "freq_offset_hz", "rssi_dbm", "signal_present", "arrival_coherence", "arrival_offset_hz"}
 )
-"""Columns that a job of time stamps cannot fill."""
+"""Names of the feature columns that can only be computed from IQ, not from times of arrival."""
 
 
 class Column(Document):
@@ -190,7 +190,7 @@ class Column(Document):
 
 
 class ReceiverFeaturesInput(_Input):
-    """Columns of figures per receiver: axes batch, receiver, column."""
+    """An input with a vector of features per receiver. Its axes are batch, receiver and column."""
 
     feature: Literal["receiver_features"]
     columns: list[Column] = Field(min_length=1)
@@ -212,12 +212,12 @@ class ReceiverIdsInput(_Input):
 
     @property
     def known(self) -> dict[str, int] | None:
-        """The ids that a job may use; None = any."""
+        """The table of receiver ids that a job may use, or None if any id is accepted."""
         return None if self.table == "row" or self.unknown is not None else self.table
 
 
 class ReceiverMaskInput(_Input):
-    """Whether each row has a receiver, or one with a signal: axes batch, receiver."""
+    """A mask of the rows that hold a receiver or, optionally, a receiver with a signal. Axes: batch, receiver."""
 
     feature: Literal["receiver_mask"]
     true_means: Literal["present", "absent"]
@@ -227,7 +227,7 @@ class ReceiverMaskInput(_Input):
 
 
 class IqInput(_Input):
-    """The samples themselves: axes batch, receiver, iq, sample, where iq = [i, q]."""
+    """An input of raw IQ samples. Its axes are batch, receiver, iq (the pair [i, q]) and sample."""
 
     feature: Literal["iq"]
     length: int = Field(ge=1)
@@ -279,5 +279,5 @@ class Measurement(Document):
         )
 
     def required_samples(self, sample_rate_hz: float) -> int:
-        """Minimum number of samples per receiver: one chunk, or 0 without chunks."""
+        """Return the number of samples in one chunk, or 0 if the measurement is not chunked."""
         return self.spec.chunk_samples(sample_rate_hz) or 0

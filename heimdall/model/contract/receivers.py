@@ -1,4 +1,4 @@
-"""The contract's `receivers`: which ones a model accepts, and how many."""
+"""The `receivers` section of a model contract, which defines which receivers the model accepts."""
 
 from typing import Literal, Self
 
@@ -10,14 +10,14 @@ from heimdall.wire.sigmf import MAX_CHANNELS
 
 
 class Slot(Document):
-    """A receiver from training; channels are matched by id."""
+    """A receiver that the model was trained with. A job's channels are matched to it by id."""
 
     id: ReceiverId
     geolocation: Point
 
 
 class Slots(Document):
-    """A fixed network: each receiver has its own row, filled if the receiver is absent."""
+    """A fixed network in which each receiver has its own tensor row. Rows of absent receivers are padded."""
 
     slots: list[Slot] = Field(min_length=1, max_length=MAX_CHANNELS)
     min_present: int = Field(1, ge=1)
@@ -33,7 +33,7 @@ class Slots(Document):
 
     @property
     def capacity(self) -> int:
-        """Rows of the receiver axis."""
+        """The length of the tensors' receiver axis."""
         return len(self.slots)
 
 
@@ -45,14 +45,14 @@ class SetLimits(Document):
 
 
 class ReceiverSet(Document):
-    """Any receivers, up to a maximum number; the remaining rows are filled."""
+    """Accepts any receivers, up to a maximum number. Unused tensor rows are padded."""
 
     set: SetLimits
     min_present: int = Field(1, ge=1)
 
     @property
     def capacity(self) -> int:
-        """Rows of the receiver axis."""
+        """The length of the tensors' receiver axis."""
         return self.set.max
 
     @model_validator(mode="after")
@@ -63,7 +63,7 @@ class ReceiverSet(Document):
 
 
 def slot_receivers(receivers: Slots | ReceiverSet) -> list[Receiver]:
-    """Receivers of a fixed network, in slot order; empty for a set."""
+    """Return the receivers of a fixed network in slot order, or an empty list if the model accepts any."""
     if not isinstance(receivers, Slots):
         return []
     return [Receiver(id=slot.id, geolocation=slot.geolocation) for slot in receivers.slots]

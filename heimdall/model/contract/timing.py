@@ -1,4 +1,4 @@
-"""The contract's `timing`: how times of arrival are measured."""
+"""The `timing` section of a model contract, which defines how times of arrival are measured."""
 
 from itertools import pairwise
 from math import ceil
@@ -33,7 +33,7 @@ class Timing(Document):
     weighting: Weighting = Field("none", description="Applies if nothing is auto.")
     false_alarm: float = Field(1e-4, gt=0, lt=1, description="Probability that noise counts as heard, per receiver.")
     time_sigma_ns: float | None = Field(
-        None, ge=0, allow_inf_nan=False, description="For receivers that state none; null = every one must."
+        None, ge=0, allow_inf_nan=False, description="Default clock sigma. If null, each receiver must specify one."
     )
 
     @model_validator(mode="after")
@@ -47,22 +47,22 @@ class Timing(Document):
 
     @property
     def searches(self) -> bool:
-        """Whether anything is `auto`, and so depends on the job."""
+        """Whether any parameter is `auto`, so that it is determined for each job."""
         return "auto" in (self.bands, self.max_lag_s, self.max_offset_hz)
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
-        """Why recordings with this sample rate cannot be measured, or None if they can."""
+        """Return the reason why this sample rate is unusable, or None if it is usable."""
         if not self.searches:
             return self.spec.refuse_rate(sample_rate_hz)
         return None if self.bands == "auto" else refuse_bands(self.bands, sample_rate_hz)
 
     def refuse_band(self, band_hz: Band, sample_rate_hz: float) -> str | None:
-        """Why the band that a job states cannot be measured, or None. It may reach beyond the recorded band."""
+        """Return an error message if a band lies entirely outside the recorded bandwidth, otherwise None."""
         outside = band_hz[0] >= sample_rate_hz / 2 or band_hz[1] <= -sample_rate_hz / 2
         return refuse_bands([band_hz], sample_rate_hz) if outside else None
 
     def min_samples(self, sample_rate_hz: float) -> int:
-        """Minimum number of samples per receiver, whatever the receivers."""
+        """Return the minimum number of samples per receiver, before allowing for geometry and clock errors."""
         return _MIN_SEARCHED_SAMPLES if self.searches else ceil(self.spec.required_s * sample_rate_hz)
 
     @property

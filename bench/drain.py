@@ -16,14 +16,14 @@ from bench.traffic.control import Traffic
 from bench.traffic.requests import Drained
 
 FIRST, LAST = 0.15, 0.95
-"""The range of a drain's jobs that counts, as fractions."""
+"""The measurement starts and ends at these fractions of the jobs, to exclude ramp-up and ramp-down."""
 MIN_JOBS: Final = 384
-"""More than all processes of a subject prefetch, so that they share the work."""
+"""The minimum number of jobs in a trial. It exceeds the total prefetch, so that every process gets work."""
 MIN_KEPT: Final = 32
 _WAITING: Final = 256
 """Jobs in the queue when a load begins."""
 _STEADY_FROM: Final = 0.25
-"""The part of a load's time that passes before its rate is measured."""
+"""The fraction of a load test's duration that counts as warm-up."""
 _POLL_S: Final = 0.02
 _WARM_UP_JOBS: Final = 256
 _TIMEOUT_S: Final = 60.0
@@ -81,7 +81,7 @@ def drain(it: Running, traffic: Traffic, count: int) -> Drain:
 
 
 def loaded(it: Running, traffic: Traffic, seconds: float, rate: float | None = None) -> Drain:
-    """Measure while jobs wait and more are published: at a constant rate, or without one, a job for every answer.
+    """Measure throughput under continuous load: at a constant `rate`, or in a closed loop if that is None.
 
     Raises:
         MeasurementFailed: an answer is not a result, or there are too few answers.
@@ -103,7 +103,7 @@ def loaded(it: Running, traffic: Traffic, seconds: float, rate: float | None = N
 
 
 def fitting_count(it: Running, traffic: Traffic, seconds: float) -> int:
-    """Number of jobs that keep the subject busy for about this long, limited by the workload."""
+    """Estimate how many jobs keep the program under test busy for `seconds`, up to the workload's limit."""
     limit = it.conditions.workload.drained
     drain(it, traffic, _WARM_UP_JOBS)
     trial = drain(it, traffic, MIN_JOBS)
@@ -111,7 +111,7 @@ def fitting_count(it: Running, traffic: Traffic, seconds: float) -> int:
 
 
 def _watched(it: Running, traffic: Traffic) -> tuple[Drained, NDArray[np.float64]]:
-    """Wait for all answers. Returns them with samples of time and of CPU seconds of subject, broker and store."""
+    """Wait for all replies, while sampling the CPU time of the program under test, RabbitMQ and Redis."""
     place = it.conditions.place
     meters = [Meter(it.pids), Meter(place.broker_pids), Meter(place.store_pids)]
     samples: list[tuple[float, ...]] = []

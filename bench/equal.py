@@ -1,4 +1,4 @@
-"""Check that a subject does the same work as the others: store, reply with the stored bytes, and publish."""
+"""Check that every benchmarked program does the same work: store the result, reply with it, and publish an event."""
 
 import asyncio
 from collections.abc import Sequence

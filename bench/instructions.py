@@ -2,9 +2,9 @@
 
     python -m bench.instructions [--workload tiny] [--record]
 
-A worker's own session, pipeline and settling process full batches between simulated sockets and a simulated Redis, in a
-child under `valgrind`. It counts the instructions of an emulated processor, which are the same on all machines of an
-architecture. The count starts after some batches that fill caches, and excludes start and exit of the interpreter.
+A child process runs the worker's real pipeline on full batches under `valgrind`, with mock sockets and a mock Redis.
+Valgrind emulates the processor, so the count is the same on all machines of one architecture. Counting starts after a
+few warm-up batches, and excludes the interpreter's start and exit.
 
 `--record` writes the figure to `instructions.json`. A test fails if a change costs 5 % more than that.
 """

@@ -111,9 +111,12 @@ class Recipe:
         return self.answers(jobs, self.infer(self.features(jobs)))
 
     def _locate_by_timing(self, model: Model, jobs: Sequence[RawJob]) -> list[Answer]:
-        """With the library's own steps for a batch, since the features and checks are nearly all of the work."""
+        """Locate TDOA jobs with the library's own batch code, since features and checks are nearly all of the work."""
         recordings = list(map(_recording, jobs))
-        specs = [JobSpec.of(job.job_id, one, _HEADERS, "", None) for job, one in zip(jobs, recordings, strict=True)]
+        specs = [
+            JobSpec.of(job.job_id, recording, _HEADERS, "", None)
+            for job, recording in zip(jobs, recordings, strict=True)
+        ]
         times = StepTimes()
         run = Run.allocate(model, [samples_of(spec, times)[0] for spec in specs])
         run.fill(range(len(jobs)))
@@ -177,7 +180,7 @@ class Recipe:
         return tensors
 
     def _groups(self, jobs: Sequence[RawJob]) -> Iterator[tuple[NDArray[np.complex64], list[int]]]:
-        """Decode jobs (B, R, N) in groups with equal seats that fit into the CPU cache. Yields groups and seats."""
+        """Decode jobs in cache-sized groups that use the same receiver slots. Yields samples (B, R, N) and slots."""
         group: list[NDArray[np.complex64]] = []
         sitting: list[int] = []
         for job, metadata in zip(jobs, self._metadata, strict=True):

@@ -27,7 +27,7 @@ def _worker_on(name: str, group: Group) -> Subject:
 
 
 def measure(against: str | None, rounds: int) -> dict[str, list[Drain]]:
-    """The turns of each worker, by its name. The first one is the baseline."""
+    """Run the trials, and return their results by worker name. The first worker is the baseline."""
     with ExitStack() as exits:
         where = exits.enter_context(place())
         source = exits.enter_context(traffic(where.amqp_url))

@@ -1,4 +1,4 @@
-"""Turn the turns of a run into paired ratios with intervals, and write the tables. Pure."""
+"""Compute paired ratios with confidence intervals from benchmark trials, and format them as tables."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -6,15 +6,15 @@ from typing import Final, NamedTuple
 import numpy as np
 
 Turns = dict[str, dict[str, list[float]]]
-"""Subject → figure → its value in each round."""
+"""Measurements by program name and then by figure name, with one value per round."""
 Measured = Mapping[str, Turns]
-"""By workload."""
+"""The measurements of a whole run, by workload name."""
 
 WORKER: Final = "heimdall"
 COMMIT_PREFIX: Final = "at-"
-"""Begins the name of a subject that is the worker of another commit."""
+"""The prefix that marks a benchmarked program as the worker of another commit."""
 OWN_CORES: Final = "own_cores_"
-"""Begins the names of figures that were measured while the worker had half of the cores to itself."""
+"""The prefix of figures that were measured with half of the cores reserved for the worker."""
 _RESAMPLES: Final = 10_000
 
 
@@ -31,27 +31,27 @@ class Estimate(NamedTuple):
 
 
 def estimate(values: Sequence[float], over: Sequence[float] | None = None) -> Estimate:
-    """The median of values, or of their ratios to those of the same rounds."""
+    """Compute the median of `values` with a bootstrap interval, after dividing pairwise by `over` if it is given."""
     found = np.array(values) / (1 if over is None else np.array(over))
     medians = np.median(np.random.default_rng(0).choice(found, (_RESAMPLES, len(found))), axis=1)
     return Estimate(float(np.median(found)), *np.quantile(medians, [0.025, 0.975]).tolist())
 
 
 def table(measured: Measured) -> str:
-    """The worker's figures, and its throughput over each peer's."""
+    """Format a table of the worker's throughput, CPU time, and speed-up over each peer."""
     peers = list(dict.fromkeys(name for turns in measured.values() for name in _peers(turns)))
     costs = ["worker's CPU per job, µs", "RabbitMQ's CPU per job, µs"]
     rows = [["workload", "jobs/s", *costs, *(f"speed-up over {name}" for name in peers)]]
     for workload, turns in measured.items():
         own = turns[WORKER]
         medians = [f"{np.median(own[figure]):,.0f}" for figure in ("jobs_per_s", "cpu_us", "broker_cpu_us")]
-        ratios = [estimate(own["jobs_per_s"], turns[one]["jobs_per_s"]) if one in turns else "-" for one in peers]
+        ratios = [estimate(own["jobs_per_s"], turns[peer]["jobs_per_s"]) if peer in turns else "-" for peer in peers]
         rows.append([workload, *medians, *map(str, ratios)])
     return markdown(rows)
 
 
 def commit_table(measured: Measured) -> str:
-    """The worker's CPU time per job over that of other commits' workers; empty if none was measured."""
+    """Format a table of CPU time per job relative to other commits. It is empty if none was measured."""
     rows = [
         [workload, name.removeprefix(COMMIT_PREFIX), str(estimate(turns[WORKER]["cpu_us"], turns[name]["cpu_us"]))]
         for workload, turns in measured.items()

@@ -1,4 +1,4 @@
-"""Measure the subjects of a workload in pairs: all stay alive, and take short turns in a rotating order."""
+"""Run paired benchmark trials: all programs stay running, and are measured briefly in rotating order."""
 
 import os
 from collections import defaultdict
@@ -33,9 +33,9 @@ class Contest:
     """The conditions of a run.
 
     Attributes:
-        processes: that each subject may compute in.
-        rounds: turns of each subject.
-        turn_s: approximate length of a turn.
+        processes: number of computing processes per program.
+        rounds: number of trials per program.
+        turn_s: approximate duration of a trial.
     """
 
     place: Place
@@ -45,7 +45,7 @@ class Contest:
     turn_s: float
 
     def measure(self, workload: Workload, subjects: Sequence[Subject], *, under_load: bool) -> tuple[Turns, list[str]]:
-        """The figures of every turn, and what failed. A subject that fails is named there, never dropped silently.
+        """Run all trials of a workload. Returns the measurements, and a message for each program that failed.
 
         Raises:
             LocalStackError, MeasurementFailed: the worker itself fails.
@@ -87,7 +87,7 @@ class Contest:
             yield [*alive[first:], *alive[:first]]
 
     def _under_load(self, alive: Sequence[Running], turns: Turns) -> None:
-        """The worker's peak rate and its rate when overloaded, in pairs; then everyone's p95 at the normal load.
+        """Measure the worker's peak and overload throughput, and then every program's p95 latency at normal load.
 
         The load generator takes a part of the cores here, so the peak is lower than the rate of a drain.
         """

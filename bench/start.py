@@ -1,10 +1,10 @@
-"""Measure what a start costs: CPU seconds from exec to ready, with a model stored on disk, by part.
+"""Break down the CPU time of a worker's start-up, with the model already cached on disk.
 
     python -m bench.start [--repeats 5] [--python PATH]
 
 `--python` is the worker's interpreter, such as that of an environment with requirements/worker.lock alone. The time
-includes the worker's children until it is ready: the process that queries the registry, and the one that proves a
-version that was not proven before.
+includes the worker's children until it is ready: the process that queries the registry, and the one that validates a
+new version.
 """
 
 import argparse
@@ -101,7 +101,7 @@ def show(part: str, seconds: float) -> None:
 
 
 def measure(python: str, repeats: int, environment: dict[str, str]) -> None:
-    """Measure a first start, then several with a stored model, and the parts of the latter."""
+    """Measure a cold start, then several starts with a cached model, and break those down by phase."""
 
     def median(value: Callable[[], float]) -> float:
         return statistics.median(value() for _ in range(repeats))

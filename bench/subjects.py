@@ -115,7 +115,7 @@ class Running:
 
     @property
     def address(self) -> Address:
-        """Destination of its jobs."""
+        """The destination to which this program's jobs are published."""
         peer = self.subject.name if self.subject.kind in {"queue", "serving"} else ""
         return Address(self.conditions.queue, self.conditions.workload.name, peer)
 
@@ -245,14 +245,14 @@ def commit_subject(commit: str) -> Subject:
 
 
 def peer_subject(peer: Peer) -> Subject:
-    """A peer as a subject. Its environment is installed before the first start."""
+    """Wrap a competing framework as a benchmark subject. Its environment is installed before the first start."""
 
     def programs(conditions: RunConditions) -> list[Program]:
         try:
             peer.install()
         except PeerUnavailable as error:
             raise StartFailed(f"{peer.name} cannot be installed: {error}") from error
-        one = [Program(command.argv, command.env, READY) for command in peer.commands(conditions.settings())]
-        return one * conditions.processes if peer.kind == "queue" else one
+        instance = [Program(command.argv, command.env, READY) for command in peer.commands(conditions.settings())]
+        return instance * conditions.processes if peer.kind == "queue" else instance
 
     return Subject(peer.name, peer.kind, peer.settings, programs)

@@ -28,7 +28,7 @@ FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
 _MOVED_EVERY: Final = 8
 _PLACES, _STEP_DEG = 10_000, 1e-7
-"""80 m in all: a model with slots refuses receivers that have moved by more than 200 m."""
+"""The number and size of the steps by which jobs move a receiver. The total of 80 m is within the 200 m tolerance."""
 _FIRST_DEG: Final = NORTHWEST.sites[0].longitude_deg
 Datatype = Literal["cf32_le", "ci16_le"]
 
@@ -141,7 +141,11 @@ def _arrivals(delays_s: NDArray[np.float64], rng: np.random.Generator) -> bytes:
     stamps_ns = 10**15 + np.rint(1e8 + 1e9 * delays_s + rng.normal(0, CLOCK_SIGMA_NS, len(delays_s))).astype(int)
     receivers = zip(_receivers(len(delays_s)), stamps_ns.tolist(), strict=True)
     return json.dumps(
-        {"receivers": [one | {"time_sigma_ns": CLOCK_SIGMA_NS, "arrival_ns": stamp} for one, stamp in receivers]}
+        {
+            "receivers": [
+                receiver | {"time_sigma_ns": CLOCK_SIGMA_NS, "arrival_ns": stamp} for receiver, stamp in receivers
+            ]
+        }
     ).encode()
 
 
@@ -163,7 +167,7 @@ def _template(workload: Workload) -> str:
 
 def _metadata(workload: Workload) -> dict[str, Any]:
     clock = {"time_sigma_ns": CLOCK_SIGMA_NS} if workload.file else {}
-    receivers = [one | clock for one in _receivers(workload.plan.receivers)]
+    receivers = [receiver | clock for receiver in _receivers(workload.plan.receivers)]
     return {
         "global": {
             "core:datatype": workload.datatype,

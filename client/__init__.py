@@ -1,4 +1,4 @@
-"""The released name of the library. New programs import `heimdall`."""
+"""The library's old import name, kept for compatibility. New programs import `heimdall`."""
 
 import heimdall
 from heimdall import *  # noqa: F403 - re-exports the names in `__all__`

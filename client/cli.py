@@ -1,4 +1,4 @@
-"""`python -m client.cli`, the released name of `python -m heimdall.cli`."""
+"""The old name of `python -m heimdall.cli`, kept for compatibility."""
 
 from heimdall.cli import app
 

@@ -1,1 +1,1 @@
-"""How Heimdall is put to work: on one machine (`local`), in containers, on Kubernetes."""
+"""Deployment files and tools: for one machine (`local`), for containers, and for Kubernetes."""

@@ -1,4 +1,4 @@
-"""The demo: networks of receivers, their simulator, and the training of the models that locate on them."""
+"""Example programs, and the code that trains the example models."""
 
 import runpy
 import sys
@@ -13,7 +13,7 @@ alias_modules(
 
 
 def forward(name: str, successor: str) -> None:
-    """Let a program's released name run or import the program at its present place."""
+    """Forward an old module name to its successor, whether the module is run or imported."""
     if name == "__main__":
         runpy.run_module(successor, run_name=name, alter_sys=True)
     else:

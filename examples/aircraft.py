@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.aircraft`."""
+"""The old name of `bench.accuracy.aircraft`, kept for compatibility."""
 
 from examples import forward
 

@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.clocks`."""
+"""The old name of `bench.accuracy.clocks`, kept for compatibility."""
 
 from examples import forward
 

@@ -1,4 +1,4 @@
-"""The example models of the simulated networks, and `heimdall demo` with one of them.
+"""Run `heimdall demo` with one of the example models.
 
 python -m examples.demo northwest --model power
 """
@@ -22,19 +22,19 @@ MODELS: Final = Path(__file__).parent / "models"
 MODEL_NAME: Final = "heimdall"
 ModelKind = Literal["timing", "power", "builtin"]
 CONDITIONS: Final[dict[ModelKind, Conditions]] = {"timing": WITH_ECHOES, "power": Conditions(), "builtin": WITH_ECHOES}
-"""Conditions of the simulated scenes per model; the power model was trained without echoes."""
+"""The simulation conditions for each kind of model. The power model was trained without multipath."""
 
 
 def register_demo_model(
     tracking_uri: str, name: str = MODEL_NAME, network: str = "torino", kind: ModelKind = "power"
 ) -> int:
-    """Register a committed model of a network as production.
+    """Register one of the example models as production.
 
     Args:
-        tracking_uri: of the registry.
-        name: of the registered model.
-        network: key in `NETWORKS`.
-        kind: quantity that the model uses: times or powers.
+        tracking_uri: URI of the MLflow registry.
+        name: name of the registered model.
+        network: a key of `NETWORKS`.
+        kind: the network's TDOA model, its received-power model, or the built-in model.
 
     Returns:
         The version.

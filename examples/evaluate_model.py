@@ -1,4 +1,4 @@
-"""The released name of `python -m examples.training.evaluate`."""
+"""The old name of `python -m examples.training.evaluate`, kept for compatibility."""
 
 from examples.training.evaluate import main
 

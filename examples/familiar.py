@@ -1,4 +1,4 @@
-"""The released name of `python -m examples.training.familiar`."""
+"""The old name of `python -m examples.training.familiar`, kept for compatibility."""
 
 from examples.training.familiar import main
 

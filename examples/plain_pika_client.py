@@ -30,7 +30,7 @@ def locate(connection: pika.BlockingConnection, sigmf: str, body: bytes, timeout
     """Publish a job, and wait for its reply.
 
     Args:
-        connection: to the broker.
+        connection: an open connection to the broker.
         sigmf: metadata of the recording, JSON text.
         body: its dataset.
         timeout: seconds to wait for the reply.

@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.tracks`."""
+"""The old name of `bench.accuracy.tracks`, kept for compatibility."""
 
 from examples import forward
 

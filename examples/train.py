@@ -1,4 +1,4 @@
-"""The released name of `python -m examples.training.train`."""
+"""The old name of `python -m examples.training.train`, kept for compatibility."""
 
 from examples.training.train import main
 

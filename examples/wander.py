@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.wander`."""
+"""The old name of `bench.accuracy.wander`, kept for compatibility."""
 
 from examples import forward
 

@@ -1,1 +1,1 @@
-"""Programs that measure the errors and ellipses which the manual states."""
+"""Programs that measure the position errors and ellipse coverage quoted in the manual."""

@@ -24,7 +24,7 @@ BAROMETRIC: Final = ("--height-sigma", "200m")
 
 
 class Located(NamedTuple):
-    """The error of a fix, infinite if there is none, and whether it is flagged `inconsistent`."""
+    """The score of one fix: its position error (infinite without a fix), and whether it is flagged `inconsistent`."""
 
     error_m: float
     inconsistent: bool
@@ -35,22 +35,25 @@ class Survey:
 
     def __init__(self, data: Path, folder: Path, run: Run) -> None:
         self._data, self._folder, self._run = data, folder, run
-        places = [(one["serial"], one["latitude"], one["longitude"], one["height"]) for one in self._read("sensors")]
+        places = [
+            (sensor["serial"], sensor["latitude"], sensor["longitude"], sensor["height"])
+            for sensor in self._read("sensors")
+        ]
         self._receivers = self._write("receivers", ("id", "latitude", "longitude", "altitude_m"), places)
 
     def hours(self, *numbers: int) -> list[list[Message]]:
-        """The messages of each set, which is one hour."""
+        """Read the messages of the given data sets. Each set covers one hour."""
         return [self._read(f"set_{number}") for number in numbers]
 
     def locate(self, messages: Sequence[Message], options: Sequence[str], receivers: str = "") -> list[Located]:
-        """Locate messages; with the options `BAROMETRIC`, the table has their barometric heights."""
+        """Locate messages with `heimdall locate`. If the options are `BAROMETRIC`, barometric heights are supplied."""
         table = self._arrivals(messages, {"height_m": "baroAltitude"} if options == BAROMETRIC else {})
         given = ["--receivers", receivers or self._receivers, "--time-sigma", "100ns", "--arrivals", table]
         lines = self._run(["locate", "--json", *given, *options]).splitlines()
         return [_scored(json.loads(line), message) for line, message in zip(lines, messages, strict=True)]
 
     def track(self, messages: Sequence[Message]) -> list[Located]:
-        """The point of its aircraft's track after each message of one hour."""
+        """Track the aircraft through one hour of messages, and score the track point after each message."""
         messages = sorted(messages, key=lambda message: float(message["timeAtServer"]))
         table = self._arrivals(messages, {"height_m": "baroAltitude", "source": "aircraft"})
         given = ["--receivers", self._receivers, "--time-sigma", "100ns", "--arrivals", table, *BAROMETRIC]
@@ -58,8 +61,8 @@ class Survey:
         return [_scored(fix | fix.get("track", {}), message) for fix, message in zip(fixes, messages, strict=True)]
 
     def locate_calibrated(self, messages: Sequence[Message]) -> list[Located]:
-        """Aircraft of even number are the references of the odd ones, and the reverse."""
-        halves = [[one for one in messages if int(one["aircraft"]) % 2 == rest] for rest in (0, 1)]
+        """Locate each half of the aircraft, with clocks calibrated on the other half."""
+        halves = [[message for message in messages if int(message["aircraft"]) % 2 == rest] for rest in (0, 1)]
         clocks, located = str(self._folder / "clocks.csv"), []
         for references, targets in (halves, halves[::-1]):
             places = {"latitude": "latitude", "longitude": "longitude", "height_m": "geoAltitude"}
@@ -70,9 +73,9 @@ class Survey:
 
     def _arrivals(self, messages: Sequence[Message], columns: Mapping[str, str]) -> str:
         rows = [
-            (one["id"], receiver, arrival_ns, *(one[name] for name in columns.values()))
-            for one in messages
-            for receiver, arrival_ns, _ in json.loads(one["measurements"])
+            (message["id"], receiver, arrival_ns, *(message[name] for name in columns.values()))
+            for message in messages
+            for receiver, arrival_ns, _ in json.loads(message["measurements"])
         ]
         return self._write("arrivals", ("transmission", "receiver", "arrival_ns", *columns), rows)
 
@@ -116,15 +119,15 @@ def main() -> None:
         sys.exit("needs arrivals/locards in the folder that HEIMDALL_DATA names; see docs/data.md")
     with tempfile.TemporaryDirectory() as folder:
         survey = Survey(data, Path(folder), _heimdall)
-        messages, later = [one for hour in survey.hours(1, 2, 5, 6) for one in hour], survey.hours(5, 6)
+        messages, later = [message for hour in survey.hours(1, 2, 5, 6) for message in hour], survey.hours(5, 6)
         rows = {
             "1, 2, 5, 6 | barometric, ± 200 m | as they are": survey.locate(messages, BAROMETRIC),
             "1, 2, 5, 6, with `--tracks` | barometric, ± 200 m | as they are": [
                 point for hour in survey.hours(1, 2, 5, 6) for point in survey.track(hour)
             ],
             "1, 2, 5, 6 | 10 ± 3 km | as they are": survey.locate(messages, ("--height=10km", "--height-sigma=3km")),
-            "5, 6 | barometric | as they are": [one for hour in later for one in survey.locate(hour, BAROMETRIC)],
-            "5, 6 | barometric | calibrated": [one for hour in later for one in survey.locate_calibrated(hour)],
+            "5, 6 | barometric | as they are": [fix for hour in later for fix in survey.locate(hour, BAROMETRIC)],
+            "5, 6 | barometric | calibrated": [fix for hour in later for fix in survey.locate_calibrated(hour)],
         }
     print("| sets | height | clocks | error, m | `inconsistent` |\n|---|---|---|---|---|")
     for name, located in rows.items():

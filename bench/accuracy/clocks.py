@@ -1,10 +1,11 @@
-"""Receivers without GPS, simulated: locate after calibrating by a reference transmitter, and compare with GNSS.
+"""Simulate receivers without GPS, calibrate them on a reference transmitter, and compare the fixes with GNSS.
 
     python -m bench.accuracy.clocks                  # the figures
     python -m bench.accuracy.clocks --write stream   # one recording, stream.sigmf-meta, to try the commands
 
-Six receivers record the reference, the target and the reference again in one stream. Their stamps are up to 2 ms off,
-and each one's crystal, which also tunes it, by 1 ppm. Both signals are noise-like, 20 dB over the noise, with an echo.
+Six receivers record the reference, the target and the reference again in one stream. Their clocks are up to 2 ms off.
+Each has a single crystal for tuning and sampling, with an error of 1 ppm. Both signals are noise-like, with an SNR of
+20 dB and one reflection.
 """
 
 import argparse
@@ -32,7 +33,7 @@ BANDWIDTH_HZ: Final = 150_000.0
 START_NS: Final = 1_772_625_600 * NANOSECONDS
 PART_S: Final = 0.1
 STARTS_S: Final = (0.0, 0.5, 1.0)
-"""Of reference, target and reference."""
+"""Start times of the three parts: reference, target, and reference again."""
 REFERENCE: Final = (45.04, 7.74)
 PLACES: Final = ((45.21, 7.52), (45.18, 7.80), (45.05, 7.90), (44.93, 7.77), (44.95, 7.52), (45.08, 7.45))
 GNSS_SIGMA_NS: Final = 100.0
@@ -40,19 +41,19 @@ _MARGIN_S: Final = 0.01
 
 
 class Clocks(NamedTuple):
-    """The receivers' errors: stamp minus true time at the start, and its rate of change."""
+    """The receivers' clock errors: the initial offset (timestamp minus true time), and the drift."""
 
     offset_s: NDArray[np.float64]
     drift: NDArray[np.float64]
 
 
 def free_clocks(random: np.random.Generator, ppm: float = 1.0) -> Clocks:
-    """Clocks that were set over a network."""
+    """Draw errors for free-running clocks that were set to within 2 ms, as by NTP."""
     return Clocks(random.uniform(-2e-3, 2e-3, len(PLACES)), random.normal(0, ppm * 1e-6, len(PLACES)))
 
 
 def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *, fm: bool = False) -> Capture:
-    """What the receivers record of a transmitter from `start_s` on their clocks. The seed decides signal and echoes."""
+    """Simulate a recording that starts at `start_s` on each receiver's clock. The seed fixes signal and multipath."""
     random = np.random.default_rng(seed)
     count, length = round(PART_S * RATE), round((PART_S + 2 * _MARGIN_S) * RATE)
     frequency_hz = fft.fftfreq(length, 1 / RATE)
@@ -83,7 +84,7 @@ def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *
 
 
 def three_parts(target: Sequence[float], clocks: Clocks, seed: int, *, fm: bool = False) -> list[Capture]:
-    """Reference, target and reference; the reference has the same echoes both times."""
+    """Simulate recordings of reference, target and reference. Both references have the same multipath."""
     before, during, after = STARTS_S
     return [
         record(REFERENCE, before, clocks, 2 * seed, fm=fm),
@@ -93,10 +94,10 @@ def three_parts(target: Sequence[float], clocks: Clocks, seed: int, *, fm: bool 
 
 
 def calibrated(parts: Sequence[Capture]) -> Capture:
-    """The target's part, corrected by the references around it."""
+    """Calibrate the clocks on the two reference recordings, and return the corrected target recording."""
     place = Point(coordinates=(REFERENCE[1], REFERENCE[0]))
-    fitted = fit_clocks([one for part in parts[::2] for one in from_capture(part, place)])
-    return Calibration({name: one.clock for name, one in fitted.items() if one.clock}).correct(parts[1])
+    fitted = fit_clocks([reference for part in parts[::2] for reference in from_capture(part, place)])
+    return Calibration({name: fit.clock for name, fit in fitted.items() if fit.clock}).correct(parts[1])
 
 
 def error_m(result: LocalizationResult, truth: Sequence[float]) -> float:

@@ -33,7 +33,7 @@ class Series(NamedTuple):
 
 
 def simulate(seed: int, *, speed_m_s: float = 0.0, outliers: float = 0.0, count: int = 300) -> Series:
-    """Five fixes a second of a transmitter that turns by 2° a second. Outliers are 10 to 300 sigmas off."""
+    """Simulate five fixes a second for a transmitter that turns at 2°/s. Outliers are 10 to 300 sigmas off."""
     random = np.random.default_rng(seed)
     time_s = np.arange(count) / 5
     course = random.uniform(0, 2 * np.pi) + np.radians(2) * time_s
@@ -44,7 +44,7 @@ def simulate(seed: int, *, speed_m_s: float = 0.0, outliers: float = 0.0, count:
 
 
 def read_series(path: Path) -> Iterator[Series]:
-    """The sources of a `fixes.csv`."""
+    """Read one series of fixes per source from a `fixes.csv`."""
     with path.open(encoding="utf-8", newline="") as file:
         for _, rows in groupby(csv.DictReader(file), key=lambda row: row["session"]):
             names = ("t_s", "east_m", "north_m", "true_east_m", "true_north_m", "cee", "cen", "cen", "cnn")
@@ -72,7 +72,7 @@ def _place(position_m: Array) -> tuple[float, float]:
 
 
 def main() -> None:
-    """Print a table: median and 90th percentile of the error, and how often the 90 % ellipse holds the truth."""
+    """Print the median and 90th percentile of the error, and the coverage of the 90 % ellipse."""
     rows = {
         "simulated, at rest": [simulate(seed) for seed in range(10)],
         "simulated, 200 m/s, turning": [simulate(seed, speed_m_s=200) for seed in range(10)],
@@ -87,7 +87,7 @@ def main() -> None:
     print("| fixes | raw, m | track, m | 90 % ellipse holds |\n|---|---|---|---|")
     for name, sources in rows.items():
         raw, track = score(sources)
-        errors = ["{:,.0f} / {:,.0f}".format(*np.quantile(one.error_m, [0.5, 0.9])) for one in (raw, track)]
+        errors = ["{:,.0f} / {:,.0f}".format(*np.quantile(scores.error_m, [0.5, 0.9])) for scores in (raw, track)]
         print(f"| {name} | {errors[0]} | {errors[1]} | {track.covered(0.9).mean():.2f} |")
 
 

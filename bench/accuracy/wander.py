@@ -1,9 +1,9 @@
-"""Measure whether ellipses stay honest as a calibration ages, with three receivers whose clocks wander.
+"""Measure ellipse coverage as a calibration ages, with three receivers whose clocks wander.
 
     python -m bench.accuracy.wander
 
 Aircraft are the references and the targets. Signals travel through air, and stamps have a noise of 50 ns. Each clock's
-frequency is a random walk, of which the calibration is told nothing. With `HEIMDALL_DATA`, a last row takes its clocks
+frequency is a random walk, unknown to the calibration. With `HEIMDALL_DATA`, a last row takes its clocks
 from real ADS-B receivers.
 """
 
@@ -31,18 +31,18 @@ HEIGHT_M: Final = 9000.0
 SIGMA_NS: Final = 50.0
 START_NS: Final = 1_772_625_600 * NANOSECONDS
 SPAN_S: Final = 60.0
-"""Of the references."""
+"""The duration over which reference transmissions are sent."""
 AGES_S: Final = (0.0, 3.0, 10.0, 29.0)
 WANDERS_PPB: Final = {"TCXO": 0.1, "crystal": 1.0, "cheap crystal": 10.0}
 _TIMES_S: Final = np.arange(-1, SPAN_S + AGES_S[-1] + 1, 0.01)
 
 Floats = NDArray[np.float64]
 Errors = Callable[[Floats], Floats]
-"""From times (T,) in seconds to each clock's error (T, 3) in nanoseconds."""
+"""A function that maps times (T,) in seconds to the three clocks' errors (T, 3) in nanoseconds."""
 
 
 def random_walk(random: np.random.Generator, wander_ppb: float) -> Errors:
-    """Clocks that are some ppm off, and whose frequency changes by so much in a second."""
+    """Simulate clocks that are a few ppm off, and whose frequency changes randomly by `wander_ppb` in a second."""
     step_s = _TIMES_S[1] - _TIMES_S[0]
     changes_ppb = random.normal(0, wander_ppb * np.sqrt(step_s), (len(_TIMES_S), len(PLACES)))
     drifts_ppb = random.normal(0, 5000, len(PLACES)) + np.cumsum(changes_ppb, axis=0)
@@ -50,20 +50,20 @@ def random_walk(random: np.random.Generator, wander_ppb: float) -> Errors:
 
 
 def real_clocks(random: np.random.Generator, table: Floats) -> Errors:
-    """Three columns of a table of seconds and errors, from any time on."""
+    """Pick three clocks and a start time at random from a table of real clock errors."""
     columns = random.choice(np.arange(1, table.shape[1]), len(PLACES), replace=False)
     start_s = random.uniform(table[0, 0] + 1, table[-1, 0] - _TIMES_S[-1])
     return _set_roughly(random, table[:, 0] - start_s, table[:, columns])
 
 
 def _set_roughly(random: np.random.Generator, times_s: Floats, errors_ns: Floats) -> Errors:
-    """The clocks through these errors, each up to 2 ms off besides."""
+    """Interpolate sampled clock errors, and add a random offset of up to 2 ms to each clock."""
     errors: Errors = CubicSpline(times_s, errors_ns + random.uniform(-2e6, 2e6, len(PLACES)))
     return errors
 
 
 def transmit(random: np.random.Generator, time_s: float, errors: Errors) -> tuple[Point, Arrivals]:
-    """An aircraft between the receivers, and their stamps of its transmission."""
+    """Simulate one transmission by an aircraft between the receivers. Returns its position and the timestamps."""
     latitude, longitude = random.dirichlet([4, 4, 4]) @ PLACES
     heard_s = time_s + travel_time_s((latitude, longitude, HEIGHT_M), (PLACES[:, 0], PLACES[:, 1], 0), "line_of_sight")
     stamps_ns = heard_s * NANOSECONDS + np.diagonal(errors(heard_s)) + random.normal(0, SIGMA_NS, len(PLACES))
@@ -76,23 +76,25 @@ def transmit(random: np.random.Generator, time_s: float, errors: Errors) -> tupl
 
 
 def calibrate(random: np.random.Generator, errors: Errors, interval_s: float) -> Calibration:
-    """By a reference at each interval."""
+    """Calibrate the clocks from simulated references, sent every `interval_s` seconds."""
     sent = (transmit(random, time_s, errors) for time_s in np.linspace(0, SPAN_S, round(SPAN_S / interval_s) + 1))
     fitted = fit_clocks([from_arrivals(job.receivers, place) for place, job in sent], sigma_ns=SIGMA_NS)
-    return Calibration({name: one.clock for name, one in fitted.items() if one.clock})
+    return Calibration({name: fit.clock for name, fit in fitted.items() if fit.clock})
 
 
 def scores(jobs: list[tuple[Point, Arrivals]]) -> Scores:
-    """Of the fixes of these jobs against their true places."""
-    fixes = [one for one in Locator().locate_many(job for _, job in jobs) if isinstance(one, LocalizationResult)]
+    """Locate the jobs, and score the fixes against the true positions."""
+    fixes = [
+        answer for answer in Locator().locate_many(job for _, job in jobs) if isinstance(answer, LocalizationResult)
+    ]
     assert len(fixes) == len(jobs), "every job is located"
-    found = np.array([(one.position.latitude, one.position.longitude) for one in fixes])
+    found = np.array([(fix.position.latitude, fix.position.longitude) for fix in fixes])
     true = np.array([(place.latitude, place.longitude) for place, _ in jobs])
-    return Scores(np.column_stack(offset_m(*found.T, *true.T)), np.array([one.covariance_m2 for one in fixes]))
+    return Scores(np.column_stack(offset_m(*found.T, *true.T)), np.array([fix.covariance_m2 for fix in fixes]))
 
 
 def coverage_by_age(clocks: Callable[[np.random.Generator], Errors], scenes: int, interval_s: float) -> list[float]:
-    """How often the 95 % ellipse holds the truth, at each age after the last reference."""
+    """Measure the coverage of the 95 % ellipse at several times after the last reference."""
     jobs = []
     for random in map(np.random.default_rng, range(scenes)):
         errors = clocks(random)
@@ -103,7 +105,7 @@ def coverage_by_age(clocks: Callable[[np.random.Generator], Errors], scenes: int
 
 
 def against_perfect(clocks: Callable[[np.random.Generator], Errors], scenes: int) -> float:
-    """The median error between references every 150 ms, over that of the same stamps without clock errors."""
+    """Return the median error with a reference every 150 ms, divided by the median error with perfect clocks."""
     calibrated, perfect = [], []
     for seed in range(scenes):
         random = np.random.default_rng(seed)
@@ -113,7 +115,7 @@ def against_perfect(clocks: Callable[[np.random.Generator], Errors], scenes: int
             place, job = transmit(np.random.default_rng([seed, index]), time_s, errors)
             calibrated.append((place, calibration.correct(job)))
             place, job = transmit(np.random.default_rng([seed, index]), time_s, lambda times_s: np.diag(0 * times_s))
-            stated = [one.model_copy(update={"time_sigma_ns": SIGMA_NS}) for one in job.receivers]
+            stated = [receiver.model_copy(update={"time_sigma_ns": SIGMA_NS}) for receiver in job.receivers]
             perfect.append((place, job.model_copy(update={"receivers": stated})))
     return float(np.median(scores(calibrated).error_m) / np.median(scores(perfect).error_m))
 

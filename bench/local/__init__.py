@@ -1,1 +1,1 @@
-"""The local command beside what a radio user would write instead."""
+"""Benchmarks of `heimdall locate --local` against simple scripts that a user might write instead."""

@@ -1,4 +1,4 @@
-"""`python -m bench.local`: time, memory and error of `heimdall locate --local`, beside what a user would write."""
+"""`python -m bench.local`: compare the time, memory and error of `heimdall locate --local` with simple scripts."""
 
 import argparse
 import tempfile
@@ -17,7 +17,7 @@ PARTS: Final[dict[str, Callable[[Path, int, float], str]]] = {
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Print a table for each part. Within a round the subjects take turns, and ratios are those of each round."""
+    """Run the selected benchmarks, and print a table for each."""
     parser = argparse.ArgumentParser(prog="python -m bench.local", description=__doc__)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=["stamps", "recordings", "band"])
     parser.add_argument("--rounds", type=int, default=5)

@@ -1,4 +1,4 @@
-"""`heimdall locate --all` on a busy band: its time beside the recording's, and at ten times the length."""
+"""Benchmark `heimdall locate --all` on a busy band, with a short recording and one ten times as long."""
 
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,7 @@ _SECONDS: Final = 12.0
 _TIMES: Final = (1, 10)
 _RTL_SDR_HZ: Final = 2.4e6
 _WIDE_SHARE: Final = 1 / 6
-"""Ten times the rate is simulated for only this share of the time, to bound the memory."""
+"""The factor by which the wideband recording is shortened, to limit the simulation's memory."""
 
 
 def compare_wide(folder: Path, rounds: int, scale: float = 1.0) -> str:
@@ -23,7 +23,7 @@ def compare_wide(folder: Path, rounds: int, scale: float = 1.0) -> str:
 
 
 def compare(folder: Path, rounds: int, scale: float = 1.0, rate_hz: float = 240e3) -> str:
-    """Simulate five receivers, repeat their recording, and return the table. The start is included."""
+    """Benchmark the command on five simulated receivers, and return a table. The times include start-up."""
     seconds, output = max(1, round(scale * _SECONDS)), folder / "transmitters.json"
     scene = simulate(Setting(rate_hz=rate_hz, duration_s=seconds), np.random.default_rng(1))
     for times in _TIMES:
@@ -48,7 +48,7 @@ def compare(folder: Path, rounds: int, scale: float = 1.0, rate_hz: float = 240e
     ]
     for times, runs in costs.items():
         cpu_s, wall_s, memory_mib = np.median(runs, axis=0)
-        ratio = estimate([one.cpu_s for one in runs], [one.cpu_s for one in costs[_TIMES[0]]])
+        ratio = estimate([run.cpu_s for run in runs], [run.cpu_s for run in costs[_TIMES[0]]])
         counted = f"{found[times]} of {len(scene.transmitters)}"
         table.append(
             [f"{times * seconds} s", f"{cpu_s:.1f}", str(ratio), f"{wall_s:.1f}", f"{memory_mib:.0f}", counted]

@@ -39,4 +39,7 @@ def locate(arguments: Sequence[str | Path], output: Path) -> Cost:
 def positions(output: Path) -> list[tuple[float, float]]:
     """Latitude and longitude of each line that `--json` has written."""
     with output.open() as lines:
-        return [(one["latitude"], one["longitude"]) for one in (json.loads(line)["position"] for line in lines)]
+        return [
+            (position["latitude"], position["longitude"])
+            for position in (json.loads(line)["position"] for line in lines)
+        ]

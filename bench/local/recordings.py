@@ -1,4 +1,4 @@
-"""Recordings of four RTL-SDRs: the command beside one pass of FFTs, and beside a plain correlation script."""
+"""Benchmark `heimdall locate` on four RTL-SDR recordings, against one FFT pass and a plain correlation script."""
 
 import os
 import time
@@ -20,15 +20,15 @@ from heimdall.geo.wgs84 import distance_m
 _RATE_HZ: Final = 2_400_000
 _BAND_HZ: Final = (200e3, 400e3)
 _SNR_DB: Final = 10.0
-"""Within the band."""
+"""The signal-to-noise ratio within the signal's band."""
 _PLACES: Final = np.array([(45.0, 7.6, 250), (45.2, 7.65, 250), (45.12, 7.9, 250), (44.95, 7.85, 250)])
 _TRUTH: Final = (45.09, 7.73, 250.0)
 _SECONDS: Final = 10.0
 _START_S: Final = 0.02
-"""Length of the recording whose cost counts as the command's start."""
+"""Duration of a tiny recording that is used to measure the command's start-up cost."""
 _FFT_POINTS: Final = 2048
 _BLOCK: Final = 1 << 15
-"""Samples that the peers process at once: they stay in the processor's cache."""
+"""Block size of the baseline scripts, in samples. It is small enough for the CPU cache."""
 _UPSAMPLING: Final = 8
 
 
@@ -65,12 +65,12 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     return (
         f"{markdown(table)}\nWith its start, the command ends after {wall_s:.1f} s. It needs {memory_mib:.0f} MiB, and "
         f"{long_mib:.0f} MiB for {10 * seconds:g} s. On all cores, it takes {estimate(ours_s, alone_s)} times the CPU "
-        f"time of one, and ends after {estimate([one.wall_s for one in costs], alone_wall_s)} times as long.\n"
+        f"time of one, and ends after {estimate([cost.wall_s for cost in costs], alone_wall_s)} times as long.\n"
     )
 
 
 def _write(folder: Path, seconds: float) -> list[Path]:
-    """Files of `cu8`, simulated a second at a time."""
+    """Write a simulated `cu8` file for each receiver, one second at a time."""
     folder.mkdir()
     files, rng = [folder / f"rx{index}.cu8" for index in range(len(_PLACES))], np.random.default_rng(1)
     delays_s, length = travel_time_s(_TRUTH, tuple(_PLACES.T)), round(min(seconds, 1.0) * _RATE_HZ)
@@ -98,7 +98,7 @@ def _blocks(files: Sequence[Path]) -> Iterator[NDArray[np.complex64]]:
     """The samples (receivers, `_BLOCK`), block after block."""
     mapped = [np.memmap(file, np.uint8, "r") for file in files]
     for first in range(0, len(mapped[0]) - 2 * _BLOCK + 1, 2 * _BLOCK):
-        block = np.array([one[first : first + 2 * _BLOCK] for one in mapped], np.float32)
+        block = np.array([samples[first : first + 2 * _BLOCK] for samples in mapped], np.float32)
         block -= np.float32(127.5)
         yield block.view(np.complex64)
 

@@ -17,7 +17,7 @@ _M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
 def fit(
     places: Floats, stamps_ns: Floats, sigma_ns: float, height_m: float, height_sigma_m: float
 ) -> tuple[float, float]:
-    """Latitude and longitude, from receivers (n, 3) with latitude, longitude and height, and their stamps."""
+    """Fit latitude and longitude to timestamps. `places` (n, 3) has each receiver's latitude, longitude and height."""
     sites_m, ranges_m = earth_centred_m(*places.T), (stamps_ns - stamps_ns.min()) * _M_PER_NS
 
     def residuals(unknown: Floats) -> Floats:
@@ -30,7 +30,7 @@ def fit(
 
 
 def _point_m(latitude_deg: float, longitude_deg: float, height_m: float) -> tuple[float, float, float]:
-    """`earth_centred_m` with plain floats, which is several times as fast for one point: no peer is held back."""
+    """Convert one position to ECEF. Plain floats are much faster than numpy here, which keeps the comparison fair."""
     latitude, longitude = math.radians(latitude_deg), math.radians(longitude_deg)
     radius_m = SEMI_MAJOR_AXIS_M / math.sqrt(1 - ECCENTRICITY_SQUARED * math.sin(latitude) ** 2)
     axial_m = (radius_m + height_m) * math.cos(latitude)

@@ -1,4 +1,4 @@
-"""A table of time stamps: the command beside a loop of scipy fits."""
+"""Benchmark `heimdall locate` on a table of timestamps, against a loop of scipy fits."""
 
 import time
 from pathlib import Path
@@ -16,7 +16,7 @@ _RECEIVERS, _HEARD_BY = 30, 5
 _SIGMA_NS: Final = 100.0
 _HEIGHT_SIGMA_M: Final = 200.0
 _TIMED, _LONG, _FITTED = 10_000, 100_000, 500
-"""Numbers of transmissions: for the time, for the memory, and for scipy."""
+"""How many transmissions are used to time the command, to measure its memory, and to time scipy."""
 
 
 def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
@@ -60,11 +60,13 @@ def _write(path: Path, heard: np.typing.NDArray[np.intp], stamps_ns: Floats, hei
         table.write("transmission,receiver,arrival_ns,height_m\n")
         for index, (receivers, stamps, height_m) in enumerate(zip(heard, stamps_ns, heights_m, strict=True)):
             pairs = zip(receivers, stamps, strict=True)
-            table.writelines(f"t{index},rx{one},{index * 10**9 + int(at)},{height_m:.0f}\n" for one, at in pairs)
+            table.writelines(
+                f"t{index},rx{receiver},{index * 10**9 + int(at)},{height_m:.0f}\n" for receiver, at in pairs
+            )
     return path
 
 
 def _errors_m(found: list[tuple[float, float]], truth: Floats) -> str:
-    """The median and the 90th percentile."""
+    """Format the median and the 90th percentile of the position errors."""
     errors_m = geodesic_distance_m(*np.transpose(found), *truth.T[:2])
     return "{:.0f} / {:.0f}".format(*np.quantile(errors_m, [0.5, 0.9]))

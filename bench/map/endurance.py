@@ -1,4 +1,4 @@
-"""Check that `heimdall map` does not grow, with ten results per second for minutes: memory, DOM and heap.
+"""Check `heimdall map` for leaks in process memory, DOM nodes and the JavaScript heap, at ten results a second.
 
     python -m bench.map.endurance --minutes 10
 
@@ -92,7 +92,7 @@ class Figures:
         return self._ends("nodes")
 
     def line(self) -> str:
-        """The last line."""
+        """Format the figures as the run's summary line."""
         (nodes, nodes_last), (heap, heap_last) = self.nodes, self._ends("heap_bytes")
         listeners = self._ends("listeners")
         parts = {
@@ -148,9 +148,9 @@ def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -
 
     Args:
         driver: the browser.
-        amqp_url: of a broker with a worker that accepts the demo's captures.
+        amqp_url: URL of a broker with a worker that accepts the demo's captures.
         seconds: duration of publishing.
-        log: of the map's process.
+        log: log file of the map's process.
     """
     session_s = min(LONGEST_SESSION_S, seconds / 6)
     with running_map(amqp_url, log, "--port", 0, "--keep", KEEP, "--forget", max(1.0, session_s)) as live_map:

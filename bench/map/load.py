@@ -96,7 +96,7 @@ def main() -> int:
 
 def _busy_s(driver: webdriver.Chrome) -> float:
     metrics = driver.execute_cdp_cmd("Performance.getMetrics", {})["metrics"]
-    return float(next(one["value"] for one in metrics if one["name"] == "TaskDuration"))
+    return float(next(metric["value"] for metric in metrics if metric["name"] == "TaskDuration"))
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ def constrained(requirements: str, lock: str) -> list[str]:
     """
     pins = re.findall(r"^([A-Za-z0-9._-]+)(?:\[[^\]]*\])?(==[^\\\n]*[^\\\s])", lock, re.MULTILINE)
     wanted = (*_names(requirements), *_FOLLOWING)
-    return [f"{name}{pin}" for one in wanted for name, pin in pins if name == one]
+    return [f"{name}{pin}" for package in wanted for name, pin in pins if name == package]
 
 
 def _names(requirements: str) -> list[str]:

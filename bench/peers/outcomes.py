@@ -16,7 +16,7 @@ from heimdall.wire.job import JSON_CONTENT_TYPE
 from heimdall.wire.result import RESULT_KEY_PREFIX
 
 RESULT_TTL_S: Final = 3600
-"""The worker's default."""
+"""Lifetime of stored results, equal to the worker's default."""
 EVENT_KEY: Final = COMPLETE
 JSON: Final = JSON_CONTENT_TYPE
 READY: Final = "ready"

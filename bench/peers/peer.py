@@ -39,7 +39,7 @@ class RunSettings:
         max_batch: maximum number of jobs in one ONNX run.
         window_ms: maximum time for a batch to fill.
         threads: threads of one ONNX run.
-        processes: that a server may compute in; a queue peer is started that many times.
+        processes: number of computing processes. A queue consumer is started this many times.
     """
 
     amqp_url: str
@@ -121,7 +121,7 @@ def as_published(job: RawJob) -> Wire:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """Other software for the same task.
+    """A competing framework against which Heimdall is benchmarked.
 
     Attributes:
         kind: `queue` if it consumes jobs itself, `serving` if it is an HTTP server behind the bridge.
@@ -138,17 +138,17 @@ class Peer:
 
     @property
     def directory(self) -> Path:
-        """Directory of its requirements and program."""
+        """The directory with the peer's requirements and program."""
         return DIRECTORY / self.name
 
     @property
     def venv(self) -> Path:
-        """Its virtual environment, created by `install`."""
+        """The peer's virtual environment, created by `install`."""
         return VENVS / self.name
 
     @property
     def module(self) -> str:
-        """Dotted name of its directory."""
+        """The dotted module name of the peer's directory."""
         return f"{__package__}.{self.name}"
 
     def program(self, name: str) -> str:
@@ -164,5 +164,5 @@ class Peer:
         install(self.venv, self.directory / "requirements.txt")
 
     def commands(self, settings: RunSettings) -> Sequence[Command]:
-        """Its processes in starting order. Each is started when the previous one is ready."""
+        """Return the peer's commands in starting order. Each starts when the previous one is ready."""
         return self.start(self, settings)

@@ -107,7 +107,7 @@ def _ray_env(_peer: Peer, _settings: RunSettings, _port: int) -> Mapping[str, st
 
 
 def _triton_env(peer: Peer, _settings: RunSettings, _port: int) -> Mapping[str, str]:
-    """Triton's stub needs libpython, which an interpreter outside the system's directories does not register."""
+    """Return Triton's environment, including the path to libpython, which Triton cannot always find by itself."""
     return {"LD_LIBRARY_PATH": libpython_directory(), "PYTRITON_HOME": str(peer.venv / "home")}
 
 

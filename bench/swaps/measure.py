@@ -46,9 +46,9 @@ RATE: Final = 100.0
 WARM_UP_SWAPS: Final = 3
 TIMEOUT_S: Final = 120.0
 JITTER_S: Final = Settings.model_fields["reload_jitter_s"].default
-"""The default of a fleet."""
+"""The workers' default maximum random delay before a reload."""
 AFTERMATH_S: Final = 1.0
-"""Jobs published up to this long after the fleet has agreed count as during the swap, seconds."""
+"""Jobs published up to this many seconds after a swap still count as affected by it."""
 POLL_S: Final = 0.05
 SHOWN: Final = 10
 TAIL: Final = 6000
@@ -220,7 +220,7 @@ def mixed(sent: Sequence[Sent], origin: tuple[float, float]) -> list[Sent]:
 
 
 def _unshifted(answer: dict[str, Any], origin: tuple[float, float]) -> tuple[float, float]:
-    """The position without the shift of the version that the answer names; NaN if the answer contradicts itself."""
+    """Undo the eastward shift that identifies a reply's model version. Returns NaN if its version fields disagree."""
     if answer["model_version"] != answer["model"]["version"]:
         return float("nan"), float("nan")
     position = answer["position"]
@@ -228,8 +228,8 @@ def _unshifted(answer: dict[str, Any], origin: tuple[float, float]) -> tuple[flo
     return float(east) - int(answer["model_version"]) * STEP_M, float(north)
 
 
-def _near(one: tuple[float, float], other: tuple[float, float]) -> bool:
-    return abs(one[0] - other[0]) < TOLERANCE_M and abs(one[1] - other[1]) < TOLERANCE_M
+def _near(position: tuple[float, float], other: tuple[float, float]) -> bool:
+    return abs(position[0] - other[0]) < TOLERANCE_M and abs(position[1] - other[1]) < TOLERANCE_M
 
 
 def _rss(workers: Sequence[ServiceProcess]) -> tuple[int, ...]:

@@ -38,7 +38,7 @@ class Traffic:
         self._pipe.send(("keep", seconds))
 
     def flood(self, rate: float, seconds: float) -> None:
-        """Start to publish at a constant rate, to where `fill` did. `answers` returns the results."""
+        """Start publishing at a constant rate, to the same queue as the last `fill`. `answers` returns the results."""
         self._pipe.send(("flood", rate, seconds))
 
     def expect(self, count: int, timeout_s: float) -> None:
@@ -50,7 +50,7 @@ class Traffic:
         return self._read() if self._pipe.poll(wait_s) else None
 
     def latencies(self, to: Address, rate: float, seconds: float) -> list[float]:
-        """Publish at a constant rate. Seconds count from when each job was due, so a late generator hides no stall."""
+        """Publish at a constant rate, and return latencies. They count from the scheduled time, to include stalls."""
         return self._ask("latencies", to, rate, seconds)  # type: ignore[no-any-return]
 
     def _ask(self, *words: Any) -> Any:

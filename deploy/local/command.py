@@ -1,4 +1,4 @@
-"""What the development commands share: an end that stops their servers, and the programs they call."""
+"""Helpers for the development commands: clean shutdown on signals, and finding installed programs."""
 
 import signal
 import sys

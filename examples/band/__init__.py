@@ -1,1 +1,1 @@
-"""The released name of `bench.accuracy.band`."""
+"""The old name of `bench.accuracy.band`, kept for compatibility."""

@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.band`."""
+"""The old name of `bench.accuracy.band`, kept for compatibility."""
 
 from examples import forward
 

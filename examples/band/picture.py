@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.band.picture`."""
+"""The old name of `bench.accuracy.band.picture`, kept for compatibility."""
 
 from examples import forward
 

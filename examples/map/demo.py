@@ -25,12 +25,7 @@ _URL: Final = re.compile(r"^map: (\S+)$", re.MULTILINE)
 
 @dataclass(frozen=True)
 class RunningMap:
-    """A running `heimdall map` process.
-
-    Attributes:
-        process: of the command.
-        url: of the page.
-    """
+    """A running `heimdall map` process, with the URL of its page."""
 
     process: OwnedProcess
     url: str

@@ -1,4 +1,4 @@
-"""The released name of `bench.map.endurance`."""
+"""The old name of `bench.map.endurance`, kept for compatibility."""
 
 from examples import forward
 

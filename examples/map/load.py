@@ -1,4 +1,4 @@
-"""The released name of `bench.map.load`."""
+"""The old name of `bench.map.load`, kept for compatibility."""
 
 from examples import forward
 

@@ -27,7 +27,7 @@ from worker.stack import ServiceProcess, Stack
 
 IMAGES: Final = Path("docs/images")
 MODEL: Final[ModelKind] = "timing"
-"""As `make map` has it."""
+"""The kind of model used for the screenshots, the same as the default of `make map`."""
 FIXES: Final = 120
 PATIENCE_S: Final = 240.0
 DESKTOP: Final = (1440, 900)
@@ -35,12 +35,7 @@ PHONE: Final = (390, 844)
 
 
 def take(driver: webdriver.Chrome, folder: Path) -> None:
-    """Take the pictures of a page with results.
-
-    Args:
-        driver: browser that shows the page.
-        folder: for the pictures.
-    """
+    """Save screenshots of the live map, which must already show results, to a folder."""
     emulate(driver, *DESKTOP)
     _press(driver, ".map-sessions button.text")
     screenshot(driver, folder / "map.png")
@@ -62,7 +57,7 @@ def _press(driver: webdriver.Chrome, selector: str) -> None:
         """
         const done = arguments[0];
         requestAnimationFrame(() => requestAnimationFrame(async () => {
-            await Promise.all(document.getAnimations().map((one) => one.finished.catch(() => null)));
+            await Promise.all(document.getAnimations().map((animation) => animation.finished.catch(() => null)));
             done();
         }));
         """

@@ -19,7 +19,7 @@ from heimdall.simulation.scenes import interleaved, receivers_json
 from heimdall.simulation.simulator import PLAIN, SAMPLE_RATE_HZ, Conditions, receive
 
 ROUND_S: Final = 180.0
-"""Time for one round."""
+"""The time that a transmitter needs for one lap."""
 RADIUS_M: Final = 11_000.0
 TOO_SHORT: Final = 100
 """Number of samples per receiver that is too small for every model."""
@@ -28,7 +28,7 @@ SOURCES: Final = 5
 RATE_HZ: Final = 5.0
 """Jobs per second, of all sources together."""
 BAD_EVERY: Final = 75
-"""One in so many captures is too short."""
+"""Every Nth capture is made too short, so that the map also shows errors."""
 SEED: Final = 1
 
 
@@ -37,10 +37,10 @@ class MovingSource:
     """A transmitter on an ellipse around the network's origin.
 
     Attributes:
-        session_id: of its captures.
+        session_id: the session of its jobs.
         phase: starting point, in turns.
-        narrowness: minor by major axis.
-        tilt_rad: of the major axis, counter-clockwise from east.
+        narrowness: ratio of the minor to the major axis.
+        tilt_rad: angle of the major axis, counter-clockwise from east.
         shadowing_db: deviation of the level at each receiver from that expected by distance (R,).
     """
 
@@ -104,13 +104,7 @@ def too_short(capture: Capture) -> Capture:
 
 
 async def publish_sources(url: str, network: Network, conditions: Conditions) -> None:
-    """Publish captures of the sources in turn, until cancelled.
-
-    Args:
-        url: of the broker.
-        network: of the receivers.
-        conditions: clocks and echoes.
-    """
+    """Publish captures of the sources in turn, until cancelled."""
     loop, rng = asyncio.get_running_loop(), np.random.default_rng(SEED)
     began_s = loop.time()
     async with HeimdallClient(url) as client:

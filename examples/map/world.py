@@ -57,7 +57,7 @@ def borders(topology: dict[str, Any], arcs: Sequence[Sequence[tuple[float, float
 
 
 def land(topology: dict[str, Any], arcs: Sequence[Sequence[tuple[float, float]]]) -> BaseGeometry:
-    """All polygons of the land, without what lies within them and is none (the Caspian Sea)."""
+    """Return the union of all land polygons, minus inland water such as the Caspian Sea."""
     outlines, lakes = [], []
     for geometry in topology["objects"]["land"]["geometries"]:
         polygons = geometry["arcs"] if geometry["type"] == "MultiPolygon" else [geometry["arcs"]]
@@ -78,7 +78,7 @@ def stitched(ring: Sequence[int], arcs: Sequence[Sequence[tuple[float, float]]])
 
 
 def unwrapped(ring: Sequence[tuple[float, float]]) -> Sequence[tuple[float, float]]:
-    """A ring that crosses the antimeridian, with longitudes that go on beyond 180°; one round a pole as it was."""
+    """Unwrap a ring's longitudes across the antimeridian. A ring around a pole is returned unchanged."""
     points = [ring[0]]
     for longitude, latitude in ring[1:]:
         points.append((longitude + 360 * round((points[-1][0] - longitude) / 360), latitude))

@@ -1,4 +1,4 @@
-"""The data set as training needs it, and the held-out part of each model."""
+"""Prepare the POWDER data for training, and define the held-out fold of each model."""
 
 import os
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ class Part:
 
     @property
     def name(self) -> str:
-        """Such as `cells150-fold1`."""
+        """The fold's name, such as `cells150-fold1`."""
         return f"cells{self.cell_m:.0f}-fold{self.fold + 1}"
 
     @property

@@ -1,7 +1,7 @@
 """Folds without leakage: whole map cells are held out, because neighbouring samples are nearly the same.
 
-Cells of 150 m with a random offset put a held-out sample as far from the nearest training sample (median about 40 m)
-as a sample from a new place.
+With 150 m cells at a random offset, the median distance from a held-out sample to the nearest training sample is about
+40 m. That matches the distance for a sample from a new position.
 """
 
 from typing import Final
@@ -48,7 +48,7 @@ def folds_of(east_north_m: Array, size_m: float, rng: np.random.Generator) -> Ro
     samples = np.bincount(cell)
     fold_of_cell = np.zeros(samples.size, np.intp)
     load = np.zeros(FOLDS)
-    for one in rng.permutation(samples.size):
-        fold_of_cell[one] = np.argmin(load)
-        load[fold_of_cell[one]] += samples[one]
+    for index in rng.permutation(samples.size):
+        fold_of_cell[index] = np.argmin(load)
+        load[fold_of_cell[index]] += samples[index]
     return np.asarray(fold_of_cell[cell])

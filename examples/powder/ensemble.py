@@ -85,11 +85,13 @@ class Ensemble:
 
     def members(self, rows: slice) -> "Ensemble":
         """Select members."""
-        return Ensemble([one[rows] for one in self.weights], [one[rows] for one in self.biases])
+        return Ensemble([weight[rows] for weight in self.weights], [bias[rows] for bias in self.biases])
 
     def rounded(self) -> "Ensemble":
         """Round to half precision, as stored in the model file."""
-        halved = [[one.astype(np.float16).astype(np.float32) for one in kind] for kind in (self.weights, self.biases)]
+        halved = [
+            [array.astype(np.float16).astype(np.float32) for array in kind] for kind in (self.weights, self.biases)
+        ]
         return Ensemble(*halved)
 
     def __call__(self, inputs: Floats) -> Floats:

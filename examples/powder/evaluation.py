@@ -109,7 +109,7 @@ def heimdall_evaluate(datasets: Sequence[Path], out: Path, url: str = "", *, sho
 
 def _check_model(report: Path, model: Path) -> None:
     """Check which version located the samples: another one may have been trained on them."""
-    digests = {one["digest"] for one in json.loads(report.read_bytes())["models"]}
+    digests = {entry["digest"] for entry in json.loads(report.read_bytes())["models"]}
     expected = file_digest(model)
     if digests != {expected}:
         raise EvaluationFailed(f"{report}: answered by {sorted(digests)}, not by {model.name} ({expected}) alone")

@@ -79,11 +79,13 @@ def _features(graph: _Graph, level: str, mask: str, sites_km: Floats) -> tuple[s
     absent = graph.scaled(mask, 1e3, -1e3)
     strongest = graph("ReduceMax", graph("Add", level, absent), axes=[1], keepdims=1)
     relative = graph("Mul", graph("Sub", level, strongest), mask)
-    sites, one = graph.constant(sites_km), graph.constant([1], np.int64)
+    sites, receiver_axis = graph.constant(sites_km), graph.constant([1], np.int64)
     centroids = []
     for power in CENTROID_POWERS:
         weight = graph("Mul", mask, graph("Exp", graph.scaled(relative, power * NEPER_PER_DB)))
-        centroids.append(graph("Div", graph("MatMul", weight, sites), graph("ReduceSum", weight, one, keepdims=1)))
+        centroids.append(
+            graph("Div", graph("MatMul", weight, sites), graph("ReduceSum", weight, receiver_axis, keepdims=1))
+        )
     scaled = graph("Mul", graph.scaled(level, 1 / LEVEL_SCALE_DB, LEVEL_OFFSET_DB / LEVEL_SCALE_DB), mask)
     return graph("Concat", scaled, mask, *centroids, axis=1), centroids[ANCHOR]
 
@@ -99,10 +101,10 @@ def _networks(graph: _Graph, ensemble: Ensemble, inputs: str) -> str:
 
 
 def _mixture(graph: _Graph, raw: str, anchor: str, members: int) -> None:
-    """`ensemble.gaussians` and their mixture, a group per fold, into the outputs."""
+    """Add graph nodes that decode each member's Gaussian, and output their mixture as in `ensemble`."""
     offset_east, offset_north, raw11, raw22, l21 = (graph.column(raw, index) for index in range(5))
-    l11, l22 = (graph.scaled(graph("Softplus", one), 1.0, MIN_SIGMA_KM) for one in (raw11, raw22))
-    east, north = (graph.less_group_mean(one, members) for one in (offset_east, offset_north))
+    l11, l22 = (graph.scaled(graph("Softplus", diagonal), 1.0, MIN_SIGMA_KM) for diagonal in (raw11, raw22))
+    east, north = (graph.less_group_mean(offset, members) for offset in (offset_east, offset_north))
 
     def moment(*pairs: tuple[str, str]) -> str:
         products = [graph("Mul", a, b) for a, b in pairs]

@@ -29,7 +29,7 @@ PROCESSES: Final = 2
 
 
 def train_one(campus: Campus, survey: Survey, recipe: Recipe, part: Part | None, path: Path) -> str:
-    """Train without a part (None = on all samples), write the model, and return a summary."""
+    """Train a model with `part` held out, or on all samples if it is None. Saves the model, and returns a summary."""
     started = time.monotonic()
     samples = training_samples(campus, survey)
     seed = [SEED, 0, 0]
@@ -77,9 +77,9 @@ def main() -> int:
     wanted: dict[Path, Part | None] = {FINAL: None}
     if not arguments.final_only:
         wanted |= {part.model: part for part in PARTS}
-    one = partial(train_one, campus, survey, Recipe(steps=arguments.steps))
+    train_part = partial(train_one, campus, survey, Recipe(steps=arguments.steps))
     with ProcessPoolExecutor(PROCESSES) as pool:
-        for summary in pool.map(one, wanted.values(), wanted.keys()):
+        for summary in pool.map(train_part, wanted.values(), wanted.keys()):
             print(summary, flush=True)
     return 0
 

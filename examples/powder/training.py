@@ -116,11 +116,11 @@ class _Adam:
 
     def __init__(self, parameters: list[Floats], recipe: Recipe) -> None:
         self._parameters, self._recipe = parameters, recipe
-        self._moments = [(np.zeros_like(one), np.zeros_like(one)) for one in parameters]
+        self._moments = [(np.zeros_like(parameter), np.zeros_like(parameter)) for parameter in parameters]
 
     def step(self, number: int, gradients: list[Floats]) -> None:
         """Update the parameters in place."""
-        length = np.sqrt(sum((one**2).sum(axis=(1, 2), keepdims=True) for one in gradients))
+        length = np.sqrt(sum((gradient**2).sum(axis=(1, 2), keepdims=True) for gradient in gradients))
         factor = np.minimum(1.0, 1.0 / length).astype(np.float32)
         rate = self._recipe.learning_rate * _schedule(number, self._recipe.steps)
         for parameter, moments, gradient in zip(self._parameters, self._moments, gradients, strict=True):
@@ -149,7 +149,7 @@ def train(samples: Samples, recipe: Recipe, rng: np.random.Generator) -> tuple[L
         The locator of all members, and the unscaled estimates of each sample by the members trained without it.
     """
     fold = folds_of(1e3 * samples.truth_km.astype(np.float64), CELL_M, rng)
-    without = [np.flatnonzero(fold != one) for one in range(FOLDS) for _ in range(recipe.seeds)]
+    without = [np.flatnonzero(fold != held_out) for held_out in range(FOLDS) for _ in range(recipe.seeds)]
     ensemble = fit(samples, without, recipe, rng)
     unseen = _unseen(ensemble, samples, fold, recipe.seeds)
     return Locator(ensemble, samples.sites_km, calibration_scale(unseen, samples.truth_km)), unseen
@@ -163,8 +163,8 @@ def calibration_scale(found: Gaussians, truth_km: Floats) -> float:
 
 def _unseen(ensemble: Ensemble, samples: Samples, fold: Rows, seeds: int) -> Gaussians:
     mean, factor = np.empty((len(samples), 2), np.float32), np.empty((len(samples), 3), np.float32)
-    for one in range(FOLDS):
-        rows, members = fold == one, ensemble.members(slice(one * seeds, (one + 1) * seeds))
+    for held_out in range(FOLDS):
+        rows, members = fold == held_out, ensemble.members(slice(held_out * seeds, (held_out + 1) * seeds))
         found = each_member(members, samples.level_db[rows], samples.present[rows], samples.sites_km).mixture()
         mean[rows], factor[rows] = found.mean, found.factor
     return Gaussians(mean, factor)

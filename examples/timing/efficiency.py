@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.timing.efficiency`."""
+"""The old name of `bench.accuracy.timing.efficiency`, kept for compatibility."""
 
 from examples import forward
 

@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.timing.evaluate`."""
+"""The old name of `bench.accuracy.timing.evaluate`, kept for compatibility."""
 
 from examples import forward
 

@@ -67,14 +67,16 @@ def contract(network: Network) -> dict[str, Any]:
 
 
 def familiarity(network: Network) -> list[dict[str, Any]]:
-    """The check `unfamiliar` of the network's power model, which gets the same recordings."""
+    """Copy the out-of-distribution check from the network's power model, which sees the same recordings."""
     checks: list[dict[str, Any]] = read_contract(MODELS / f"{network.name}.onnx").get("checks", [])
     return [check for check in checks if check["flag"] == "unfamiliar"]
 
 
 def export(network: Network, path: Path) -> Path:
     """Write the solver, its contract and its golden vectors to one file."""
-    jobs = [{"sigmf": one.metadata, "body": base64.b64encode(one.body).decode()} for one in golden_scenes(network)]
+    jobs = [
+        {"sigmf": scene.metadata, "body": base64.b64encode(scene.body).decode()} for scene in golden_scenes(network)
+    ]
     return write_model(path, build(len(network.sites), VOICE), contract(network), jobs)
 
 

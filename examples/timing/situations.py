@@ -1,4 +1,4 @@
-"""The released name of `bench.accuracy.timing.situations`."""
+"""The old name of `bench.accuracy.timing.situations`, kept for compatibility."""
 
 from examples import forward
 

@@ -46,11 +46,8 @@ def export(model: DemoModel, network: Network, scale: float, training_scenes: in
     """Write the model, its contract and its golden vectors to one file.
 
     Args:
-        model: trained.
-        network: of the receivers that it knows.
-        scale: factor for its standard deviations, from calibration.
-        training_scenes: for the card.
-        path: of the file.
+        scale: calibration factor for the model's standard deviations.
+        training_scenes: number of training scenes, for the model card.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     write_graph(model, network, path)

@@ -62,11 +62,7 @@ LOG_MEL: Final = LogMel(LogMelInput.model_validate(LOG_MEL_INPUT).spec)
 
 
 class FeaturePath:
-    """Convert recordings to the inputs of a graph, exactly like the worker.
-
-    Args:
-        contract: the model's.
-    """
+    """Convert recordings to the inputs of a graph, exactly like the worker."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._plan = FeaturePlan(contract)

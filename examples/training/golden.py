@@ -13,7 +13,7 @@ from heimdall.simulation.scenes import FreshScene
 
 
 def first_channels(scene: FreshScene, count: int) -> FreshScene:
-    """The recording of a ci8 scene by its first receivers."""
+    """Reduce a ci8 scene to its first `count` receivers."""
     described = scene.metadata["global"]
     codes = np.frombuffer(scene.body, np.int8).reshape(-1, described["core:num_channels"], 2)
     kept = described | {

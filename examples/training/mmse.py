@@ -40,7 +40,7 @@ def log_likelihood(scenes: Scenes, expected_dbm: Array) -> Array:
     receivers share. The Sherman-Morrison formula inverts it over the receivers that are present.
 
     Args:
-        scenes: n of them.
+        scenes: the n scenes to evaluate.
         expected_dbm: mean power at each grid point (points, R).
     """
     present = scenes.present.astype(float)

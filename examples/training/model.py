@@ -150,7 +150,7 @@ def negative_log_likelihood(mean: Tensor, factor: Tensor, truth: Tensor) -> Tens
 
 
 class DemoModel(nn.Module):
-    """The whole graph: what is exported."""
+    """The complete model that is exported to ONNX."""
 
     def __init__(self, locator: Locator) -> None:
         super().__init__()

@@ -11,9 +11,11 @@ from heimdall.simulation.simulator import SAMPLE_RATE_HZ
 
 
 def recorded_scenes(folder: Path) -> Iterator[FreshScene]:
-    """Each sample with a truth in a folder that `heimdall evaluate` reads, at the model's sample rate."""
+    """Yield each recording with ground truth in a data set folder, resampled to the model's rate."""
     for labelled in find_labelled(folder):
         capture = load(labelled.path, replace(labelled.options, resample=SAMPLE_RATE_HZ)).capture
-        parts = [capture.part(one.sample_start, one.sample_start + one.sample_count) for one in capture.windows]
+        parts = [
+            capture.part(window.sample_start, window.sample_start + window.sample_count) for window in capture.windows
+        ]
         for part, label in zip(parts or [capture], labelled.labels, strict=True):
             yield FreshScene(part.metadata(), part.body(), label.truth.latitude, label.truth.longitude)

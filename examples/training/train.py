@@ -106,10 +106,7 @@ def draw_batch(network: Network, bank: Bank, count: int, rng: np.random.Generato
     """Draw fresh scenes, as the model measures them.
 
     Args:
-        network: of the receivers.
-        bank: of waveforms and noises.
         count: number of scenes.
-        rng: random generator for the scenes.
         sparse: share of scenes in which all but three receivers may be absent.
     """
     scenes = draw_scenes(network, count, rng)
@@ -124,7 +121,7 @@ def draw_batch(network: Network, bank: Bank, count: int, rng: np.random.Generato
 
 
 def read_batch(network: Network, folder: Path) -> Batch:
-    """The labelled recordings of a folder, as the model measures them. Raises HeimdallError if one does not fit it."""
+    """Load a folder's labelled recordings as a training batch. Raises HeimdallError if the model rejects one."""
     features, rows = FeaturePath(ModelContract.model_validate(contract(network, 1.0))), []
     for scene in recorded_scenes(folder):
         inputs = {name: torch.from_numpy(values) for name, values in features([scene]).items()}
@@ -135,7 +132,7 @@ def read_batch(network: Network, folder: Path) -> Batch:
 
 
 def with_recorded(batch: Batch, recorded: Batch, rng: np.random.Generator) -> Batch:
-    """A batch, and a random choice of recordings."""
+    """Extend a simulated batch with a random selection of real recordings."""
     pick = torch.from_numpy(rng.permutation(len(recorded.truth))[:RECORDED_PER_STEP])
     return Batch(
         torch.cat([batch.level, recorded.level[pick]]),

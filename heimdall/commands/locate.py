@@ -282,7 +282,7 @@ class _Run:
                 advance(before + share * size)
 
             for batch in batches:
-                ready = [prepared(one, ci16=True) for one in batch] if self.part.ci16 else batch
+                ready = [prepared(job, ci16=True) for job in batch] if self.part.ci16 else batch
                 outcomes = locate_batch(backend, ready, self.options, partial(show_progress, done, len(batch)), review)
                 report.add(outcomes)
                 count_rejected(outcomes)

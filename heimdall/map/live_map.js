@@ -50,12 +50,12 @@ export default {
           <table v-if="listed.length">
             <thead><tr><th scope="col">Shown</th><th scope="col">Session</th><th scope="col">Fixes</th><th scope="col">Last</th><th scope="col">Follow</th></tr></thead>
             <tbody>
-              <tr v-for="one in listed" :key="one.id">
-                <td><input type="checkbox" :checked="!hidden.includes(one.id)" :aria-label="'Show ' + one.name" @change="toggle(one.id)" /></td>
-                <td><span class="dot" :style="{ background: one.colour }"></span><button class="text" :title="one.publisher ? 'of ' + one.publisher : ''" @click="goTo(one.id)">{{ one.name }}</button></td>
-                <td>{{ one.fixes }}</td>
-                <td>{{ one.last }}</td>
-                <td><button :aria-pressed="followed === one.id ? 'true' : 'false'" :aria-label="'Follow ' + one.name" @click="follow(one.id)">◎</button></td>
+              <tr v-for="row in listed" :key="row.id">
+                <td><input type="checkbox" :checked="!hidden.includes(row.id)" :aria-label="'Show ' + row.name" @change="toggle(row.id)" /></td>
+                <td><span class="dot" :style="{ background: row.colour }"></span><button class="text" :title="row.publisher ? 'of ' + row.publisher : ''" @click="goTo(row.id)">{{ row.name }}</button></td>
+                <td>{{ row.fixes }}</td>
+                <td>{{ row.last }}</td>
+                <td><button :aria-pressed="followed === row.id ? 'true' : 'false'" :aria-label="'Follow ' + row.name" @click="follow(row.id)">◎</button></td>
               </tr>
             </tbody>
           </table>
@@ -66,10 +66,10 @@ export default {
           <table>
             <thead><tr><th scope="col">Job</th><th scope="col">Error</th><th scope="col">Last</th></tr></thead>
             <tbody>
-              <tr v-for="one in panel.errors" :key="one.id">
-                <td><button class="text" @click="showProblem(one)">{{ one.job }}</button></td>
-                <td>{{ one.error }}</td>
-                <td>{{ one.last }}</td>
+              <tr v-for="row in panel.errors" :key="row.id">
+                <td><button class="text" @click="showProblem(row)">{{ row.job }}</button></td>
+                <td>{{ row.error }}</td>
+                <td>{{ row.last }}</td>
               </tr>
             </tbody>
           </table>
@@ -78,7 +78,7 @@ export default {
           <h2 id="map-workers-head">Workers</h2>
           <table v-if="panel.workers.length">
             <thead><tr><th scope="col">Worker</th><th scope="col">State</th><th scope="col">Serves</th><th scope="col">Heard</th></tr></thead>
-            <tbody><tr v-for="one in panel.workers" :key="one.id"><td>{{ one.worker }}</td><td>{{ one.state }}</td><td>{{ one.serves }}</td><td>{{ one.heard }}</td></tr></tbody>
+            <tbody><tr v-for="row in panel.workers" :key="row.id"><td>{{ row.worker }}</td><td>{{ row.state }}</td><td>{{ row.serves }}</td><td>{{ row.heard }}</td></tr></tbody>
           </table>
           <p v-if="panel.note" class="map-note">{{ panel.note }}</p>
         </section>
@@ -86,7 +86,7 @@ export default {
           <h2 id="map-models-head">Models</h2>
           <table>
             <thead><tr><th scope="col">Model</th><th scope="col">Results</th><th scope="col">Last</th></tr></thead>
-            <tbody><tr v-for="one in panel.models" :key="one.id"><td>{{ one.model }}</td><td>{{ one.results }}</td><td>{{ one.last }}</td></tr></tbody>
+            <tbody><tr v-for="row in panel.models" :key="row.id"><td>{{ row.model }}</td><td>{{ row.results }}</td><td>{{ row.last }}</td></tr></tbody>
           </table>
         </section>
         <section aria-labelledby="map-files-head">
@@ -149,7 +149,7 @@ export default {
   computed: {
     listed() {
       const wanted = this.filter.trim().toLowerCase();
-      return this.sessions.filter((one) => one.name.toLowerCase().includes(wanted));
+      return this.sessions.filter((session) => session.name.toLowerCase().includes(wanted));
     },
     position() {
       const [first, last] = this.span_s;
@@ -244,7 +244,7 @@ export default {
 
     drop(id) {
       this.own.live.delete(id);
-      this.hidden = this.hidden.filter((one) => one !== id);
+      this.hidden = this.hidden.filter((hiddenId) => hiddenId !== id);
       if (this.followed === id) this.followed = null;
     },
 
@@ -259,7 +259,7 @@ export default {
         fixes: session.fixes.length,
         last: this.own.file ? "" : ago(now_s - session.heard_s),
       }));
-      this.sessions = rows.sort((one, other) => one.name.localeCompare(other.name) || one.id - other.id);
+      this.sessions = rows.sort((row, other) => row.name.localeCompare(other.name) || row.id - other.id);
       const ends = [...this.drawn().values()].filter((session) => session.fixes.length).map(({ fixes }) => [fixes[0].time_s, fixes.at(-1).time_s]);
       this.span_s = ends.length ? [Math.min(...ends.map(([first]) => first)), Math.max(...ends.map(([, last]) => last))] : [0, 0];
       this.redraw();
@@ -291,7 +291,7 @@ export default {
     // --- Sessions ---------------------------------------------------------------------------------------------------
 
     toggle(id) {
-      this.hidden = this.hidden.includes(id) ? this.hidden.filter((one) => one !== id) : [...this.hidden, id];
+      this.hidden = this.hidden.includes(id) ? this.hidden.filter((hiddenId) => hiddenId !== id) : [...this.hidden, id];
       this.redraw();
     },
 
@@ -411,8 +411,8 @@ export default {
       age.textContent = fix.captured === null ? then : `${then}; ${duration(Date.now() / 1000 - fix.time_s)} now`;
     },
 
-    showProblem(one) {
-      this.problem = one.lines;
+    showProblem(row) {
+      this.problem = row.lines;
       this.$refs.problem.showModal();
     },
 

@@ -20,7 +20,7 @@ _HEADER: Final = (
 
 
 class Trial(NamedTuple):
-    """The outcome of one scene. `told_m` has each transmitter's error when its bands and spans are given."""
+    """The result for one simulated scene. `told_m` holds the baseline errors, with the true bands and times given."""
 
     setting: Setting
     matches: list[Match]
@@ -29,7 +29,7 @@ class Trial(NamedTuple):
 
 
 def trials(scenes: int, decoy_scenes: int, seed: int) -> Iterator[Trial]:
-    """Every third scene has the high rate; one in five has echoes, and one fading."""
+    """Simulate and score scenes. A third use the high sample rate, a fifth have multipath, and a fifth have fading."""
     for index in range(scenes + decoy_scenes):
         recording, channel = _RECORDINGS[index % len(_RECORDINGS)], _CHANNELS[index % len(_CHANNELS)]
         setting = Setting(*recording, channel, decoys_only=index >= scenes)
@@ -39,17 +39,20 @@ def trials(scenes: int, decoy_scenes: int, seed: int) -> Iterator[Trial]:
 
 
 def row(name: str, chosen: Sequence[Trial]) -> str:
-    """A row of the table. A transmitter that is missed counts as an infinite error, and not towards the ellipses."""
-    matches, false = [one for trial in chosen for one in trial.matches], [one for t in chosen for one in t.false]
+    """Format one table row. A missed transmitter counts as an infinite error, and is excluded from the coverage."""
+    matches, false = (
+        [pair for trial in chosen for pair in trial.matches],
+        [transmitter for t in chosen for transmitter in t.false],
+    )
     cells = [""] * 4
     if matches:
         cells = [
-            f"{np.mean([one.error_m <= FOUND_WITHIN_M for one in matches]):.1%}",
-            f"{np.mean([one.is_covered for one in matches if one.found]):.1%}",
-            f"{np.median([one.error_m for one in matches]):.0f} m",
-            f"{np.median([one for trial in chosen for one in trial.told_m]):.0f} m",
+            f"{np.mean([pair.error_m <= FOUND_WITHIN_M for pair in matches]):.1%}",
+            f"{np.mean([pair.is_covered for pair in matches if pair.found]):.1%}",
+            f"{np.median([pair.error_m for pair in matches]):.0f} m",
+            f"{np.median([error_m for trial in chosen for error_m in trial.told_m]):.0f} m",
         ]
-    warned = sum(bool(one.warnings) for one in false)
+    warned = sum(bool(transmitter.warnings) for transmitter in false)
     return "|".join(map(str, ["", name, len(chosen), len(matches), *cells, warned, len(false) - warned, ""]))
 
 
@@ -62,7 +65,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     options = parser.parse_args(argv)
     done = list(trials(options.scenes, options.decoy_scenes, options.seed))
     busy = done[: options.scenes]
-    rows = {str(channel): [one for one in busy if one.setting.channel == channel] for channel in _CHANNELS}
+    rows = {str(channel): [trial for trial in busy if trial.setting.channel == channel] for channel in _CHANNELS}
     print(_HEADER)
     for name, chosen in {**rows, "all": busy, "decoys only": done[options.scenes :]}.items():
         if chosen:

@@ -1,4 +1,4 @@
-"""Take docs/images/band.png, the page of `locate --all` on a simulated band."""
+"""Create docs/images/band.png, a screenshot of the HTML report of `locate --all` for a simulated band."""
 
 import argparse
 import subprocess
@@ -24,7 +24,7 @@ return Math.ceil(document.querySelector("figure.wide").getBoundingClientRect().b
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Simulate, run the command, and photograph its page in Chromium."""
+    """Simulate a band, run the command, and take a screenshot of its report in Chromium."""
     parser = argparse.ArgumentParser(prog="python -m bench.accuracy.band.picture", description=__doc__)
     parser.add_argument("--out", type=Path, default=Path("docs/images/band.png"))
     picture = parser.parse_args(argv).out

@@ -1,6 +1,7 @@
-"""What imperfect receivers record of a busy band.
+"""Simulate recordings of a busy band by imperfect receivers.
 
-Each receiver has its own gain, filter, clock and oscillator error, DC, spurs and IQ imbalance, and 16 bits.
+Each receiver has its own gain, filter, clock error, oscillator error, DC offset, spurs and IQ imbalance. Samples are
+quantised to 16 bits.
 """
 
 from collections.abc import Sequence
@@ -27,13 +28,13 @@ _RAMP_S: Final = 0.0005
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What is simulated.
+    """The parameters of a simulated scene.
 
     Attributes:
-        channel: `echoes` adds two to each path, 1 to 10 µs late and 0.1 to 0.4 as strong; `fading` is Rician with
-            K = 6 dB and a Doppler shift of up to 5 Hz.
-        origin: latitude and longitude of the network; None = anywhere.
-        network: seeds the receivers' places, for scenes that share them.
+        channel: `echoes` adds two reflections to each path, delayed by 1 to 10 µs and with a relative amplitude of 0.1
+            to 0.4. `fading` is Rician with K = 6 dB and a Doppler shift of up to 5 Hz.
+        origin: latitude and longitude of the network, or None for a random position.
+        network: seed for the receivers' positions, so that several scenes can share them.
     """
 
     rate_hz: float = 240e3
@@ -46,7 +47,7 @@ class Setting:
 
 
 class Placed(NamedTuple):
-    """A station and where it is, degrees."""
+    """A station with its position in degrees."""
 
     station: Station
     latitude: float
@@ -61,7 +62,7 @@ class Scene(NamedTuple):
 
 
 def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Station] | None = None) -> Scene:
-    """Draw receivers on a ring of about 18 km, places within it, and stations unless they are chosen."""
+    """Simulate a scene with receivers on a ring of about 18 km, and random or given stations inside it."""
     count, size = setting.receivers, round(setting.rate_hz * setting.duration_s)
     origin = setting.origin or (rng.uniform(-60, 60), rng.uniform(-180, 180))
     own = rng if setting.network is None else np.random.default_rng(setting.network)
@@ -81,7 +82,7 @@ def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Statio
         _add(spectrum, station, 10 ** (levels_db / 20), delays_s, setting, rng)
         placed.append(Placed(station, north, east))
     capture = Capture(
-        samples=encode(np.array([_received(one, setting.rate_hz, rng) for one in spectrum]), "ci16_le"),
+        samples=encode(np.array([_received(channel, setting.rate_hz, rng) for channel in spectrum]), "ci16_le"),
         datatype="ci16_le",
         sample_rate=setting.rate_hz,
         center_frequency=145.4e6 if setting.rate_hz < 1e6 else 433.9e6,
@@ -91,13 +92,16 @@ def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Statio
             for index, (north, east) in enumerate(zip(latitude, longitude, strict=True))
         ],
     )
-    return Scene(capture, [one for one in placed if not one.station.is_decoy])
+    return Scene(capture, [transmitter for transmitter in placed if not transmitter.station.is_decoy])
 
 
 def _add(  # noqa: PLR0913, PLR0917
     spectrum: Signal, station: Station, gains: Array, delays_s: Array, setting: Setting, rng: np.random.Generator
 ) -> None:
-    """Add a station to the receivers' spectra (R, N), in which noise has power 1. It is made at its own, low rate."""
+    """Add a station's signal to the receivers' spectra (R, N), which are scaled to unit noise power.
+
+    The signal is generated at the station's own, lower sample rate.
+    """
     mode, count = station.mode, len(gains)
     time_s = np.arange(round(mode.rate_hz * setting.duration_s)) / mode.rate_hz
     bins = np.rint(scipy.fft.fftfreq(len(time_s)) * len(time_s)).astype(int)
@@ -127,13 +131,13 @@ def _keyed(station: Station, spans: list[Span], size: int, rng: np.random.Genera
 
 
 def _fading(time_s: Array, count: int, rng: np.random.Generator) -> Signal:
-    """A steady path and eight that drift, for each receiver (R, N)."""
+    """Return Rician fading gains (R, N), made of one steady path and eight Doppler-shifted paths."""
     coarse_s = np.arange(0, time_s[-1] + 0.01, 0.005)
     doppler_hz = rng.uniform(1, 5) * np.cos(rng.uniform(0, np.pi, (count, 8, 1)))
     gains = np.sqrt(0.8) + np.sqrt(0.2 / 8) * phasor(doppler_hz * coarse_s + rng.uniform(size=(count, 8, 1))).sum(
         axis=1
     )
-    return np.array([np.interp(time_s, coarse_s, one) for one in gains], np.complex64)
+    return np.array([np.interp(time_s, coarse_s, gain) for gain in gains], np.complex64)
 
 
 def _received(spectrum: Signal, rate_hz: float, rng: np.random.Generator) -> Signal:

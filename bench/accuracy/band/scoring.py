@@ -1,4 +1,4 @@
-"""Compare the transmitters that were found with the truth."""
+"""Compare the located transmitters with the ground truth."""
 
 import contextlib
 from collections.abc import Sequence
@@ -23,19 +23,19 @@ _TOLD_EMISSIONS: Final = 5
 
 
 class Match(NamedTuple):
-    """A true transmitter, and the nearest found one that has an emission of it; None if there is none."""
+    """A true transmitter, paired with the nearest located transmitter that overlaps it in time and frequency, if any."""
 
     truth: Placed
     found: LocatedTransmitter | None
 
     @property
     def error_m(self) -> float:
-        """Distance between the two."""
+        """The distance between the true and the located position, or infinity if the transmitter was missed."""
         return np.inf if self.found is None else float(np.hypot(*_offset_m(self.truth, self.found)))
 
     @property
     def is_covered(self) -> bool:
-        """Whether the 95 % ellipse holds the truth."""
+        """Whether the 95 % ellipse contains the true position."""
         if self.found is None:
             return False
         offset_m = _offset_m(self.truth, self.found)
@@ -43,10 +43,10 @@ class Match(NamedTuple):
 
 
 def match(scene: Scene, found: Sequence[LocatedTransmitter]) -> tuple[list[Match], list[LocatedTransmitter]]:
-    """Pair true and found transmitters, the nearest first. Returns a match for each true one, and the false ones."""
-    pairs = [Match(truth, one) for truth in scene.transmitters for one in found if _coincide(truth, one)]
+    """Pair true and located transmitters, nearest first. Returns a match per true transmitter, and the false alarms."""
+    pairs = [Match(truth, located) for truth in scene.transmitters for located in found if _coincide(truth, located)]
     matches = {id(truth): Match(truth, None) for truth in scene.transmitters}
-    left = {one.transmitter: one for one in found}
+    left = {located.transmitter: located for located in found}
     for pair in sorted(pairs, key=lambda pair: pair.error_m):
         assert pair.found is not None
         is_free = matches[id(pair.truth)].found is None and pair.found.transmitter in left
@@ -57,11 +57,11 @@ def match(scene: Scene, found: Sequence[LocatedTransmitter]) -> tuple[list[Match
 
 
 def error_when_told_m(scene: Scene, truth: Placed) -> float:
-    """The error of the weighted mean of plain fixes, given the true band and span of the longest emissions."""
+    """Compute a baseline error: locate the longest emissions from their true band and time, and average the fixes."""
     capture, half_hz, iq = scene.capture, truth.station.mode.width_hz / 2, scene.capture.array()
     emissions = [(middle_hz, span) for middle_hz, spans in truth.station.channels.items() for span in spans]
     information, weighted_m = np.zeros((2, 2)), np.zeros(2)
-    for middle_hz, span in sorted(emissions, key=lambda one: one[1][0] - one[1][1])[:_TOLD_EMISSIONS]:
+    for middle_hz, span in sorted(emissions, key=lambda emission: emission[1][0] - emission[1][1])[:_TOLD_EMISSIONS]:
         start, stop = (round(time_s * capture.sample_rate) for time_s in span)
         told = Transmitter(band_hz=(middle_hz - half_hz, middle_hz + half_hz))
         with contextlib.suppress(LocalizationError):
@@ -81,8 +81,8 @@ def _offset_m(truth: Placed, fix: LocalizationResult) -> Array:
 def _coincide(truth: Placed, found: LocatedTransmitter) -> bool:
     half_hz = truth.station.mode.width_hz / 2
     return any(
-        shared(one.band_hz, (middle_hz - half_hz, middle_hz + half_hz)) > 0 and shared(one.span_s, span) > 0
+        shared(emission.band_hz, (middle_hz - half_hz, middle_hz + half_hz)) > 0 and shared(emission.span_s, span) > 0
         for middle_hz, spans in truth.station.channels.items()
         for span in spans
-        for one in found.emissions
+        for emission in found.emissions
     )

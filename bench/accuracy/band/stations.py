@@ -1,4 +1,4 @@
-"""Who sends what in a busy band, on which channel and when."""
+"""The waveforms, channels and schedules of the stations in a simulated busy band."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,9 +17,9 @@ from heimdall.simulation.waveforms import Signal, Waveform, phasor
 Span = tuple[float, float]
 
 _USABLE: Final = 0.86
-"""Share of the sample rate in which stations lie; the rest is the receivers' filter slopes."""
+"""The fraction of the sampled bandwidth that holds stations. The rest is left for the receivers' filter roll-off."""
 _RASTER: Final = 1.15
-"""Neighbouring channels may be as close as this many bandwidths, like 11 kHz signals in a raster of 12.5 kHz."""
+"""The minimum channel spacing, in signal bandwidths. It corresponds to 11 kHz signals in a 12.5 kHz raster."""
 
 
 def speech(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
@@ -46,7 +46,7 @@ def qpsk(time_s: Array, rate_hz: float, rng: np.random.Generator, baud: float) -
 
 
 class Mode(NamedTuple):
-    """A waveform, its bandwidth, and a sample rate that holds its skirts."""
+    """A waveform, its bandwidth, and a sample rate high enough for its spectral skirts."""
 
     name: str
     waveform: Waveform
@@ -73,10 +73,10 @@ class Station:
     """A transmitter or a decoy.
 
     Attributes:
-        channels: the spans in which it is on, by the frequency from the centre.
-        snr_db: within its bandwidth, at the third best receiver.
-        hearing: how many receivers hear it; None = all.
-        place_m: east + i·north of the network's middle; None = anywhere within it.
+        channels: the time spans in which it transmits, keyed by frequency offset.
+        snr_db: the SNR within its bandwidth, at the third best receiver.
+        hearing: how many receivers can receive it, or None for all.
+        place_m: its position as east + i·north from the network's centre, or None for a random position.
     """
 
     kind: str
@@ -88,7 +88,7 @@ class Station:
 
     @property
     def is_decoy(self) -> bool:
-        """Whether it cannot be located."""
+        """Whether the station is a decoy, which should not be located."""
         return self.kind == "decoy"
 
 
@@ -141,7 +141,7 @@ def stations(rate_hz: float, duration_s: float, rng: np.random.Generator, *, dec
         if (middle_hz := plan.channel(mode)) is not None:
             yield Station("decoy", mode, {middle_hz: always}, rng.uniform(15, 35), hearing)
     mode = pick(GMSK, FAST_FSK) if is_wide else GMSK
-    if not decoys_only and (free := [one for _ in range(6) if (one := plan.channel(mode)) is not None]):
+    if not decoys_only and (free := [hop_hz for _ in range(6) if (hop_hz := plan.channel(mode)) is not None]):
         dwell_s, hops = rng.uniform(0.015, 0.05), dict[float, list[Span]]()
         for start_s in np.arange(rng.uniform(0, 0.3), duration_s - dwell_s, dwell_s * rng.uniform(1.1, 4)):
             hops.setdefault(rng.choice(free), []).append((start_s, start_s + dwell_s))
@@ -151,7 +151,7 @@ def stations(rate_hz: float, duration_s: float, rng: np.random.Generator, *, dec
 def _turns(
     count: int, duration_s: float, pauses_s: Span, rng: np.random.Generator, lengths_s: Span = (0.3, 0.7)
 ) -> list[list[Span]]:
-    """The spans of stations that follow each other on one channel."""
+    """Draw the transmit times of several stations that take turns on one channel."""
     schedules: list[list[Span]] = [[] for _ in range(count)]
     start_s, turn = rng.uniform(0, 0.1), 0
     while (end_s := start_s + rng.uniform(*lengths_s)) < duration_s:

@@ -1,1 +1,1 @@
-"""The accuracy of models by time of arrival, and the faults that they detect."""
+"""Measure the accuracy of TDOA models, and how well they detect faults."""

@@ -54,7 +54,7 @@ def bound_m2(network: Network, truth_m: Array, received_dbm: Array, clock_sigma_
 
 
 def delay_bound_s2(energy: Array, bandwidth_hz: float) -> Array:
-    """Least variance of each receiver's delay, given its number of samples times its SNR, and the rms bandwidth."""
+    """Compute the Cramér-Rao bound on each delay's variance. `energy` is the number of samples times the SNR."""
     return np.asarray(1.0 / (2.0 * energy * (2.0 * np.pi * bandwidth_hz) ** 2))
 
 

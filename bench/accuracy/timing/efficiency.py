@@ -2,8 +2,8 @@
 
     python -m bench.accuracy.timing.efficiency
 
-Four receivers hear 0.25 s of narrow FM voice at 48 kHz, in the scenes of `heimdall.simulation.situations`. The model
-gets no option. The bound is that of `bench.accuracy.timing.bound` for the same places and waveforms.
+The scenes come from `heimdall.simulation.situations`, with four receivers and 0.25 s of narrowband FM voice at 48 kHz.
+The model runs with its defaults. `bench.accuracy.timing.bound` computes the bound for the same geometry and waveforms.
 """
 
 import argparse
@@ -68,7 +68,9 @@ def _error_m(scene: SimulatedCapture) -> float:
 
 
 def _bound_m2(situation: Situation, scene: SimulatedCapture, bandwidth_hz: float) -> Array:
-    places = np.array([(one.geolocation.latitude, one.geolocation.longitude) for one in scene.capture.receivers])
+    places = np.array(
+        [(receiver.geolocation.latitude, receiver.geolocation.longitude) for receiver in scene.capture.receivers]
+    )
     towards_m = np.column_stack(wgs84_to_enu(*scene.transmitters[0], *places.T))
     energy = np.full(len(places), scene.capture.length * 10 ** (situation.snr_db / 10))
     variance_s2 = bound.delay_bound_s2(energy, bandwidth_hz) + (1e-9 * situation.clock_sigma_ns) ** 2
@@ -76,7 +78,7 @@ def _bound_m2(situation: Situation, scene: SimulatedCapture, bandwidth_hz: float
 
 
 def draw(curves: Mapping[int, Sequence[Medians]], path: Path) -> None:
-    """Draw the medians over `SNRS_DB` for each of the clocks."""
+    """Plot the median errors against SNR, with one curve per clock accuracy."""
     figure = Figure(figsize=(6.4, 3.8), layout="constrained")
     axes = figure.subplots()
     for (clock_ns, medians), colour in zip(curves.items(), _COLOURS, strict=True):
@@ -101,8 +103,11 @@ def main(argv: Sequence[str] | None = None) -> None:
     curves: dict[int, list[Medians]] = {clock_ns: [] for clock_ns in CLOCKS_NS}
     for clock_ns, curve in curves.items():
         for snr_db in SNRS_DB:
-            curve.append(one := measure(replace(SITUATION, snr_db=snr_db, clock_sigma_ns=clock_ns), given.scenes))
-            print(f"clocks {clock_ns} ns, {snr_db} dB: {one.measured_m:.1f} m, bound {one.bound_m:.1f} m", flush=True)
+            curve.append(medians := measure(replace(SITUATION, snr_db=snr_db, clock_sigma_ns=clock_ns), given.scenes))
+            print(
+                f"clocks {clock_ns} ns, {snr_db} dB: {medians.measured_m:.1f} m, bound {medians.bound_m:.1f} m",
+                flush=True,
+            )
     draw(curves, given.out)
     print(f"written: {given.out}")
 

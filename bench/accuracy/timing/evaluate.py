@@ -2,9 +2,9 @@
 
     python -m bench.accuracy.timing.evaluate
 
-Scenes are simulated once with exact clocks and located with several, in this process, by the worker's own model code.
-Some of them also go through a real RabbitMQ, Redis, registry and worker, whose answers must be the same. Figures:
-`examples/models/torino-timing.json`, card: `torino-timing.card.md`.
+Scenes are simulated once with perfect clocks, and then located in this process with various clock errors added. Some
+also go through a real worker, whose results must match. The figures go to `examples/models/torino-timing.json`, and the
+model card to `torino-timing.card.md`.
 """
 
 import argparse
@@ -82,7 +82,7 @@ def with_clocks(scenes: Sequence[FreshScene], sigma_s: float) -> list[FreshScene
 
 
 def accuracies(model: Model, network: Network, echo_s: float, count: int) -> list[Accuracy]:
-    """One row per clock, all from the same fresh scenes."""
+    """Measure the accuracy at each level of clock error, on the same simulated scenes."""
     scenes = simulated(network, count, SEED, Conditions(clock_sigma_s=0.0, echo_s=echo_s))
     return [
         accuracy(
@@ -127,20 +127,20 @@ def found(model: Model, network: Network, fault: Fault, count: int) -> Found:
 
 
 def through_the_queue(model: Model, network: Network, count: int) -> dict[str, float]:
-    """Compare a worker's results with this process's: largest distance, metres, and scenes whose flags differ."""
+    """Compare a real worker's results with local ones. Returns the largest distance, and how often the flags differ."""
     scenes = list(fresh_scenes(network, count, SEED + 2, conditions=Conditions(echo_s=ECHOES_S[-1])))
     with Stack.running() as stack:
         register_demo_model(stack.tracking_uri, network=network.name, kind="timing")
         with ServiceProcess([sys.executable, "-m", "worker"], stack.worker_env()), Progress(disable=True) as progress:
             queued = asyncio.run(locate_all(stack.broker.url, scenes, progress))
     max_distance_m, differ = 0.0, 0
-    for one, here in zip(queued, locate(model, scenes).each, strict=True):
-        position = one.result.position
+    for reply, here in zip(queued, locate(model, scenes).each, strict=True):
+        position = reply.result.position
         distance_m = geodesic_distance_m(
             position.latitude, position.longitude, here.fix.latitude_deg, here.fix.longitude_deg
         )
         max_distance_m = max(max_distance_m, float(distance_m))
-        differ += set(one.result.flags) & set(FLAGS) != set(here.flags)
+        differ += set(reply.result.flags) & set(FLAGS) != set(here.flags)
     return {"scenes": count, "apart_m": max_distance_m, "flags_differ": differ}
 
 

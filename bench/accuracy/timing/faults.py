@@ -22,7 +22,7 @@ class Fault:
     """A fault in a job.
 
     Attributes:
-        title: for the table.
+        title: the fault's name in the table.
         flag: the flag that the worker should raise.
         conditions: conditions of the simulation.
         tamper: modifies the job; None = no change.
@@ -73,13 +73,13 @@ def spurious(antenna: Complex, rng: np.random.Generator) -> Complex:
 
 
 def clocks(scene: FreshScene, sigma_s: float, rng: np.random.Generator) -> FreshScene:
-    """Replace the exact clocks of a scene by clocks with errors, and state their standard deviation in its receivers.
+    """Add random clock errors to a scene, and record their standard deviation in the receivers' metadata.
 
-    The measured lags are those that a simulation with such clocks would give, so one simulation serves for several.
+    Only the metadata change, so one simulation can be reused for several clock accuracies.
     """
     receivers = _receivers(scene)
-    for one, error_ns in zip(receivers, 1e9 * sigma_s * rng.standard_normal(len(receivers)), strict=True):
-        one |= {"time_error_ns": float(error_ns), "time_sigma_ns": round(1e9 * sigma_s, 3)}
+    for receiver, error_ns in zip(receivers, 1e9 * sigma_s * rng.standard_normal(len(receivers)), strict=True):
+        receiver |= {"time_error_ns": float(error_ns), "time_sigma_ns": round(1e9 * sigma_s, 3)}
     return _with_receivers(scene, receivers)
 
 
@@ -88,8 +88,8 @@ def clock_off(error_ns: float) -> Tamper:
 
     def tamper(scene: FreshScene, rng: np.random.Generator) -> FreshScene:
         receivers = _receivers(scene)
-        one = receivers[int(rng.integers(len(receivers)))]
-        one["time_error_ns"] = one.get("time_error_ns", 0.0) + float(rng.choice([-1.0, 1.0]) * error_ns)
+        receiver = receivers[int(rng.integers(len(receivers)))]
+        receiver["time_error_ns"] = receiver.get("time_error_ns", 0.0) + float(rng.choice([-1.0, 1.0]) * error_ns)
         return _with_receivers(scene, receivers)
 
     return tamper
@@ -125,7 +125,7 @@ def _floor_mw(antenna: Complex) -> np.ndarray[Any, np.dtype[np.float64]]:
 
 
 def _receivers(scene: FreshScene) -> list[dict[str, Any]]:
-    return [dict(one) for one in scene.metadata["global"]["heimdall:receivers"]]
+    return [dict(receiver) for receiver in scene.metadata["global"]["heimdall:receivers"]]
 
 
 def _with_receivers(scene: FreshScene, receivers: list[dict[str, Any]]) -> FreshScene:

@@ -87,7 +87,7 @@ def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     squared = float(offset.reshape(2) @ np.linalg.solve(fix.covariance_m2, offset.reshape(2)))
     rows, channels = item.rows.occupied
     hearing = channels[tensors[HEARD][0, rows] > 0]
-    places = np.array([recording.receivers[one].geolocation.coordinates[1::-1] for one in hearing.tolist()])
+    places = np.array([recording.receivers[index].geolocation.coordinates[1::-1] for index in hearing.tolist()])
     dop = dilution(directions(fix.latitude_deg, fix.longitude_deg, places))
     values: dict[str, float | None] = {"poor_geometry": dop, "unfamiliar": float(tensors[UNFAMILIARITY][0, 0])}
     consistency = float(outputs["consistency"][0, 0])

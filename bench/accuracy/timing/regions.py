@@ -1,4 +1,4 @@
-"""How often the page's 95 % region holds a transmitter far outside three receivers, beside the ellipse.
+"""Compare the coverage of the HTML report's 95 % region and of the ellipse, far outside three receivers.
 
 python -m bench.accuracy.timing.regions
 """
@@ -13,7 +13,7 @@ from heimdall.simulation.situations import Situation, simulate
 
 
 def coverage(situation: Situation, scenes: int, seed: int = 0) -> tuple[float, float, float]:
-    """The shares of fixes that get a region, whose ellipse holds the truth, and whose page does."""
+    """Return the share of fixes that get a shaded region, the coverage of the ellipse, and the report's coverage."""
     rng, found = np.random.default_rng(seed), []
     for _ in range(scenes):
         scene = simulate(situation, rng)

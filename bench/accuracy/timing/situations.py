@@ -1,4 +1,4 @@
-"""Locate simulated situations with the built-in model and no options, and write the table of its card.
+"""Locate simulated situations with the built-in model's defaults, and write the accuracy table in the manual.
 
     python -m bench.accuracy.timing.situations
     python -m bench.accuracy.timing.situations hopping FT8 --scenes 20
@@ -29,17 +29,17 @@ SCENES: Final = 200
 CONFIDENCE: Final = 0.95
 MAX_MISLEADING: Final = 0.1
 MAX_OVER_PLAIN: Final = 2.0
-"""Limit of the median error, as a multiple of that of a plain correlation."""
+"""The largest acceptable ratio of the model's median error to a plain correlation's."""
 _TABLE: Final = re.compile(r"(?<=<!-- situations -->\n).*?(?=<!-- /situations -->)", re.DOTALL)
 _NO_DOUBT: Final = frozenset({"few_receivers", "stale"})
 """Flags that do not count as a warning of a wrong fix, because they say nothing about the signal."""
 _GEOMETRY: Final = frozenset({"poor_geometry", "second_position"})
-"""What the receivers' places cause with any signal: three receivers' hyperbolas often meet twice."""
+"""Warnings that depend only on geometry. They are common with three receivers, whose hyperbolas often cross twice."""
 
 
 @dataclass(frozen=True, slots=True)
 class SituationTargets:
-    """A situation and its targets. In all, at most `MAX_MISLEADING` of the fixes may be misleading.
+    """A situation with its accuracy targets. The limit `MAX_MISLEADING` also applies to every situation.
 
     Attributes:
         plain_band_hz: the signal's true band, if the row is compared with a plain correlation in it.
@@ -63,7 +63,7 @@ class SituationFigures:
 
     Attributes:
         covered: the ellipse contains a transmitter.
-        misleading: it does not, and the fix has no flag.
+        misleading: the ellipse contains no transmitter, and the fix has no flag.
         warned: the fix has a flag or a warning other than those of `_GEOMETRY`.
         axis_m: the median semi-major axis.
         plain_m: the median error of a plain correlation.
@@ -103,7 +103,7 @@ def _with_7_and_3(
 
 
 def _signal(waveform: waveforms.Waveform, frequency_hz: float, rate_hz: float, duration_s: float) -> Situation:
-    """Three receivers hear a ground wave, which is stated because short waves could also come by the sky."""
+    """Build a situation with three receivers. It specifies a ground wave, so that HF is not treated as a sky wave."""
     tuned = Situation(receivers=3, frequency_hz=frequency_hz, sample_rate_hz=rate_hz, duration_s=duration_s)
     return replace(tuned, waveform=waveform, stated=Transmitter(propagation="ground"))
 
@@ -196,7 +196,7 @@ def measure(row: SituationTargets, scenes: int, seed: int = 0) -> SituationFigur
 
 
 def _locate(scene: SimulatedCapture, plain_band_hz: tuple[float, float] | None) -> _Fix | None:
-    """None if the recordings are refused."""
+    """Locate and score a scene. Returns None if the model rejects it."""
     try:
         result = heimdall.locate(scene.capture, confidence=CONFIDENCE)
     except heimdall.LocalizationError as error:
@@ -208,13 +208,13 @@ def _locate(scene: SimulatedCapture, plain_band_hz: tuple[float, float] | None) 
         axis_m=result.ellipse.semi_major_m,
         covered=any(accuracy.covers(result, truth, CONFIDENCE) for truth in scene.transmitters),
         flagged=not _NO_DOUBT.issuperset(result.flags),
-        warned=bool({*result.flags, *(one.code for one in result.warnings)} - _NO_DOUBT - _GEOMETRY),
+        warned=bool({*result.flags, *(warning.code for warning in result.warnings)} - _NO_DOUBT - _GEOMETRY),
         plain_m=_plain_error_m(scene, plain_band_hz) if plain_band_hz else np.nan,
     )
 
 
 def _plain_error_m(scene: SimulatedCapture, band_hz: tuple[float, float]) -> float:
-    """Error of the fix from the peaks of each receiver's cross-correlation with the first, within a band."""
+    """Compute the position error of a baseline: band-limited cross-correlation of each receiver with the first."""
     capture = scene.capture
     size = scipy.fft.next_fast_len(capture.length * 5 // 4)
     frequency_hz = scipy.fft.fftfreq(size, 1 / capture.sample_rate)
@@ -226,7 +226,8 @@ def _plain_error_m(scene: SimulatedCapture, band_hz: tuple[float, float]) -> flo
         first, second = ((turned * slope**order).sum(axis=-1) / turned.sum(axis=-1) for order in (1, 2))
         lag_s -= first.real / (second - first**2).real
     stamps = [
-        Arrival(**one.model_dump(), arrival_ns=1e9 * lag) for one, lag in zip(capture.receivers, lag_s, strict=True)
+        Arrival(**receiver.model_dump(), arrival_ns=1e9 * lag)
+        for receiver, lag in zip(capture.receivers, lag_s, strict=True)
     ]
     result = heimdall.locate(heimdall.Arrivals(receivers=stamps, transmitter=capture.transmitter))
     return accuracy.error_m(result, scene.transmitters[0])

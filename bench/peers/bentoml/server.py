@@ -24,7 +24,7 @@ MAX_LATENCY_MS = 60_000
     logging={"access": {"enabled": False}},
 )
 class Locator:
-    """Computes answers from frames."""
+    """Locates the jobs in encoded requests."""
 
     def __init__(self) -> None:
         self._recipe = Recipe(settings.model, settings.threads)

@@ -39,7 +39,7 @@ app.conf.update(
 
 
 FLUSH_INTERVAL_S = 0.05
-"""With the 5 ms of the other peers, the timer sometimes flushes a batch that is still being received."""
+"""The batching window. At the 5 ms used for other frameworks, Celery sometimes flushes a half-received batch."""
 
 
 @app.task(name=TASK, base=Batches, flush_every=settings.max_batch, flush_interval=FLUSH_INTERVAL_S, acks_late=True)

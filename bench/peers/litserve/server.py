@@ -21,7 +21,7 @@ async def raw_body(request: Request) -> bytes:
 
 
 class Locator(litserve.LitAPI):
-    """Computes answers from frames."""
+    """Locates the jobs in encoded requests."""
 
     def setup(self, device: str) -> None:  # noqa: ARG002 - LitServe's signature
         """Load the model in the process that runs it."""

@@ -16,7 +16,7 @@ from bench.recipe import Answer, Recipe
 
 
 class Locator(MLModel):
-    """Computes answers from frames. MLServer merges several requests into one, with all their elements."""
+    """Locates the jobs in encoded requests. MLServer merges several requests into one, with all their elements."""
 
     async def load(self) -> bool:
         """Load the model. It runs in a thread, so that the event loop can receive requests."""

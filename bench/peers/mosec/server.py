@@ -43,7 +43,7 @@ Protocol.open = open_with_whole_reads
 
 
 class Locator(Worker):
-    """Computes answers from frames."""
+    """Locates the jobs in encoded requests."""
 
     resp_mime_type = OCTETS
 

@@ -27,7 +27,7 @@ settings = RunSettings.from_environment()
     logging_config={"enable_access_log": False},
 )
 class Locator:
-    """Computes answers from frames."""
+    """Locates the jobs in encoded requests."""
 
     def __init__(self) -> None:
         self._recipe = Recipe(settings.model, settings.threads)

@@ -1,4 +1,4 @@
-"""Results of a row: versions, and the passed, failed and skipped tests of each step."""
+"""Results of testing on one system: its software versions, and the passed, failed and skipped tests of each step."""
 
 import json
 import re

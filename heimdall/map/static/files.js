@@ -33,15 +33,15 @@ export function save(text, name, type) {
 // Read fixes from a GeoJSON text sequence or FeatureCollection; throws an Error that names the problem and the line.
 export function readResults(text) {
   const fixes = new Map();
-  for (const one of readFeatures(text)) {
-    const { kind, job_id, session_id, capture_time, model_version, confidence, sample, flags = "", warnings = "" } = one.properties ?? {};
+  for (const feature of readFeatures(text)) {
+    const { kind, job_id, session_id, capture_time, model_version, confidence, sample, flags = "", warnings = "" } = feature.properties ?? {};
     if (typeof job_id !== "string") continue; // Not a feature of Heimdall's.
-    const [, number = sample ?? 0] = String(one.id).split("/"); // JOB/SAMPLE/…; the map's own exports have no ids.
+    const [, number = sample ?? 0] = String(feature.id).split("/"); // JOB/SAMPLE/…; the map's own exports have no ids.
     const key = `${job_id}/${number}`;
     if (!fixes.has(key)) fixes.set(key, { key, job_id, sample: Number(number), session_id, captured: capture_time ?? null, model_version, flags: String(flags), warnings: String(warnings), rings: [] });
     const fix = fixes.get(key);
-    if (one.geometry?.type === "Point" && kind !== "ellipse") fix.at = [one.geometry.coordinates[1], one.geometry.coordinates[0]];
-    else if (["Polygon", "MultiPolygon"].includes(one.geometry?.type)) fix.rings.push({ confidence, geometry: one.geometry });
+    if (feature.geometry?.type === "Point" && kind !== "ellipse") fix.at = [feature.geometry.coordinates[1], feature.geometry.coordinates[0]];
+    else if (["Polygon", "MultiPolygon"].includes(feature.geometry?.type)) fix.rings.push({ confidence, geometry: feature.geometry });
   }
   const found = [...fixes.values()].filter((fix) => fix.at?.every(Number.isFinite));
   if (!found.length) throw new Error("it contains no fixes in the format of `heimdall follow --geojson-seq` or `locate --geojson`");
@@ -57,8 +57,8 @@ function readFeatures(text) {
       const json = line.replaceAll(RECORD_SEPARATOR, "").trim();
       if (!json) return [];
       try {
-        const one = JSON.parse(json);
-        return one.type === "FeatureCollection" ? one.features : [one];
+        const parsed = JSON.parse(json);
+        return parsed.type === "FeatureCollection" ? parsed.features : [parsed];
       } catch (error) {
         throw new Error(`line ${index + 1}: ${error.message}`);
       }

@@ -173,8 +173,8 @@ export function upTo(fixes, time_s) {
   return low;
 }
 
-function later(one, other) {
-  return one.time_s > other.time_s || (one.time_s === other.time_s && one.number > other.number);
+function later(fix, other) {
+  return fix.time_s > other.time_s || (fix.time_s === other.time_s && fix.number > other.number);
 }
 
 function strength(fix, now_s) {

@@ -88,7 +88,7 @@ export class World {
   drawGraticule() {
     const bounds = this.map.getBounds();
     const span = Math.max(bounds.getNorth() - bounds.getSouth(), bounds.getEast() - bounds.getWest());
-    const step = STEPS_DEG.find((one) => span / one >= LINES_WANTED) ?? STEPS_DEG.at(-1);
+    const step = STEPS_DEG.find((degrees) => span / degrees >= LINES_WANTED) ?? STEPS_DEG.at(-1);
     const digits = Math.max(0, -Math.floor(Math.log10(step)));
     this.graticule.clearLayers();
     const covered = this.covered();
@@ -107,7 +107,7 @@ export class World {
   // Returns a function that tells whether a label at a position would lie beneath a control or the time slider.
   covered() {
     const { left, top } = this.map.getContainer().getBoundingClientRect();
-    const boxes = [...document.querySelectorAll(OVER_THE_MAP)].map((one) => one.getBoundingClientRect());
+    const boxes = [...document.querySelectorAll(OVER_THE_MAP)].map((element) => element.getBoundingClientRect());
     return (at) => {
       const point = this.map.latLngToContainerPoint(at);
       const [x, y] = [point.x + left, point.y + top];

@@ -17,8 +17,8 @@
       [this.east, this.north, this.scale, this.radius, this.coastsFrom] = numbers(svg.dataset.view);
       [this.zoom, this.x, this.y] = [1, 0, 0];
       this.shapes = svg.querySelectorAll("path:not([transform], .scale)");
-      this.marks = [...svg.querySelectorAll("path[transform]")].map((one) => [one, numbers(one.getAttribute("transform"))]);
-      this.labels = [...svg.querySelectorAll("[data-at]")].map((one) => [one, numbers(one.dataset.at)]);
+      this.marks = [...svg.querySelectorAll("path[transform]")].map((mark) => [mark, numbers(mark.getAttribute("transform"))]);
+      this.labels = [...svg.querySelectorAll("[data-at]")].map((label) => [label, numbers(label.dataset.at)]);
       this.fixes = (svg.dataset.fixes ?? "").split(",").filter(Boolean).map(numbers);
       this.pointers = new Map();
       this.ring = svg.appendChild(document.createElementNS(svg.namespaceURI, "circle"));
@@ -93,8 +93,8 @@
       const [from, to] = [this.pointers.get(event.pointerId), this.at(event)];
       if (!from) return;
       const other = [...this.pointers].find(([id]) => id !== event.pointerId)?.[1];
-      const apart = (one, two) => Math.hypot(one[0] - two[0], one[1] - two[1]);
-      const between = (one) => (other ? [(one[0] + other[0]) / 2, (one[1] + other[1]) / 2] : one);
+      const apart = (from, to) => Math.hypot(from[0] - to[0], from[1] - to[1]);
+      const between = (point) => (other ? [(point[0] + other[0]) / 2, (point[1] + other[1]) / 2] : point);
       this.pointers.set(event.pointerId, to);
       this.dragged += apart(from, to);
       if (this.dragged > DRAG_PX) this.svg.setPointerCapture(event.pointerId);
@@ -193,7 +193,7 @@
 
   // The browser's history carries views and open sections over a reload.
   const nameOf = ({ svg }) => `${svg.closest("section")?.id} ${svg.getAttribute("aria-label")}`;
-  const folds = [...document.querySelectorAll("details")].map((one) => [one.lastElementChild.id || one.className, one]);
+  const folds = [...document.querySelectorAll("details")].map((fold) => [fold.lastElementChild.id || fold.className, fold]);
   const kept = history.state ?? { views: {}, open: [] };
   for (const [name, fold] of folds) fold.open ||= kept.open.includes(name);
   for (const viewer of viewers) viewer.state = kept.views[nameOf(viewer)] ?? {};
@@ -203,7 +203,7 @@
     addEventListener(kind, () => (touched = performance.now()), { capture: true, passive: true });
   }
   setInterval(() => {
-    const isBusy = viewers.some((one) => one.pointers.size) || !getSelection().isCollapsed;
+    const isBusy = viewers.some((viewer) => viewer.pointers.size) || !getSelection().isCollapsed;
     if (isBusy || performance.now() < Math.max(RELOAD_MS, touched + QUIET_MS)) return;
     const views = Object.fromEntries(viewers.map((viewer) => [nameOf(viewer), viewer.state]));
     history.replaceState({ views, open: folds.filter(([, fold]) => fold.open).map(([name]) => name) }, "", location.pathname);

@@ -1,1 +1,1 @@
-"""Every transmitter in a recording: detect its emissions, cut each into a job, and merge the fixes."""
+"""Locate every transmitter in a recording: detect emissions, make a job of each, and merge the fixes."""

@@ -1,6 +1,6 @@
-"""Cut emissions out of a recording as narrow captures. Pure.
+"""Extract emissions from a wideband recording as narrowband captures.
 
-All receivers get the same bins, taper and first sample, so the delays between them stay as they are.
+All receivers are cut with the same bins, taper and first sample, which preserves the delays between them.
 """
 
 import math
@@ -21,31 +21,41 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_n
 from heimdall.wire.transmitter import Transmitter
 
 _OVERSAMPLING: Final = 1.5
-"""Sample rate over bandwidth. The taper takes the outer quarter, which leaves room for errors of tuning."""
+"""Ratio of output sample rate to bandwidth. The taper uses the outer quarter, leaving room for tuning errors."""
 _TAPER_SHARE: Final = 0.25
 _SLOWEST_HZ: Final = 8000.0
-"""At lower rates, the search for frequency offsets would have too few samples in a segment."""
+"""Minimum output sample rate. Below it, a segment has too few samples for the frequency-offset search."""
 _FEWEST: Final = 160
-"""Samples of a short emission, which is oversampled for it: the built-in model takes 128 plus the greatest delay."""
+"""Minimum number of output samples. Short emissions are oversampled to reach it.
+
+The built-in model needs 128 samples plus the largest delay.
+"""
 _GUARD: Final = 16
-"""Samples at the new rate on either side of a span, in which the taper's response dies away."""
+"""Guard interval on each side of a time span, in output samples, in which the filter's transient decays."""
 _LONG_FFT: Final = 1 << 17
-"""A longer transform takes a millisecond or more, which is worth a thread for each receiver."""
+"""FFT length above which each receiver gets its own thread. Such an FFT takes a millisecond or more."""
 
 
 def narrow_rate_hz(band_hz: tuple[float, float], rate_hz: float) -> float:
-    """The least sample rate of a band that is cut from a recording at `rate_hz`."""
+    """Return the minimum sample rate for a band that is extracted from a recording sampled at `rate_hz`."""
     return min(max(_OVERSAMPLING * (band_hz[1] - band_hz[0]), _SLOWEST_HZ), rate_hz)
 
 
 class Cutter:
-    """Cuts from one capture, which must fit into memory. Long emissions share one transform of all of it."""
+    """Extracts narrowband captures from a wideband capture, which must fit into memory.
+
+    Long emissions share a single FFT of the whole capture.
+    """
 
     def __init__(self, capture: Capture) -> None:
         self._capture, self._iq = capture, capture.array()
 
     def cut(self, band_hz: tuple[float, float], start: int, stop: int) -> Capture:
-        """A band, in hertz from the centre, between two samples; with its own centre frequency, time and band."""
+        """Extract a frequency band between the samples `start` and `stop` as a new capture.
+
+        `band_hz` is relative to the centre frequency. The new capture has its own centre frequency, start time and
+        band.
+        """
         wide = self._capture
         share = max(narrow_rate_hz(band_hz, wide.sample_rate) / wide.sample_rate, _FEWEST / (stop - start))
         if stop - start > share * wide.length:  # Transforming the span would cost more than all of the band.
@@ -78,19 +88,23 @@ class Cutter:
 
 
 def _later(time: str | None, by_s: float) -> str | None:
-    """A time in RFC 3339, some seconds later; None if it is unknown."""
+    """Add `by_s` seconds to an RFC 3339 timestamp. Return None if `time` is None."""
     return None if time is None else format_datetime_ns(parse_datetime_ns(time) + round(by_s * NANOSECONDS))
 
 
 def _transform(iq: Samples) -> list[Samples]:
-    """The spectrum of each receiver."""
+    """Return the spectrum of each receiver's samples."""
     n_fft = scipy.fft.next_fast_len(iq.shape[1], real=True)
     parts = np.split(iq, len(iq)) if n_fft > _LONG_FFT else [iq]
     return [row for spectra in map_parts(lambda rows: padded_fft(rows, n_fft), parts) for row in spectra]
 
 
 def _band_in_time(spectra: list[Samples], middle: int, kept: int) -> Samples:
-    """The conjugate samples (R, kept) of the bins around `middle`: conj(IDFT(X)) is DFT(conj X)/N."""
+    """Transform the `kept` bins around bin `middle` back to the time domain.
+
+    The result has shape (receivers, kept). It is the complex conjugate of the samples, because it is computed with a
+    forward FFT: conj(IDFT(X)) = DFT(conj X)/N.
+    """
     size, below = len(spectra[0]), kept // 2
     middle = (middle + size // 2) % size - size // 2
     parts = [*bin_slices(middle, middle + kept - below, size), *bin_slices(middle - below, middle, size)]
@@ -100,6 +114,6 @@ def _band_in_time(spectra: list[Samples], middle: int, kept: int) -> Samples:
 
 
 def _taper(frequency: NDArray[np.floating]) -> NDArray[np.float32]:
-    """A Tukey window over frequencies from -0.5 to 0.5."""
+    """Evaluate a Tukey window at normalised frequencies between -0.5 and 0.5."""
     from_edge = np.minimum((1 - 2 * np.abs(frequency)) / _TAPER_SHARE, 1).astype(np.float32)
     return np.asarray(np.sin(np.float32(np.pi / 2) * from_edge) ** 2)

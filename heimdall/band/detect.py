@@ -1,4 +1,4 @@
-"""Find the boxes in time and frequency in which three receivers hear something. Pure."""
+"""Detect emissions: time-frequency boxes in which at least three receivers show a signal."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -13,54 +13,66 @@ from heimdall.band.ratios import HEARD, divided, joined
 from heimdall.band.spectrogram import Levels, Spectrograms, snr_db, third_highest
 
 USUAL_IMAGE_DB: Final = 25.0
-"""Receivers' IQ imbalance mirrors a signal about the centre frequency, at least this much weaker as a rule."""
+"""Typical minimum image rejection of a receiver. IQ imbalance mirrors signals about the centre frequency."""
 _FAINT_DB: Final = 3.0
-"""A transmitter that is weaker, and lies just where an image is expected, is lost."""
+"""SNR below which a detection is discarded if it lies where an IQ image is expected.
+
+A real transmitter that is this weak at such a frequency is therefore missed.
+"""
 _WIDE_SHARE: Final = 0.25
-"""Of the band: a little less than the floor follows, because a box lacks its signal's skirts."""
+"""Fraction of the band above which a box is wide enough to have raised the estimated noise floor.
+
+The value is a little below the floor estimator's own limit, because a box excludes its signal's spectral skirts.
+"""
 _PLATEAU: Final = 2.5
-"""A floor that is raised by this factor may be a wide signal; receivers' passbands droop by less."""
+"""Factor by which the noise floor must be raised to suggest a wideband signal rather than passband droop."""
 
 
 class Detection(NamedTuple):
-    """A box, and each receiver's level in it (R,), in units of the noise."""
+    """A detected time-frequency box, with each receiver's power in it relative to the noise."""
 
     box: Box
     levels: Levels
 
     @classmethod
     def measured(cls, heard: Spectrograms, box: Box) -> "Detection":
-        """Measure a box. A wide one may have raised the floor itself, and is measured over the lower floor."""
+        """Measure each receiver's mean power in a box.
+
+        A wideband signal may have raised the estimated noise floor, so a wide box is measured against a lower floor.
+        """
         levels = heard.power[:, box.rows, box.bins].mean(axis=(1, 2))
         is_wide = size(box.bins) > _WIDE_SHARE * heard.power.shape[2]
         return cls(box, levels * heard.plateau[:, box.bins].mean(axis=1) if is_wide else levels)
 
     @property
     def snr_db(self) -> float:
-        """At the third best receiver."""
+        """The signal-to-noise ratio at the third strongest receiver."""
         return snr_db(self.levels)
 
 
 def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
-    """The emissions within some bins, at most `most`, the strongest first."""
+    """Return up to `most` emissions within the given frequency bins, strongest first."""
     common = heard.common()
     common[:, : bins.start] = common[:, bins.stop :] = 1
     whole = joined(heard.power, (box.within(bins) for box in islice(grown(heard.power, common), most)))
     boxes = (part for box in whole for part in divided(heard.power, box) if part.product >= LEAST_PRODUCT)
     measured = (Detection.measured(heard, box) for box in boxes)
-    found = [one for one in measured if not _is_faint_image(heard, one)]
-    return sorted([*found, *_plateaus(heard, bins)], key=lambda one: -one.snr_db)[:most]
+    detections = [detection for detection in measured if not _is_faint_image(heard, detection)]
+    return sorted([*detections, *_plateaus(heard, bins)], key=lambda detection: -detection.snr_db)[:most]
 
 
 def _is_faint_image(heard: Spectrograms, found: Detection) -> bool:
-    """Whether it is not worth a job. Stronger images are located, and recognised by their cause's position."""
+    """Return whether a detection is a faint IQ image of another signal, and so not worth locating.
+
+    Stronger images are located, and are recognised later because they have the position of the original signal.
+    """
     (rows, bins), count = found.box, heard.power.shape[2]
     mirrored = Box(rows, slice(count + 1 - bins.stop, count + 1 - bins.start))
     return found.snr_db < _FAINT_DB and Detection.measured(heard, mirrored).snr_db > found.snr_db + USUAL_IMAGE_DB
 
 
 def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:
-    """Signals that are so wide and steady that the floor has followed them."""
+    """Yield signals that are so wide and constant that they were absorbed into the estimated noise floor."""
     raised = np.zeros(heard.plateau.shape[1], bool)
     raised[bins] = third_highest(heard.plateau)[bins] > _PLATEAU
     for (band,) in ndimage.find_objects(ndimage.label(raised)[0]):

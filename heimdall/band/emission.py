@@ -1,4 +1,4 @@
-"""Emissions, which are boxes in time and frequency, and how they lie to each other. Pure."""
+"""Emissions (time-frequency boxes that contain a signal), and tests of whether they overlap or adjoin."""
 
 from collections.abc import Sequence
 from statistics import fmean, median
@@ -7,17 +7,17 @@ from typing import Final
 from pydantic import BaseModel, ConfigDict, Field
 
 SAME: Final = 0.5
-"""Bands or spans are the same if they share this much."""
+"""Fraction of overlap above which two frequency bands or time spans count as the same."""
 _LONGEST_HOP_S: Final = 0.45
-"""Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
+"""Longest dwell time of a frequency hop. Regulations allow 0.4 s on a channel (47 CFR 15.247)."""
 _TOGETHER: Final = 0.25
-"""Share of a packet's length by which the ends of its parts may be detected differently."""
+"""Tolerance for two emissions to count as starting and ending together, as a fraction of their duration."""
 _HOP_RATIO: Final = 1.5
-"""Hops of one transmitter are equally long, within this factor."""
+"""Factor by which a frequency hop's duration may differ from the transmitter's median dwell time."""
 
 
 class Emission(BaseModel):
-    """A band and span in which a transmitter was on."""
+    """A frequency band and time span in which a transmitter was active."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -29,55 +29,66 @@ class Emission(BaseModel):
 
     @property
     def span_s(self) -> tuple[float, float]:
-        """Start and end."""
+        """The start and end times, in seconds from the start of the recording."""
         return self.start_s, self.start_s + self.duration_s
 
     @property
     def width_hz(self) -> float:
-        """Its bandwidth."""
+        """The bandwidth of the emission."""
         return self.band_hz[1] - self.band_hz[0]
 
     def gap_hz(self, other: "Emission") -> float:
-        """The distance between two bands; minus their overlap if they have one."""
+        """Return the frequency gap between the two emissions, which is negative if their bands overlap."""
         return max(self.band_hz[0], other.band_hz[0]) - min(self.band_hz[1], other.band_hz[1])
 
     def is_beside(self, other: "Emission") -> bool:
-        """Whether the gap between two bands is narrower than the wider of them."""
+        """Return whether the frequency gap between the two emissions is less than the larger bandwidth."""
         return self.gap_hz(other) < max(self.width_hz, other.width_hz)
 
     def is_during(self, other: "Emission") -> bool:
-        """Whether most of the shorter one lies in the time of the other."""
+        """Return whether the two emissions overlap in time for most of the shorter one's duration."""
         return shared(self.span_s, other.span_s) > SAME
 
     def is_next_to(self, other: "Emission") -> bool:
-        """Whether it is both beside and during the other."""
+        """Return whether the two emissions are both close in frequency and overlapping in time."""
         return self.is_beside(other) and self.is_during(other)
 
     def may_be_part_of(self, other: "Emission") -> bool:
-        """Whether one band lies within the other, or they are side by side for most of the longer one."""
+        """Return whether the two emissions could be parts of one signal.
+
+        They could if one band lies mostly within the other, or if they are close in frequency and overlap for most of
+        the longer one's duration.
+        """
         common_s = shared(self.span_s, other.span_s) * min(self.duration_s, other.duration_s)
         side_by_side = self.is_beside(other) and common_s > SAME * max(self.duration_s, other.duration_s)
         return side_by_side or shared(self.band_hz, other.band_hz) > SAME
 
     def is_keyed_with(self, other: "Emission") -> bool:
-        """Whether both are short, side by side, and on and off together, as the two tones of a packet in FSK."""
+        """Return whether the two emissions look like the two tones of an FSK packet.
+
+        Such emissions are short, close in frequency, and start and end together.
+        """
         apart_s = max(abs(own - its) for own, its in zip(self.span_s, other.span_s, strict=True))
         return self.is_beside(other) and apart_s < self.duration_s * _TOGETHER and self.duration_s < _LONGEST_HOP_S
 
 
-def shared(one: tuple[float, float], other: tuple[float, float]) -> float:
-    """The overlap of two bands or spans as a share of the smaller; negative if they are apart."""
-    return (min(one[1], other[1]) - max(one[0], other[0])) / min(one[1] - one[0], other[1] - other[0])
+def shared(first: tuple[float, float], second: tuple[float, float]) -> float:
+    """Return the overlap of two intervals as a fraction of the shorter one. It is negative if they are disjoint."""
+    return (min(first[1], second[1]) - max(first[0], second[0])) / min(first[1] - first[0], second[1] - second[0])
 
 
 def share_of_hops(own: Sequence[Emission], others: Sequence[Emission]) -> float:
-    """The lesser share of two groups' emissions that are short, equally long, and not at the time of the other's."""
-    dwell_s = median(one.duration_s for one in (*own, *others))
+    """Return how well two groups of emissions fit a single frequency-hopping transmitter, from 0 to 1.
+
+    An emission counts as a hop if it is short, lasts about the median duration, and does not coincide with an emission
+    of the other group. The result is the fraction of hops in whichever group has the lower fraction.
+    """
+    dwell_s = median(emission.duration_s for emission in (*own, *others))
     if dwell_s > _LONGEST_HOP_S:
         return 0.0
 
-    def is_hop(one: Emission, rest: Sequence[Emission]) -> bool:
-        alone = not any(map(one.is_during, rest))
-        return alone and 1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO
+    def is_hop(emission: Emission, rest: Sequence[Emission]) -> bool:
+        alone = not any(map(emission.is_during, rest))
+        return alone and 1 / _HOP_RATIO < emission.duration_s / dwell_s < _HOP_RATIO
 
-    return min(fmean(is_hop(one, rest) for one in group) for group, rest in ((own, others), (others, own)))
+    return min(fmean(is_hop(emission, rest) for emission in group) for group, rest in ((own, others), (others, own)))

@@ -1,8 +1,9 @@
-"""Grow boxes around what stands out of a spectrogram. Pure.
+"""Find signals in a spectrogram by region growing.
 
-The highest cell that is left becomes a seed. Its band and its span grow in turn until they settle; the box is then
-erased, and the next seed taken. Levels are powers in units of the noise. The numbers were chosen on the scenes of
-`bench.accuracy.band`.
+The strongest remaining cell becomes the seed of a box. The box grows alternately in frequency and in time until it
+stops changing. It is then erased from the spectrogram, and the next seed is taken.
+
+A "level" is a power relative to the noise. The thresholds were tuned on the scenes of `bench.accuracy.band`.
 """
 
 from collections.abc import Iterator
@@ -18,46 +19,62 @@ from heimdall.band.spectrogram import Levels
 
 
 class _Scale(NamedTuple):
-    """Seeds are means over `rows` and `_SEED_BINS` that reach `level`."""
+    """A smoothing scale for finding seeds: the mean power over `rows` by `_SEED_BINS` cells must exceed `level`."""
 
     rows: int
     level: float
 
 
 _SCALES: Final = (_Scale(4, 2.2), _Scale(64, 1.35))
-"""For bursts, then for long weak signals. Noise stays far below either level."""
+"""Smoothing scales: the first finds bursts, the second long weak signals. Both thresholds are far above noise."""
 _SEED_BINS: Final = 5
-"""About the narrowest signal, as the window widens it."""
+"""Width of a seed in bins, which is about the width of the narrowest signal after windowing."""
 _ROUNDS: Final = 8
-"""Most boxes settle in two rounds; that of a chirp gains a little in each."""
+"""Maximum number of iterations to grow a box. Most boxes converge in two, but a chirp's box keeps growing."""
 _FAINTEST: Final = 1.3
-"""A box whose spectrum has sunk below this has grown into the noise, and is given up."""
+"""Minimum spectral peak of a box, relative to the noise. A weaker box has grown into noise and is abandoned."""
 _BAND_EDGE, _SPAN_EDGE = 1.5, 4.0
-"""Levels at which a strong signal's band and span end."""
+"""Powers, relative to the noise, that define the edges of a strong signal in frequency and in time."""
 _WEAK_EDGE: Final = 1 / 3
-"""A weak signal ends at this share of its excess over the noise."""
+"""Edge threshold for a weak signal, as a fraction of its peak power above the noise."""
 _BAND_DEPTH, _SPAN_DEPTH = 10**2.5, 10**1.5
-"""A band also ends 25 dB below its peak, and a span 15 dB below its seed."""
+"""Dynamic range of a box: it ends 25 dB below its peak in frequency, and 15 dB below its seed in time."""
 _STEEP_BINS: Final = 8
-"""The edge of a channel lies within so many bins. Echoes change a wide signal's spectrum more slowly."""
+"""Maximum width of a channel edge, in bins. Multipath changes a wide signal's spectrum more gradually."""
 _VALLEY, _DEEP_VALLEY = 3.0, 10.0
-"""A band ends in a valley after which the spectrum rises steeply by the first factor, or at all by the second."""
+"""Factors by which the spectrum must rise after a dip for that dip to end a signal's band.
+
+`_VALLEY` applies to a steep rise, and `_DEEP_VALLEY` to a rise of any slope.
+"""
 _SHOULDER, _FOREIGN_DB = 0.5, 5.0
-"""A bin is foreign if it is below this share of the peak, and its ratios have changed steeply by this."""
+"""Thresholds for attributing a frequency bin to another transmitter.
+
+The bin's power must be below `_SHOULDER` times the peak, and the power ratios between the receivers must have changed
+abruptly by `_FOREIGN_DB`.
+"""
 _SKIRT_LEVEL, _SKIRT_SHARE = 1.15, 1 / 3
-"""Skirts are erased down to this level, but for at most this share of the band: more would swallow neighbours."""
+"""Limits for erasing a signal's spectral skirts, so that neighbouring signals survive.
+
+`_SKIRT_LEVEL` is the lowest power erased, relative to the noise. `_SKIRT_SHARE` is the greatest width erased, as a
+fraction of the signal's bandwidth.
+"""
 _SKIRT_RISE: Final = 2.0
-"""Where the spectrum has risen again by this factor, a neighbour begins."""
+"""Factor by which the spectrum must rise beyond a signal's edge to indicate a neighbouring signal."""
 _STRONG: Final = 30.0
-"""From this level, a single row shows whether the signal is on."""
+"""Power, relative to the noise, above which a signal's start and end are found without smoothing in time."""
 _LONG_ROWS, _DIP_ROWS = 48, 4
-"""A span of the first length continues across gaps of the second, which clicks and fades leave."""
+"""A signal of at least `_LONG_ROWS` rows continues across gaps of `_DIP_ROWS` rows, left by clicks or fades."""
 _DISTURBING: Final = 0.5
-"""Other emissions' power in a box, over its own level, from which a row is left out."""
+"""Interference-to-signal power ratio above which a spectrogram row is excluded from a box."""
 
 
 def grown(power: Levels, common: Levels) -> Iterator[Box]:
-    """Boxes in the level (rows, bins) that three receivers reach. `power` has each one's (R, rows, bins)."""
+    """Yield a time-frequency box for each signal in a spectrogram.
+
+    Args:
+        power: each receiver's spectrogram, of shape (receivers, rows, bins).
+        common: the power that at least three receivers reach, of shape (rows, bins).
+    """
     rest = common.copy()
     for scale in _SCALES:
         left = rest.copy()
@@ -72,14 +89,14 @@ def grown(power: Levels, common: Levels) -> Iterator[Box]:
 
 
 def _undisturbed(box: Box, own: Levels, total: Levels) -> Iterator[Box]:
-    """The spans of a box in which those that were erased before it are weak. A job would hold them too."""
+    """Yield the time spans of a box that are free of strong interference from emissions found earlier."""
     calm = total - own < _DISTURBING * own.mean()
     for (rows,) in ndimage.find_objects(ndimage.label(calm)[0]):
         yield Box(slice(box.rows.start + rows.start, box.rows.start + rows.stop), box.bins)
 
 
 class _Seeds:
-    """The smoothed spectrogram, kept up to date while boxes are erased."""
+    """Supplies seeds for region growing from a smoothed spectrogram, which is updated as boxes are erased."""
 
     def __init__(self, rest: Levels, scale: _Scale) -> None:
         self._rest, self._scale, self._shape = rest, scale, (scale.rows, _SEED_BINS)
@@ -87,12 +104,12 @@ class _Seeds:
         self._row_peaks = self._smooth.max(axis=1)
 
     def highest(self) -> tuple[int, int] | None:
-        """Row and bin of the next seed, if there is one."""
+        """Return the row and bin of the strongest remaining seed, or None if no cell exceeds the threshold."""
         row = int(self._row_peaks.argmax())
         return (row, int(self._smooth[row].argmax())) if self._row_peaks[row] > self._scale.level else None
 
     def erase(self, box: Box, seed: tuple[int, int]) -> None:
-        """Replace a box by noise. Its seed is never taken again, even if the box has grown away from it."""
+        """Replace a box with noise. Its seed is erased too, even if the box has grown away from it."""
         self._rest[box] = 1
         self._smooth[box] = 0
         around_seed = Box.of_cell(*seed).widened(self._scale.rows // 2, _SEED_BINS // 2)
@@ -100,14 +117,17 @@ class _Seeds:
         reached = box.widened(*self._shape)
         needed = reached.widened(*self._shape)
         smooth = ndimage.uniform_filter(self._rest[needed], self._shape)
-        inner = tuple(slice(one.start - of.start, one.stop - of.start) for one, of in zip(reached, needed, strict=True))
+        inner = tuple(
+            slice(part.start - whole.start, part.stop - whole.start)
+            for part, whole in zip(reached, needed, strict=True)
+        )
         np.minimum(self._smooth[reached], smooth[inner], out=self._smooth[reached])
         for rows in (reached.rows, around_seed.rows):
             self._row_peaks[rows] = self._smooth[rows].max(axis=1)
 
 
 def _grow(power: Levels, rest: Levels, row: int, column: int, scale: _Scale) -> tuple[Box, Box]:
-    """The box around a seed, without and with its skirts."""
+    """Grow a box around a seed cell. Return the box, and a wider box that includes the spectral skirts."""
     box = Box.of_cell(row, column).widened(scale.rows // 2, _SEED_BINS // 2 + 1)
     near = box.bins
     for _ in range(_ROUNDS):
@@ -127,12 +147,15 @@ def _grow(power: Levels, rest: Levels, row: int, column: int, scale: _Scale) -> 
 
 
 def _edge(peak: float, level: float, depth: float) -> float:
-    """The level at which a signal ends."""
+    """Return the power threshold that marks the edge of a signal with the given peak power."""
     return max(min(level, 1 + _WEAK_EDGE * (peak - 1)), peak / depth)
 
 
 def _band(power: Levels, spectrum: Levels, top: int) -> slice:
-    """The bins around the peak `top` of a span's spectrum that hold one transmitter. `power` is the span's."""
+    """Return the range of bins around the spectral peak at bin `top` that belongs to one transmitter.
+
+    `spectrum` and the receivers' spectrograms, `power`, must cover the same time span.
+    """
     wide, rows = _run(spectrum < _edge(spectrum[top], _BAND_EDGE, _BAND_DEPTH), top), power.shape[1]
     levels, peak = ndimage.uniform_filter1d(power[:, :, wide].mean(axis=1), 3), top - wide.start
     below, above = (_reach(spectrum[wide][side], levels[:, side], rows) for side in (np.s_[peak::-1], np.s_[peak:]))
@@ -140,15 +163,17 @@ def _band(power: Levels, spectrum: Levels, top: int) -> slice:
 
 
 def _reach(slope: Levels, levels: Levels, rows: int) -> int:
-    """Bins from a peak to the first that is another transmitter's, or to the bottom of a valley before it.
+    """Return how many bins a signal extends to one side of its spectral peak.
+
+    The signal ends at the first bin of another transmitter, or at the bottom of a dip before that bin.
 
     Args:
-        slope: the common spectrum, from the peak outwards.
-        levels: the same for each receiver (R, bins).
-        rows: how many they are the mean of.
+        slope: the spectrum common to the receivers, from the peak outwards.
+        levels: each receiver's spectrum in the same bins, of shape (receivers, bins).
+        rows: number of spectrogram rows that were averaged into these spectra.
     """
     inwards = np.maximum(np.arange(len(slope)) - _STEEP_BINS, 0)
-    # A rise at one receiver alone, such as a spur, ends no band: the estimator weighs it down by itself.
+    # A rise at a single receiver, such as a spur, does not end the band: the delay estimator downweights it.
     foreign = ratio_change_db(levels[:, inwards], levels, rows, rising=2) > _FOREIGN_DB
     foreign &= slope < _SHOULDER * slope[0]
     lowest_near = ndimage.minimum_filter1d(slope, _STEEP_BINS + 1, mode="nearest", origin=_STEEP_BINS // 2)
@@ -162,13 +187,13 @@ def _reach(slope: Levels, levels: Levels, rows: int) -> int:
 
 
 def _skirt(slope: Levels) -> int:
-    """Bins beyond a band's last one in which its spectrum still falls."""
+    """Return the number of bins beyond a band's edge over which the spectrum keeps falling."""
     falls = (slope[1:] > _SKIRT_LEVEL) & (slope[1:] < _SKIRT_RISE * np.minimum.accumulate(slope)[1:])
     return len(falls) if falls.all() else int(falls.argmin())
 
 
 def _span(level: Levels, row: int) -> slice:
-    """The rows around one in which the signal is on."""
+    """Return the range of rows around `row` in which the signal is present."""
     off = level < min(_edge(level[row], _SPAN_EDGE, _SPAN_DEPTH), level[row])
     span = _run(off, row)
     if size(span) < _LONG_ROWS:

@@ -1,4 +1,4 @@
-"""Go through a recording piece by piece, and make a job of each emission. Memory does not grow with its length."""
+"""Make a job for each emission in a recording. The recording is read in pieces, so memory use is bounded."""
 
 import hashlib
 import logging
@@ -33,31 +33,31 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 _WEAKEST_DB: Final = -5.0
-"""About the weakest long signal that the detector finds. What is weaker is heard by fewer than three."""
+"""Default minimum SNR, which is about the detection limit for long signals at three receivers."""
 _EVIDENT_DB: Final = 6.0
-"""Weaker emissions may be no more than spurs or ripples on a signal that fills the band."""
+"""SNR above which a detection is clearly a signal, rather than a spur or ripple on a band-filling signal."""
 _PIECE_SAMPLES: Final = 1 << 23
-"""Of all receivers: 64 MiB, of which about four copies exist at a time."""
+"""Samples processed at a time, summed over receivers. They take 64 MiB, and about four copies exist at once."""
 _MARGIN_ROWS: Final = 24
-"""Neighbouring pieces both see so many rows on either side of their border, which keeps a packet there whole."""
+"""Spectrogram rows read beyond each end of a piece, so that a packet on the boundary is not cut in two."""
 _MOST_PER_PIECE: Final = 2000
-"""Bounds the time that a band full of crackle takes."""
+"""Maximum number of emissions per piece of a recording. It bounds the time spent on impulsive noise."""
 _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
-"""Of all receivers. The rest of a message is for rounding the sample rate up."""
+"""Maximum samples per job, summed over receivers. The 5 % margin allows for rounding the sample rate up."""
 _JOBS_PER_BOX: Final = 2
-"""Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
+"""Maximum number of jobs per emission. Further samples are skipped, because clock errors dominate by then."""
 _KEPT_OF_ID: Final = 112
-"""Leaves room for the emission's number in a job id."""
+"""Maximum length of a job id's prefix, which leaves room to append the emission's number."""
 
 
 class EmissionJob(NamedTuple):
-    """An emission with its samples.
+    """An emission, together with the narrowband capture from which it is located.
 
     Attributes:
-        levels: each receiver's power in it (R,), in units of the noise.
-        clipped: whether the recording is clipped there, which the narrow samples no longer show.
-        seen: whether it was detected. The whole band is also tried, where nothing stands out of it; its
-            signal-to-noise ratio is then unknown.
+        levels: each receiver's power in the emission, relative to the noise.
+        clipped: whether the wideband recording is clipped there. The narrowband samples no longer show this.
+        seen: whether the emission was detected. It is False for the whole-band job that is tried when nothing stands
+            out, whose signal-to-noise ratio is unknown.
     """
 
     emission: Emission
@@ -68,21 +68,22 @@ class EmissionJob(NamedTuple):
 
 
 class EmissionJobs:
-    """The jobs of a recording's emissions.
+    """Detects the emissions in a recording, and makes a job for each.
 
     Args:
-        capture: of three or more receivers. The band of its `transmitter` limits the search.
-        options: of the whole search. `job_id` begins the id of each job; without it, ids follow from the jobs.
-        min_snr_db: emissions that are weaker at the third best receiver are left out; None = none that is detected.
+        capture: recordings of three or more receivers. If its `transmitter` has a band, only that band is searched.
+        options: options for the whole search. `job_id` becomes the prefix of each job's id. Without it, ids are derived
+            from the jobs' content.
+        min_snr_db: minimum SNR of an emission at the third strongest receiver. None keeps all detectable emissions.
 
     Attributes:
-        steadied: the capture without its clocks' drift. What is left of them is applied to each emission, at its time.
-        min_snr_db: as given, or the default.
-        notes: what has been left out so far, in words.
-        searched: share of the recording whose jobs have been given.
+        steadied: the capture after clock-drift compensation. Remaining clock errors are corrected per emission.
+        min_snr_db: the minimum SNR in effect.
+        notes: messages that describe what has been skipped so far.
+        searched: fraction of the recording for which jobs have been produced.
 
     Raises:
-        CaptureError: the capture or an option does not suit a search.
+        CaptureError: the capture or an option is not valid for a search.
     """
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
@@ -94,7 +95,7 @@ class EmissionJobs:
         self._grid = Grid.of(capture.sample_rate)
         band_hz = capture.transmitter.band_hz if capture.transmitter else None
         self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
-        errors_ns = np.array([one.time_error_ns or 0.0 for one in whole.receivers])
+        errors_ns = np.array([receiver.time_error_ns or 0.0 for receiver in whole.receivers])
         self._skipped = np.rint((errors_ns - errors_ns.min()) * capture.sample_rate / NANOSECONDS).astype(int).tolist()
         self._rows = self._grid.rows(capture.length - max(self._skipped))
         if not self._rows:
@@ -106,7 +107,7 @@ class EmissionJobs:
         self.searched = 0.0
 
     def pieces(self) -> Iterator[list[EmissionJob]]:
-        """The jobs of each piece, in the order of time.
+        """Yield a list of jobs for each piece of the recording, in chronological order.
 
         Raises:
             CaptureError: a piece cannot be read, or is not finite.
@@ -120,7 +121,7 @@ class EmissionJobs:
             yield jobs
 
     def _jobs_of(self, first: int, last: int) -> Iterator[EmissionJob]:
-        """The jobs of the piece between two rows."""
+        """Yield the jobs for the piece of the recording between the spectrogram rows `first` and `last`."""
         grid, origin, end = self._grid, max(first - _MARGIN_ROWS, 0), min(last + _MARGIN_ROWS, self._rows)
         piece = self._read(origin * grid.row_samples, end * grid.row_samples + grid.bins // 2)
         datatype = Datatype.parse(self.steadied.datatype)
@@ -129,11 +130,11 @@ class EmissionJobs:
         detections = self._detect(piece, own, first)
         # A signal that fills the band looks like the noise floor.
         whole_band = Detection(Box(own, self._bins), np.ones(piece.num_channels, np.float32))
-        if all(one.snr_db < _EVIDENT_DB for one in detections):
+        if all(candidate.snr_db < _EVIDENT_DB for candidate in detections):
             detections.append(whole_band)
         cutter, offset_s = Cutter(piece), origin * grid.row_samples / grid.rate_hz
-        for found in detections:
-            box = found.box
+        for detection in detections:
+            box = detection.box
             band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
             longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
             span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
@@ -154,46 +155,54 @@ class EmissionJobs:
                     band_hz=band_hz,
                     start_s=round(offset_s + start / grid.rate_hz, 6),
                     duration_s=round((stop - start) / grid.rate_hz, 6),
-                    snr_db=round(found.snr_db, 1),
+                    snr_db=round(detection.snr_db, 1),
                 )
-                yield EmissionJob(emission, capture, found.levels, clipped, seen=found is not whole_band)
+                yield EmissionJob(emission, capture, detection.levels, clipped, seen=detection is not whole_band)
 
     def _detect(self, piece: Capture, own: slice, first: int) -> list[Detection]:
-        """What belongs to a piece's own rows, in the order of time. They begin at the recording's row `first`."""
-        heard = Spectrograms.of(piece.array(), self._grid)
-        found = detect(heard, self._bins, _MOST_PER_PIECE)
-        if len(found) == _MOST_PER_PIECE:
+        """Return the detections that belong to a piece of the recording, in chronological order.
+
+        `own` selects the piece's spectrogram rows without its margins. They start at row `first` of the recording.
+        """
+        spectrograms = Spectrograms.of(piece.array(), self._grid)
+        detections = detect(spectrograms, self._bins, _MOST_PER_PIECE)
+        if len(detections) == _MOST_PER_PIECE:
             self.notes.append(
                 f"only the {_MOST_PER_PIECE} strongest emissions of the {piece.duration_s:.3g} s from "
                 f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; a narrower band shows others"
             )
         kept = [
-            Detection(Box(rows, one.box.bins), one.levels)
-            for one in found
-            if one.snr_db >= self.min_snr_db and (rows := _owned(one.box.rows, own, heard.power.shape[1]))
+            Detection(Box(rows, detection.box.bins), detection.levels)
+            for detection in detections
+            if detection.snr_db >= self.min_snr_db
+            and (rows := _owned(detection.box.rows, own, spectrograms.power.shape[1]))
         ]
-        return sorted(kept, key=lambda one: (one.box.rows.start, one.box.bins.start))
+        return sorted(kept, key=lambda detection: (detection.box.rows.start, detection.box.bins.start))
 
     def _read(self, start: int, stop: int) -> Capture:
-        """A span in which equal indices are equal true times, to the nearest sample."""
+        """Read a range of samples, with the receivers aligned in time to the nearest sample."""
         capture, rate_hz = self.steadied, self._grid.rate_hz
         iq = np.array(capture.read(start, stop), order="C", copy=any(self._skipped) or None)
         for skipped in set(self._skipped) - {0}:
             rows = [index for index, own in enumerate(self._skipped) if own == skipped]
             iq[rows] = capture.read(start + skipped, stop + skipped)[rows]
-        for one, samples in zip(capture.receivers, iq, strict=True):
+        for receiver, samples in zip(capture.receivers, iq, strict=True):
             if not np.isfinite(samples.view(np.float32)).all():
-                raise CaptureError(f"the samples of {one.id} contain NaN or infinity after {start / rate_hz:.3g} s")
+                raise CaptureError(
+                    f"the samples of {receiver.id} contain NaN or infinity after {start / rate_hz:.3g} s"
+                )
         receivers = [
-            one.model_copy(update={"time_error_ns": (one.time_error_ns or 0.0) - skipped * NANOSECONDS / rate_hz})
+            receiver.model_copy(
+                update={"time_error_ns": (receiver.time_error_ns or 0.0) - skipped * NANOSECONDS / rate_hz}
+            )
             if skipped
-            else one
-            for one, skipped in zip(capture.receivers, self._skipped, strict=True)
+            else receiver
+            for receiver, skipped in zip(capture.receivers, self._skipped, strict=True)
         ]
         return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description={})
 
     def _next_id(self, capture: Capture) -> str:
-        """An id that follows from the job, so that a repeated search is answered from the workers' store."""
+        """Return a deterministic id for the next job, so that a repeated search reuses the workers' stored outcomes."""
         self._count += 1
         if (stem := self._options.get("job_id")) is None:
             digest = hashlib.sha256(orjson.dumps([capture.metadata(), self._options.get("confidence")]))
@@ -204,7 +213,7 @@ class EmissionJobs:
 
 
 def check_search(options: JobOptions, min_snr_db: float | None) -> None:
-    """Raise CaptureError if an option suits no search."""
+    """Raise CaptureError if an option is not valid when searching for all transmitters."""
     if options.get("session_id") is not None:
         raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
     if options.get("truth") is not None:
@@ -226,13 +235,17 @@ def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
 
 
 def _evenly(start: int, stop: int, most: int) -> Iterator[tuple[int, int]]:
-    """Divide a range into the fewest equal parts of at most that length."""
+    """Divide a range into the fewest equal parts that are no longer than `most`."""
     count = -(-(stop - start) // most)
     return pairwise(start + (stop - start) * index // count for index in range(count + 1))
 
 
 def _owned(rows: slice, own: slice, seen: int) -> slice | None:
-    """A box belongs to the piece that has its middle. If it goes on beyond the `seen` rows, it ends at the border."""
+    """Return the rows of a detection that this piece of the recording is responsible for, or None.
+
+    A detection belongs to the piece whose `own` rows contain its midpoint. If the detection reaches either end of the
+    `seen` rows that were analysed, it is cut at the piece's boundary.
+    """
     if not own.start <= (rows.start + rows.stop) // 2 < own.stop:
         return None
     return slice(rows.start or own.start, own.stop if rows.stop == seen else rows.stop)

@@ -1,7 +1,7 @@
-"""Merge the fixes of emissions by transmitter. Pure.
+"""Group located emissions by transmitter, and merge their fixes.
 
-Emissions are one transmitter's if their fixes agree, and they share a channel, are parts of one signal, or are hops.
-Unless derived, the numbers were chosen on the scenes of `bench.accuracy.band`.
+Emissions belong to one transmitter if their fixes agree and they share a channel, are parts of one signal, or are
+frequency hops. Empirical thresholds were tuned on the scenes of `bench.accuracy.band`.
 """
 
 import math
@@ -22,46 +22,52 @@ from heimdall.wire.result import LocalizationResult
 Array = NDArray[np.float64]
 
 GATE: Final = -2 * math.log(1e-4)
-"""Squared Mahalanobis distance that two fixes of one place exceed once in 10,000 times."""
+"""Association gate: the squared Mahalanobis distance that two fixes of one position exceed once in 10,000."""
 _LOOSE: Final = 4.0
-"""Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
+"""Factor that widens the association gate for fixes with unreliable ellipses, as if these were twice as large."""
 _TIGHT: Final = 0.5
-"""Narrows the gate to once in 100 times, for fixes whose levels suggest different transmitters."""
+"""Factor that narrows the association gate to 99 % when received powers suggest different transmitters."""
 NEAR_M: Final = 500.0
-"""Echoes that are microseconds late scatter the parts of a wide signal this far, beyond their small ellipses."""
+"""Distance by which multipath can scatter the fixes of one wideband signal, despite their small ellipses."""
 _UNLIKE_DB: Final = 4.0
-"""Ratios of levels that differ by this suggest different transmitters."""
+"""Difference in the power ratios between receivers that suggests two emissions have different transmitters."""
 _STEADY_S, _STEADY_COUNT = 0.25, 3
-"""The ratios of a group of such a length or number are no accident of fading."""
+"""Total duration, or number of emissions, needed to trust a group's power ratios despite fading."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
-"""By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
+"""Minimum amounts by which adjacent-channel splatter and IQ images are weaker than the original signal."""
 _USUAL_SPLATTER_DB: Final = 35.0
-"""What is so much weaker, or a usual image, is suspect anywhere: a by-product of several causes lies at none."""
+"""Power difference above which an emission beside a stronger signal is suspected to be splatter.
+
+The suspicion holds wherever its fix lies, because splatter from several transmitters has the position of none.
+"""
 _SLACK_S: Final = 0.005
-"""The clicks of keying lie a row or two outside their emission."""
+"""Time margin when matching splatter to an emission. Key clicks lie one or two spectrogram rows outside it."""
 _REGULAR: Final = 0.6
-"""If more than this share of two groups' emissions are hops, that is evidence enough for the wider gate."""
+"""Fraction of emissions that must look like frequency hops for two groups to get the wider association gate."""
 _COMPARED: Final = 16
-"""Emissions of one group that are compared with all of another, which bounds the time."""
+"""Maximum number of a group's emissions to compare with another group, which bounds the run time."""
 _MOST_INDEPENDENT: Final = 0.8
-"""Largest share of a fix's variance that averaging may remove. The scatter cannot show a smaller common error."""
+"""Largest fraction of a fix's variance that averaging may remove.
+
+The remainder is assumed to be common to all fixes, because their scatter cannot reveal a smaller common error.
+"""
 _PRIOR_FREEDOM: Final = 4
-"""Degrees of freedom without scatter that are added, so that two or three fixes do not claim much by chance."""
+"""Extra degrees of freedom that regularise the scatter estimate, which is unreliable for two or three fixes."""
 
 
 class Estimate(NamedTuple):
-    """A position, degrees, with its covariance (2, 2) towards east and north."""
+    """A position in degrees, with its 2 x 2 east-north covariance matrix."""
 
     latitude: float
     longitude: float
     covariance_m2: Array
 
     def offset_m(self, other: "Estimate") -> Array:
-        """East and north of another position."""
+        """Return the east and north offsets from this position to `other`."""
         return np.array(wgs84_to_enu(self.latitude, self.longitude, other.latitude, other.longitude))
 
     def distance(self, other: "Estimate") -> float:
-        """Squared Mahalanobis distance of an independent estimate."""
+        """Return the squared Mahalanobis distance to another, independent estimate."""
         offset_m = self.offset_m(other)
         return float(offset_m @ np.linalg.solve(self.covariance_m2 + other.covariance_m2, offset_m))
 
@@ -71,11 +77,11 @@ class Sighting:
     """A located emission.
 
     Attributes:
-        levels: each receiver's power in it (R,), in units of the noise.
-        mixed: whether it seems to hold two transmitters.
-        doubtful: whether it does, or the receivers disagree about it.
-        answer: its result as JSON, which takes far less memory.
-        overshadowed: whether far stronger emissions lie beside it, or opposite it across the centre frequency.
+        levels: each receiver's power in the emission, relative to the noise.
+        mixed: whether the emission seems to contain two transmitters.
+        doubtful: whether the emission is mixed or its arrival times are inconsistent.
+        answer: the result, stored as JSON to save memory.
+        overshadowed: whether a far stronger emission lies at an adjacent frequency or at the image frequency.
     """
 
     emission: Emission
@@ -88,7 +94,7 @@ class Sighting:
 
     @classmethod
     def of(cls, emission: Emission, levels: Levels, fix: LocalizationResult) -> Self:
-        """Keep an emission with its fix."""
+        """Create a sighting from an emission and its fix."""
         estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
         mixed = not codes.isdisjoint({"two_transmitters", "fading_or_two_transmitters"})
@@ -97,20 +103,23 @@ class Sighting:
         return cls(emission, levels, estimate, mixed, doubtful, fix.model_dump_json())
 
     def is_like(self, other: "Sighting") -> bool:
-        """Whether both have the same ratios between their levels. One transmitter has, unless its paths fade."""
+        """Return whether both emissions have the same power ratios between receivers.
+
+        Emissions from one transmitter do, unless there is fading.
+        """
         return bool(ratio_change_db(self.levels, other.levels) < _UNLIKE_DB)
 
     def fix(self) -> LocalizationResult:
-        """Its result."""
+        """Return the emission's localisation result, parsed from the stored JSON."""
         return LocalizationResult.model_validate_json(self.answer)
 
 
 class Group:
-    """The sightings of one transmitter. They must be added in the order of trust, the best first.
+    """The sightings (located emissions) of one transmitter. Add them in order, most reliable first.
 
     Attributes:
-        sightings: all, in that order.
-        used: those that the position is made of: the undoubted ones, if there are any.
+        sightings: all sightings, in the order added.
+        used: the sightings that contribute to the position. Doubtful ones are used only if there are no others.
     """
 
     def __init__(self, sightings: Sequence[Sighting]) -> None:
@@ -140,14 +149,20 @@ class Group:
         self.estimate = self._mean()
 
     def misfit(self, sighting: Sighting) -> float:
-        """A sighting's distance over the greatest at which it is this transmitter's; infinite on another channel."""
+        """Return a sighting's distance from this group, relative to the association gate.
+
+        A value below 1 is a match. The value is infinite if the sighting is on another channel.
+        """
         if not any(shared(sighting.emission.band_hz, band_hz) > SAME for band_hz in self._bands_hz):
             return math.inf
         like, unlike = (_LOOSE, 1.0) if sighting.doubtful else (1.0, _TIGHT)
         return self.estimate.distance(sighting.estimate) / (GATE * (like if sighting.is_like(self.best) else unlike))
 
     def misfit_of_group(self, other: "Group") -> float:
-        """The same for another group, which may be a further part of the signal, or further hops."""
+        """Return another group's distance from this group, relative to the association gate.
+
+        A value below 1 is a match: the other group is then another part of the signal, or further frequency hops.
+        """
         misfit = self.estimate.distance(other.estimate) / GATE
         is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < NEAR_M
         if misfit > _LOOSE and not is_near:
@@ -156,10 +171,10 @@ class Group:
         return misfit / gate if gate else math.inf
 
     def _mean(self) -> Estimate:
-        """The weighted mean.
+        """Return the weighted mean of the fixes, with its covariance.
 
-        Errors of clocks and echoes are common to all fixes: they neither average out nor show as scatter. So the share
-        of the variance that shows as scatter is averaged, and the rest remains that of a fix that weighs in the mean.
+        Clock and multipath errors are common to all fixes, so they neither average out nor appear as scatter. Averaging
+        therefore reduces only the fraction of the variance that appears as scatter.
         """
         best, averaged_m2 = self.best.estimate, np.linalg.inv(self._information)
         mean_m = averaged_m2 @ self._weighted_m
@@ -172,17 +187,17 @@ class Group:
 
 
 def merge(sightings: Sequence[Sighting]) -> list[Group]:
-    """Group sightings by transmitter. By-products of other emissions are dropped."""
+    """Group located emissions by transmitter, dropping splatter and IQ images."""
     groups: list[Group] = []
     for sighting in sorted(_without_by_products(sightings), key=_distrust):
-        if (group := _best_fitting({one: one.misfit(sighting) for one in groups})) is None:
+        if (group := _best_fitting({candidate: candidate.misfit(sighting) for candidate in groups})) is None:
             groups.append(Group([sighting]))
         else:
             group.add(sighting)
     settled: list[Group] = []
     while groups:
         group = groups.pop(0)
-        if (other := _best_fitting({one: one.misfit_of_group(group) for one in settled})) is None:
+        if (other := _best_fitting({candidate: candidate.misfit_of_group(group) for candidate in settled})) is None:
             settled.append(group)
         else:
             settled.remove(other)
@@ -191,20 +206,21 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
 
 
 def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool) -> float:
-    """The factor on `GATE` within which two groups are one transmitter; 0 if their emissions do not suit one.
+    """Return the factor by which to scale the association gate when comparing two groups of emissions.
 
-    Echoes shift a fix differently at each frequency. So the gate is wider for what is evidently one signal or hopper.
+    The factor is 0 if the emissions cannot come from one transmitter. It is larger if they clearly form one signal or
+    hopping sequence, because multipath shifts a fix differently at each frequency.
     """
-    own, others = [one.emission for one in group], [one.emission for one in other[:_COMPARED]]
+    own, others = [sighting.emission for sighting in group], [sighting.emission for sighting in other[:_COMPARED]]
     is_like = group[0].is_like(other[0])
     usual = _TIGHT if not is_like and _is_steady(group) and _is_steady(other) else 1.0
     if -own[0].gap_hz(others[0]) > SAME * max(own[0].width_hz, others[0].width_hz):  # One channel.
         return usual
 
     def mostly(relation: Callable[[Emission, Emission], bool]) -> bool:
-        return 2 * sum(any(relation(emission, one) for one in own) for emission in others) > len(others)
+        return 2 * sum(any(relation(emission, member) for member in own) for emission in others) > len(others)
 
-    if is_near and any(emission.is_next_to(one) for emission in others for one in own):
+    if is_near and any(emission.is_next_to(member) for emission in others for member in own):
         return math.inf
     hops = share_of_hops(own[:_COMPARED], others)
     if hops > _REGULAR or mostly(Emission.is_keyed_with):
@@ -215,7 +231,7 @@ def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool
 
 
 def _is_steady(group: Sequence[Sighting]) -> bool:
-    return len(group) >= _STEADY_COUNT or sum(one.emission.duration_s for one in group) >= _STEADY_S
+    return len(group) >= _STEADY_COUNT or sum(sighting.emission.duration_s for sighting in group) >= _STEADY_S
 
 
 def _best_fitting(misfits: Mapping[Group, float]) -> Group | None:
@@ -227,9 +243,9 @@ def _distrust(sighting: Sighting) -> tuple[bool, float]:
 
 
 def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
-    """Leave out splatter and IQ images, which have their cause's delays, and mark what else may be such."""
-    in_time = sorted(sightings, key=lambda one: one.emission.start_s)
-    starts_s, ends_s = np.array([one.emission.span_s for one in in_time]).reshape(-1, 2).T
+    """Drop splatter and IQ images that are located at their source, and mark other suspects as `overshadowed`."""
+    in_time = sorted(sightings, key=lambda sighting: sighting.emission.start_s)
+    starts_s, ends_s = np.array([sighting.emission.span_s for sighting in in_time]).reshape(-1, 2).T
     longest_s = (ends_s - starts_s).max(initial=0) + _SLACK_S
     for sighting in in_time:
         emission, (start_s, end_s) = sighting.emission, sighting.emission.span_s
@@ -250,7 +266,11 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
 
 
 def _is_caused(sighting: Sighting, cause: Sighting, *, is_mirrored: bool) -> bool:
-    """Splatter has its cause's ratios. An image has not, because each receiver has its own imbalance."""
+    """Return whether the fixes agree well enough for `sighting` to be splatter or an IQ image of `cause`.
+
+    Splatter should also have the same power ratios between receivers as its source. An image need not, because each
+    receiver has its own IQ imbalance.
+    """
     if is_mirrored:
         gate = _LOOSE if sighting.doubtful else 1.0
     elif sighting.is_like(cause):  # Far out in the skirts, fixes are biased.

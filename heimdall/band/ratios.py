@@ -1,8 +1,9 @@
-"""Tell transmitters apart by the ratios between their levels at the receivers. Pure.
+"""Tell transmitters apart by the ratios between their received powers at different receivers.
 
-The ratios depend on a transmitter's place, and not on its modulation. So boxes with equal ratios are joined, and a box
-is divided where they change. Levels are powers in units of the noise. Unless derived, the numbers were chosen on the
-scenes of `bench.accuracy.band`.
+These ratios depend on a transmitter's position but not on its modulation. Time-frequency boxes with equal ratios are
+therefore joined, and a box is split where the ratios change.
+
+A "level" is a power relative to the noise. Empirical thresholds were tuned on the scenes of `bench.accuracy.band`.
 """
 
 import math
@@ -18,25 +19,32 @@ from heimdall.band.box import CELL_PRODUCT, Box, size
 from heimdall.band.spectrogram import Levels, snr_db
 
 HEARD: Final = 2.0
-"""Level from which a receiver's ratio is more signal than noise."""
+"""Power, relative to the noise, above which a receiver has more signal than noise."""
 _SIGNIFICANT: Final = 2.0
-"""Four standard deviations of the noise in a cell."""
+"""Smallest significant excess power in one spectrogram cell: four standard deviations of the noise."""
 _CHANGE_PRODUCT: Final = 150
-"""Bandwidth times duration on either side of a change; a strong signal's ratios are then known to about 0.3 dB."""
+"""Time-bandwidth product averaged before and after a possible change in the power ratios.
+
+This measures a strong signal's ratios to about 0.3 dB.
+"""
 CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
-"""A change of ratios must exceed both 3 dB and four times the box's usual one, which noise and fading cause."""
+"""Thresholds for a change in power ratios: 3 dB, and four times the usual variation from noise and fading."""
 _LASTING_ROWS: Final = 100
-"""0.2 s or more: longer than a syllable or a dash of Morse code."""
+"""Spectrogram rows that a step in power must last to count. They span 0.2 s or more, longer than a syllable."""
 _DASH_PRODUCT: Final = 150
-"""Bandwidth times duration up to which a box is also joined across a pause: a dash of Morse code gives no fix."""
+"""Time-bandwidth product up to which boxes are joined across pauses. A single Morse dash cannot be located."""
 _TOUCHING_ROWS: Final = 4
-"""Growth leaves gaps of up to so many rows between the boxes of one signal."""
+"""Largest gap, in spectrogram rows, that region growing leaves between the boxes of one signal."""
 _HULL, _ALIKE_DB = 2.0, 10.0
-"""Boxes are joined only if that enlarges them by at most this factor, and their levels differ by less than this."""
+"""Limits for joining two boxes: the factor by which their area may grow, and their difference in SNR."""
 
 
 def ratio_change_db(before: Levels, after: Levels, cells: float = math.inf, rising: int = 1) -> Levels:
-    """By how much `rising` receivers have gained on the one that gained least. Levels (R, …) are means of `cells`."""
+    """Return how much the power ratios between receivers change from `before` to `after`.
+
+    The result is the gain that at least `rising` receivers reach, minus the smallest gain of any receiver. Both inputs
+    have shape (receivers, …), and are averages over `cells` spectrogram cells.
+    """
     least = max(HEARD - 1, _SIGNIFICANT / math.sqrt(cells))
     steps_db = 10 * np.log10(np.maximum(after - 1, least) / np.maximum(before - 1, least))
     # Where a receiver hears nothing, its step is only known to be at least as large.
@@ -45,36 +53,36 @@ def ratio_change_db(before: Levels, after: Levels, cells: float = math.inf, risi
 
 
 def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
-    """Join boxes that follow each other in one band and are alike: growth stalls in chirps and in keying."""
+    """Join similar, consecutive boxes in the same band. Region growing fragments chirps and keyed signals."""
     done: list[Box] = []
     running: list[Box] = []
     for first in sorted(boxes, key=lambda box: box.rows.start):
-        done += [one for one in running if one.rows.stop + _LASTING_ROWS < first.rows.start]
-        running = [one for one in running if one.rows.stop + _LASTING_ROWS >= first.rows.start]
+        done += [earlier for earlier in running if earlier.rows.stop + _LASTING_ROWS < first.rows.start]
+        running = [earlier for earlier in running if earlier.rows.stop + _LASTING_ROWS >= first.rows.start]
         box = first
-        while (other := next((one for one in running if _are_alike(power, one, box)), None)) is not None:
+        while (other := next((earlier for earlier in running if _are_alike(power, earlier, box)), None)) is not None:
             running.remove(other)
             box = box.hull(other)
         running.append(box)
     return done + running
 
 
-def _are_alike(power: Levels, one: Box, other: Box) -> bool:
-    if one.bins.stop <= other.bins.start or other.bins.stop <= one.bins.start:
+def _are_alike(power: Levels, first: Box, second: Box) -> bool:
+    if first.bins.stop <= second.bins.start or second.bins.stop <= first.bins.start:
         return False
-    gap = max(one.rows.start, other.rows.start) - min(one.rows.stop, other.rows.stop)
-    if gap > _TOUCHING_ROWS and min(one.product, other.product) > _DASH_PRODUCT:
+    gap = max(first.rows.start, second.rows.start) - min(first.rows.stop, second.rows.stop)
+    if gap > _TOUCHING_ROWS and min(first.product, second.product) > _DASH_PRODUCT:
         return False
-    if not one.within(other.bins).product or one.hull(other).product > _HULL * (one.product + other.product):
+    if not first.within(second.bins).product or first.hull(second).product > _HULL * (first.product + second.product):
         return False
-    before, after = (power[:, box.rows, box.bins].mean(axis=(1, 2)) for box in (one, other))
-    cells = min(one.product, other.product) // CELL_PRODUCT
+    before, after = (power[:, box.rows, box.bins].mean(axis=(1, 2)) for box in (first, second))
+    cells = min(first.product, second.product) // CELL_PRODUCT
     has_same_ratios = bool(ratio_change_db(before, after, cells) < CHANGE_DB)
     return has_same_ratios and abs(snr_db(before) - snr_db(after)) < _ALIKE_DB
 
 
 def divided(power: Levels, box: Box) -> Iterator[Box]:
-    """The parts of a box between which the transmitter changes. `power` is (R, rows, bins)."""
+    """Split a box at the times when the transmitter changes. `power` has shape (receivers, rows, bins)."""
     width = max(3, math.ceil(_CHANGE_PRODUCT / (CELL_PRODUCT * max(size(box.bins), 1))))
     if not box.product or size(box.rows) < 3 * width:
         yield box
@@ -86,7 +94,10 @@ def divided(power: Levels, box: Box) -> Iterator[Box]:
 
 
 def _changes(levels: Levels, width: int) -> list[int]:
-    """The rows at which levels (R, rows) change, judged by `width` rows on either side."""
+    """Return the rows at which the received powers change, comparing `width` rows before and after each row.
+
+    `levels` has shape (receivers, rows).
+    """
     # Means of logarithms, so that the change is greatest at the step itself, also between a strong and a weak signal.
     excess_db = 10 * np.log10(np.maximum(levels - 1, (HEARD - 1) / 2), dtype=np.float64)
     sums_db = np.pad(excess_db, ((0, 0), (1, 0))).cumsum(axis=1)
@@ -105,7 +116,10 @@ def _changes(levels: Levels, width: int) -> list[int]:
 
 
 def _outstanding(change_db: NDArray[np.float64], width: int) -> NDArray[np.intp]:
-    """Where changes stand out of the usual ones, and of those within a width. Negative ones are unknown."""
+    """Return the indices where `change_db` is unusually large and is the maximum within `width` elements.
+
+    Negative values stand for unknown changes.
+    """
     known = change_db > 0
     usual_db = np.median(change_db[known]) if known.any() else 0.0
     is_peak = change_db == ndimage.maximum_filter1d(change_db, 2 * width + 1)

@@ -1,4 +1,4 @@
-"""Recognise transmitters from one recording to the next, by band and place. Pure."""
+"""Recognise transmitters from one recording to the next by their frequency band and position."""
 
 import math
 from collections import deque
@@ -14,34 +14,49 @@ from heimdall.band.transmitters import LocatedTransmitter
 from heimdall.geo.receiver_geometry import longest_baseline_m
 
 _MOST_KNOWN: Final = 2000
-"""Bounds memory and time. The transmitter that has been silent for longest is forgotten first."""
+"""Maximum number of transmitters to remember. The one that has been silent longest is forgotten first."""
 _NEAR_SHARE: Final = 0.02
-"""Of the network's size: in a small one, echoes are less late, and neighbours nearer, than `NEAR_M` allows for."""
+"""Position tolerance for multipath, as a fraction of the longest baseline.
+
+It replaces `NEAR_M` in small networks, where reflections are less delayed and transmitters are closer together.
+"""
 _ROAD_M_S, _AIR_M_S = 50.0, 300.0
-"""The speed of a fast car and of an airliner, which a transmitter may have whose motion is not known."""
+"""Maximum speeds assumed for a transmitter whose motion is unknown: a fast car's and an airliner's."""
 _AIRBORNE_M: Final = 1000.0
 _STARTING_M_S, _RESTED_S = 15.0, 60.0
-"""A transmitter that has stayed for so long reaches no more than this mean speed before it is heard again."""
+"""A transmitter that has been stationary for `_RESTED_S` is assumed to move off at `_STARTING_M_S` at most."""
 _FASTER: Final = 1.5
-"""By this factor, a transmitter may be faster than it last was."""
+"""Factor by which a transmitter may exceed its last measured speed."""
 _UNSEEN_S, _UNSEEN_MOVING_S = 60.0, 300.0
-"""A longer silence does not widen the search any further, or every station on a channel would be within reach."""
+"""Durations of silence after which a transmitter's search radius stops growing, for unknown and known speed.
+
+Without these limits, every station on a channel would eventually match.
+"""
 _OVERLAP_S: Final = 0.05
-"""By so much, the detected spans of one transmitter may overlap."""
+"""Longest overlap in time that two detections may have and still belong to one transmitter."""
 _OVERLAP: Final = 0.25
-"""Least share of the narrower band. Neighbouring channels overlap by less."""
+"""Minimum overlap for two bands to match, as a fraction of the narrower band. Adjacent channels overlap less."""
 _BANDS: Final = 8
-"""A transmitter's band spans those of so many sightings: one may hold few of its hops, or a part that has not faded."""
+"""Number of recent sightings whose bands are combined into a transmitter's band.
+
+A single sighting may cover only a few frequency hops, or only the part of the signal that has not faded.
+"""
 _VAGUE_SHARE: Final = 0.04
-"""Of the network's size. A place with a larger sigma replaces no better one, and counts only if the bands are alike."""
+"""Position sigma above which a fix counts as imprecise, as a fraction of the longest baseline.
+
+An imprecise fix never replaces a precise one, and matches a transmitter only if their bands are similar.
+"""
 _FORMER_PLACES: Final = 4
-"""So many places that a transmitter has left are remembered, which tells apart five stations that take turns."""
+"""Number of previous positions kept per transmitter, enough to separate five stations that share a channel."""
 _BAND_WEIGHT: Final = 10.0
-"""Cost of bands that have nothing in common. A fix at the edge of its gate costs 18."""
+"""Association cost of a complete mismatch in band. For comparison, a fix at the edge of the gate costs 18."""
 
 
 class _Sighting(NamedTuple):
-    """A transmitter of one recording, in radio frequencies and Unix time; `places` includes a second position."""
+    """A transmitter as found in one recording, with absolute frequencies and Unix times.
+
+    `places` holds its position, and the alternative position if the fix is ambiguous.
+    """
 
     found: LocatedTransmitter
     band_hz: tuple[float, float]
@@ -52,14 +67,14 @@ class _Sighting(NamedTuple):
 
     @classmethod
     def of(cls, found: LocatedTransmitter, start_s: float) -> Self:
-        centre_hz, sites = found.center_frequency_hz or 0.0, [one.geolocation for one in found.receivers_used]
-        first_s, last_s = (start_s + one for one in found.span_s())
+        centre_hz, sites = found.center_frequency_hz or 0.0, [receiver.geolocation for receiver in found.receivers_used]
+        first_s, last_s = (start_s + offset_s for offset_s in found.span_s())
         places = tuple(
-            Estimate(one.position.latitude, one.position.longitude, np.array(one.covariance_m2))
-            for one in (found, found.second_position)
-            if one
+            Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
+            for fix in (found, found.second_position)
+            if fix
         )
-        size_m = longest_baseline_m(tuple((one.latitude, one.longitude) for one in sites if one))
+        size_m = longest_baseline_m(tuple((site.latitude, site.longitude) for site in sites if site))
         band_hz = centre_hz + found.band_hz[0], centre_hz + found.band_hz[1]
         is_vague = bool(np.trace(places[0].covariance_m2) > (_VAGUE_SHARE * size_m) ** 2)
         return cls(found, band_hz, (first_s, last_s), places, min(NEAR_M, _NEAR_SHARE * size_m), is_vague)
@@ -71,13 +86,13 @@ class _Sighting(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class _Known:
-    """A transmitter as it was last heard.
+    """The state of a known transmitter as of its latest detection.
 
     Attributes:
-        name: empty for a place at which a second station is suspected, until that is heard there.
-        spans_s: its times in the present recording.
-        is_fixed: whether it was found as such a second station. It is then not looked for elsewhere.
-        former: the places that it has left, the latest last.
+        name: the transmitter's name. It is empty for a suspected second station until a detection confirms it.
+        spans_s: the time spans in which it is active in the current recording.
+        is_fixed: whether it began as a suspected second station, in which case it is assumed not to move.
+        former: its previous positions, oldest first.
     """
 
     name: str
@@ -94,7 +109,10 @@ class _Known:
     former: list["_Known"] = field(default_factory=list)
 
     def cost(self, new: _Sighting) -> float:
-        """Twice the negative log-likelihood, but for a constant, that a sighting is of it; infinite if it is not."""
+        """Return the cost of assigning a sighting to this transmitter, or infinity if they cannot match.
+
+        The cost is twice the negative log-likelihood, up to a constant.
+        """
         low, high = min(low for low, _ in self.bands_hz), max(high for _, high in self.bands_hz)
         if shared((low, high), new.band_hz) < _OVERLAP or any(
             min(end_s, new.span_s[1]) - max(start_s, new.span_s[0]) > min(_OVERLAP_S, (end_s - start_s) / 2)
@@ -111,13 +129,14 @@ class _Known:
         return distance + spread + _BAND_WEIGHT * (1 - common) - prior if distance < GATE else math.inf
 
     def is_at(self, new: _Sighting, reach_m: float) -> bool:
-        """Whether a sighting lies at its place, or within this distance of it."""
+        """Return whether a sighting lies within `reach_m` of this transmitter, allowing for their uncertainty."""
         return self._distance(new, reach_m)[0] < GATE
 
     def leave_for(self, new: _Sighting) -> list["_Known"]:
-        """Note a leap to another place. If it is back at a former one, return those at which it was meanwhile.
+        """Record that the transmitter has jumped to a new position, and return any suspected other stations.
 
-        What moves seldom comes back to the very same place, but fixed stations that take turns always seem to.
+        If it is back at an earlier position, the positions in between are probably other stations. A moving transmitter
+        seldom returns to exactly the same spot, whereas fixed stations that take turns always appear to.
         """
         if new.time_s <= self.time_s or new.is_vague or self.is_vague or self.is_at(new, new.near_m):
             return []
@@ -137,7 +156,7 @@ class _Known:
         return places[back + 1 :]
 
     def hear(self, new: _Sighting) -> None:
-        """Take a sighting as one of its own."""
+        """Update this transmitter with a sighting that has been assigned to it."""
         self.recordings += not self.spans_s
         self.spans_s.append(new.span_s)
         self.bands_hz.append(new.band_hz)
@@ -147,7 +166,7 @@ class _Known:
             return
         self.speed_m_s = 0.0
         if self._distance(new, 0.0)[0] > GATE and new.time_s > self.time_s:
-            moved_m = min(math.hypot(*old.offset_m(one)) for old in self.places for one in new.places)
+            moved_m = min(math.hypot(*old.offset_m(position)) for old in self.places for position in new.places)
             self.speed_m_s, self.resting_since_s = min(moved_m / (new.time_s - self.time_s), _AIR_M_S), new.time_s
         self.places, self.time_s, self.is_vague = new.places, new.time_s, new.is_vague
 
@@ -163,38 +182,48 @@ class _Known:
         return max(unknown_m_s * min(gap_s, _UNSEEN_S), _FASTER * self.speed_m_s * min(gap_s, _UNSEEN_MOVING_S))
 
     def _distance(self, new: _Sighting, reach_m: float) -> tuple[float, float]:
-        """The squared Mahalanobis distance of the nearest places, and the logarithm of their covariance's size."""
+        """Return the squared Mahalanobis distance to a sighting, and the log-determinant of the combined covariance.
+
+        If there are alternative positions, the closest pair is used.
+        """
         widened = (old._replace(covariance_m2=old.covariance_m2 + np.eye(2) * reach_m**2 / GATE) for old in self.places)
         return min(
-            (old.distance(one), float(np.linalg.slogdet(old.covariance_m2 + one.covariance_m2)[1]))
+            (old.distance(position), float(np.linalg.slogdet(old.covariance_m2 + position.covariance_m2)[1]))
             for old in widened
-            for one in new.places
+            for position in new.places
         )
 
 
 class Roster:
-    """The transmitters that have been heard. `names` gives one that has never been used, whenever it is asked.
+    """Remembers the transmitters detected so far, so that they keep their names across recordings.
+
+    Args:
+        names: supplies an unused name for each new transmitter.
 
     Attributes:
-        returned: the names that leapt back to a former place in the last recording, and so may have been shared.
+        returned: names of the transmitters that jumped back to an earlier position in the last recording. Several
+            stations may have shared such a name.
     """
 
     def __init__(self, names: Iterator[str]) -> None:
         self._names = names
         self.returned: set[str] = set()
         self._known: dict[_Known, None] = {}
-        """The one that was last heard comes last."""
+        """The known transmitters as an ordered set, with the most recently detected last."""
 
     def __len__(self) -> int:
         return len(self._known)
 
     def recognised(self, found: Sequence[LocatedTransmitter], start_s: float) -> list[LocatedTransmitter]:
-        """The transmitters of the recording that begins at a Unix time, in the order of time, under lasting names.
+        """Return the transmitters of one recording under their persistent names, in chronological order.
 
-        Two that are on at the same time never share a name. Two in a row may: a moving transmitter appears so.
+        `start_s` is the Unix time at which the recording starts. Simultaneous transmitters never share a name.
+        Consecutive ones may, because they can be a single moving transmitter.
         """
-        sightings = sorted((_Sighting.of(one, start_s) for one in found), key=lambda one: one.span_s[0])
-        costs = {(index, one): one.cost(new) for index, new in enumerate(sightings) for one in self._known}
+        sightings = sorted(
+            (_Sighting.of(transmitter, start_s) for transmitter in found), key=lambda sighting: sighting.span_s[0]
+        )
+        costs = {(index, known): known.cost(new) for index, new in enumerate(sightings) for known in self._known}
         costs = {pair: cost for pair, cost in costs.items() if cost < math.inf}
         waiting, named = list(range(len(sightings))), dict[int, _Known]()
         self.returned = set()
@@ -219,9 +248,9 @@ class Roster:
         self._known = dict.fromkeys(list(self._known)[-_MOST_KNOWN:])
         return [
             new.found.model_copy(
-                update={"transmitter": one.name, "first_heard": one.first_heard[1], "recordings": one.recordings}
+                update={"transmitter": known.name, "first_heard": known.first_heard[1], "recordings": known.recordings}
             )
-            for new, one in ((sightings[index], named[index]) for index in sorted(named))
+            for new, known in ((sightings[index], named[index]) for index in sorted(named))
         ]
 
     def _new(self, first: _Sighting) -> _Known:

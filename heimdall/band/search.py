@@ -1,4 +1,4 @@
-"""A search for every transmitter: jobs go out, outcomes come back, and their fixes are merged."""
+"""Coordinate a search for all transmitters: produce jobs, collect their outcomes, and merge the fixes."""
 
 import math
 from collections import Counter
@@ -16,17 +16,17 @@ from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.result import LocalizationResult
 
 _PARTS, _PART_SAMPLES = 4, 512
-"""An emission of two transmitters is divided into so many parts, if each has the samples for a fair fix."""
+"""Number of parts into which an emission with two transmitters is split, and the minimum samples per part."""
 _COHERENCE_STEP: Final = 0.001
-"""Results round coherences to this."""
+"""Resolution to which coherence is rounded in results."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
-"""Errors that concern one emission. Any other would befall all of them."""
+"""Errors that affect only a single emission. Any other error would recur for every emission."""
 
 
 class BandSearch:
-    """Gives the jobs of a recording, takes their outcomes, and merges them. The caller has them located.
+    """Produces the jobs for a recording's emissions, and merges their outcomes. The caller runs the jobs.
 
-    The arguments are those of `EmissionJobs`, and so is `steadied`.
+    See `EmissionJobs` for the arguments and the attribute `steadied`.
     """
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
@@ -36,23 +36,26 @@ class BandSearch:
         self._unlocated: Counter[str] = Counter()
         self._mixed: list[EmissionJob] = []
         self._whole_of: dict[str, str] = {}
-        """The id of each part's whole job."""
+        """Maps the job id of each part of a split emission to the id of the original job."""
         self._clean_parts: Counter[str] = Counter()
 
     @property
     def searched(self) -> float:
-        """Share of the recording whose jobs have been given."""
+        """The fraction of the recording for which jobs have been produced."""
         return self._jobs.searched
 
     def batches(self) -> Iterator[list[EmissionJob]]:
-        """Jobs in the order of time. Add the outcomes of a batch before taking the next."""
+        """Yield batches of jobs in chronological order. Add a batch's outcomes before requesting the next batch."""
         for jobs in self._jobs.pieces():
             yield jobs
             mixed, self._mixed = self._mixed, []
             yield [part for job in mixed for part in self._parts_of(job)]
 
     def add(self, job: EmissionJob, outcome: object) -> HeimdallError | None:
-        """Take the outcome of a job. An error that is not the emission's own is returned, and should end the search."""
+        """Record the outcome of a job.
+
+        If the outcome is an error that is not specific to this emission, return it. The caller should then stop.
+        """
         if isinstance(outcome, LocalizationResult):
             self._add_fix(job, outcome)
         elif isinstance(outcome, LocalizationError) and (reason := outcome.reason or outcome.code) in _NOT_LOCATABLE:
@@ -68,13 +71,14 @@ class BandSearch:
         return Transmitters(found, dict(+self._unlocated), self._jobs.notes)
 
     def _add_fix(self, job: EmissionJob, fix: LocalizationResult) -> None:
-        """An emission that holds two transmitters may do so for only some of its time. It is tried again in parts."""
+        """Record an emission's fix.
+
+        An emission that contains two transmitters is queued to be retried in parts, as they may overlap only briefly.
+        """
         emission = job.emission if job.seen else job.emission.model_copy(update={"snr_db": _coherent_snr_db(fix)})
-        known = {"flags": list(dict.fromkeys([*fix.flags, *["clipped"] * job.clipped]))}
-        sighting, whole = (
-            Sighting.of(emission, job.levels, fix.model_copy(update=known)),
-            self._whole_of.get(emission.job_id),
-        )
+        flags = [*fix.flags, "clipped"] if job.clipped else fix.flags
+        sighting = Sighting.of(emission, job.levels, fix.model_copy(update={"flags": list(dict.fromkeys(flags))}))
+        whole = self._whole_of.get(emission.job_id)
         if emission.snr_db < self._jobs.min_snr_db or (whole is not None and sighting.mixed):
             return
         self._sightings[emission.job_id] = sighting
@@ -97,7 +101,7 @@ class BandSearch:
 
 
 def _coherent_snr_db(fix: LocalizationResult) -> float:
-    """From the third highest coherence c: two receivers with equal signal-to-noise ratios s have c = s / (1 + s)."""
-    coherences = sorted((one.coherence or 0.0 for one in fix.arrivals), reverse=True)[RECEIVERS_NEEDED - 1 :]
+    """Estimate the SNR from the third highest coherence c. Two receivers with equal SNR s have c = s / (1 + s)."""
+    coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)[RECEIVERS_NEEDED - 1 :]
     coherence = min(max(coherences[0] if coherences else 0.0, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
     return round(10 * math.log10(coherence / (1 - coherence)), 1)

@@ -1,4 +1,4 @@
-"""Spectrograms in units of each receiver's own noise, without steady lines. Pure.
+"""Compute spectrograms that are normalised to each receiver's noise floor, with constant tones removed.
 
 A cell is the mean power of four frames that overlap by half, at every sample rate. Noise alone therefore gives cells
 with mean 1 and nearly a gamma distribution of shape 4, and one set of thresholds serves all recordings.
@@ -20,38 +20,44 @@ Levels = NDArray[np.float32]
 Samples = NDArray[np.complex64]
 
 RECEIVERS_NEEDED: Final = 3
-"""Fewer give no position."""
+"""Minimum number of receivers needed to compute a position."""
 _FRAMES_PER_ROW: Final = 4
 _BIN_HZ: Final = 1000.0
-"""Resolves the gap between channels of 12.5 kHz, and gives rows of 2 ms, a fraction of a short packet."""
+"""Target bin width. It resolves the gaps between 12.5 kHz channels, and its 2 ms rows resolve short packets."""
 _BINS: Final = (128, 4096)
-"""Fewest and most bins: enough to tell the noise floor from signals, and rows that stay long enough to be few."""
+"""Minimum and maximum number of frequency bins. The minimum suffices to tell the noise floor from signals."""
 _BLACKMAN_HARRIS: Final = (0.35875, -0.48829, 0.14128, -0.01168)
-"""Four terms, with side lobes 92 dB down (Harris, Proc. IEEE 66, 1978)."""
+"""Coefficients of the four-term Blackman-Harris window, with -92 dB side lobes (Harris, Proc. IEEE 66, 1978)."""
 _DYNAMIC_RANGE: Final = 1e8
-"""The floor is at most this far below the strongest bin, so that side lobes stay under it."""
+"""Maximum power ratio of the strongest bin to the noise floor, which keeps side lobes below the floor."""
 _CACHED_SAMPLES: Final = 1 << 16
-"""Transformed at once, so that they stay in the processor's cache."""
+"""Number of samples transformed at a time, chosen to fit into the CPU cache."""
 _BLOCK_ROWS: Final = 16
-"""Rows that are averaged to find a bin's quiet level; noise then scatters by an eighth."""
+"""Number of rows averaged when estimating a bin's idle power. Noise then has a relative sigma of 1/8."""
 _QUIET_SHARE: Final = 0.1
-"""A channel that is free for this share of the time shows its noise."""
+"""Quantile over time that estimates a bin's noise power. A channel must be idle for this fraction of the time."""
 _QUIET_MARGIN: Final = 1.3
-"""Lifts that quantile of noise just above its median, which is the better estimate where a channel is free."""
+"""Factor that lifts the `_QUIET_SHARE` quantile of noise just above its median.
+
+The smaller of the two is used, so idle channels get the median, which is the better estimate.
+"""
 _NOISE_LIKE: Final = 1.5
-"""Bins whose quiet level is within this factor of the floor are taken to hold noise alone."""
+"""Largest ratio of a bin's idle power to the noise floor at which the bin is assumed to contain only noise."""
 _NARROW_SHARE, _WIDE_SHARE = 1 / 3, 3 / 4
-"""Shares of the band. What is narrower than the first is a signal; what is wider than the second, the passband."""
+"""Widths that classify a bump in the spectrum, as fractions of the band.
+
+A bump narrower than `_NARROW_SHARE` is a signal. A bump wider than `_WIDE_SHARE` is the receiver's passband.
+"""
 _LOBE_BINS: Final = 3
-"""On either side of a line, the window's main lobe covers so many bins."""
+"""Half-width of the window's main lobe, in bins."""
 _LINE_UNREST: Final = 2.0
-"""A line is bare if its power varies at most this much more than noise makes it; AM at 20 dB gives about ten."""
+"""Largest power variance of an unmodulated tone, relative to the variance from noise. AM at 20 dB has about 10."""
 _LINE_HEIGHT: Final = 4.0
-"""Below 3.4 times the floor, a signal that is like noise would pass that test too."""
+"""Minimum power of a tone, relative to the noise floor. Below 3.4, noise-like signals would pass as tones."""
 _LINE_SWING: Final = 4.0
-"""A cell that exceeds its line by this factor holds something else, even if the line fades."""
+"""Factor by which a fading tone may exceed its usual power. Any further power belongs to another signal."""
 _MEDIAN_SQUARE: Final = 0.455
-"""Of a standard normal variable."""
+"""Median of the square of a standard normal variable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,28 +69,28 @@ class Grid:
 
     @classmethod
     def of(cls, rate_hz: float) -> Self:
-        """The grid for a sample rate."""
+        """Return the spectrogram grid for a sample rate."""
         return cls(rate_hz, int(np.clip(2 ** round(math.log2(rate_hz / _BIN_HZ)), *_BINS)))
 
     @property
     def row_samples(self) -> int:
-        """Samples from one row to the next."""
+        """The number of samples from one spectrogram row to the next."""
         return _FRAMES_PER_ROW * self.bins // 2
 
     def rows(self, samples: int) -> int:
-        """Number of whole rows in so many samples."""
+        """Return the number of complete spectrogram rows that the given number of samples yields."""
         return max(0, (samples - self.bins // 2) // self.row_samples)
 
     def sample(self, row: int) -> int:
-        """The sample at which a row begins: half a hop before the middle of its first frame."""
+        """Return the sample at which a row begins, which is half a hop before the middle of its first frame."""
         return row * self.row_samples + self.bins // 4
 
     def edge_hz(self, index: int) -> float:
-        """The lower edge of a bin, from the centre frequency."""
+        """Return the lower edge of a bin, relative to the centre frequency."""
         return max(index - 0.5 - self.bins / 2, -self.bins / 2) * self.rate_hz / self.bins
 
     def bins_within(self, band_hz: tuple[float, float]) -> slice:
-        """The bins whose middles lie in a band, or the nearest one."""
+        """Return the bins whose centres lie in a band, or the nearest bin if there are none."""
         low, high = (edge_hz * self.bins / self.rate_hz + self.bins / 2 for edge_hz in band_hz)
         first = min(max(math.ceil(low), 0), self.bins - 1)
         return slice(first, min(max(math.floor(high), first) + 1, self.bins))
@@ -92,11 +98,12 @@ class Grid:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Spectrograms:
-    """What R receivers hear.
+    """The noise-normalised spectrograms of all receivers.
 
     Attributes:
-        power: (R, rows, bins), over the floor.
-        plateau: (R, bins), the floor over a lower one. Above 1, the floor is either a wide signal or the receiver's.
+        power: power relative to the noise floor, of shape (receivers, rows, bins).
+        plateau: ratio of the noise floor to a smoother, lower estimate of it, of shape (receivers, bins). Values above
+            1 indicate either a wideband signal or the shape of the receiver's passband.
     """
 
     power: Levels
@@ -104,7 +111,7 @@ class Spectrograms:
 
     @classmethod
     def of(cls, iq: Samples, grid: Grid) -> Self:
-        """Transform recordings (R, N) of at least one row."""
+        """Compute spectrograms from IQ of shape (receivers, samples), which must be long enough for one row."""
         power = np.empty((len(iq), grid.rows(iq.shape[1]), grid.bins), np.float32)
         plateau = np.empty((len(iq), grid.bins), np.float32)
 
@@ -120,7 +127,7 @@ class Spectrograms:
         return cls(power, plateau)
 
     def common(self) -> Levels:
-        """The level (rows, bins) that three receivers reach, scaled so that noise gives 1."""
+        """Return the power that at least three receivers reach in each cell, scaled so that noise gives 1."""
         count = len(self.power)
         # The third highest of many noisy cells lies above their mean. Blom's rule gives its quantile.
         quantile = (count - RECEIVERS_NEEDED + 1 - 0.375) / (count + 0.25)
@@ -133,12 +140,12 @@ class Spectrograms:
 
 
 def third_highest(levels: Levels) -> Levels:
-    """The third highest along the first axis."""
+    """Return the third highest value along the first axis."""
     return common(levels, RECEIVERS_NEEDED)
 
 
 def snr_db(levels: Levels) -> float:
-    """The third best signal-to-noise ratio, from each receiver's level (R,); at least -30 dB."""
+    """Return the SNR at the third strongest receiver, at least -30 dB, from powers relative to the noise."""
     return 10 * math.log10(max(float(third_highest(levels)) - 1, 1e-3))
 
 
@@ -153,7 +160,7 @@ def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
 
 
 def _quiet_level(power: Levels) -> Levels:
-    """The level of each bin while its channel is free, or else of what is always there."""
+    """Return each bin's power while its channel is idle. A continuous signal is included in this power."""
     # The quantile of shorter blocks would lie far below the noise, which would then pass for a signal.
     rows = min(len(power), _BLOCK_ROWS)
     blocks = power[: len(power) // rows * rows].reshape(-1, rows, power.shape[1]).mean(axis=1)
@@ -166,9 +173,10 @@ def _quiet_level(power: Levels) -> Levels:
 
 
 def _floor(quiet: Levels, share: float) -> Levels:
-    """The quiet level without peaks narrower than a share of the band.
+    """Estimate the noise floor by removing peaks narrower than the fraction `share` of the band.
 
-    An opening keeps the slopes of the receiver's filter, which a sliding quantile would turn into signals.
+    A morphological opening preserves the slopes of the receiver's filter, which a sliding quantile would turn into
+    signals.
     """
     opened = ndimage.grey_opening(ndimage.median_filter(quiet, 3, mode="wrap"), int(share * len(quiet)), mode="wrap")
     above = quiet / opened  # The opening follows the troughs of the noise, and must be lifted to its mean.
@@ -176,7 +184,7 @@ def _floor(quiet: Levels, share: float) -> Levels:
 
 
 def _remove_lines(power: Levels, quiet: Levels) -> None:
-    """Level spurs, DC and bare carriers with the bins beside them. They have no timing, and would divide signals.
+    """Suppress spurs, DC and unmodulated carriers in place. They carry no timing, and would split signals.
 
     A tone in noise of power 1 gives frames whose power has a mean M and the variance 2M - 1. Modulation adds to that,
     even where the bins are too wide to show its sidebands. Medians of steps from row to row ignore fading and bursts.

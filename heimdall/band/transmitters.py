@@ -1,4 +1,4 @@
-"""What is known of each transmitter: its position as a result, its emissions, and the doubts about it."""
+"""Build the result for each transmitter found in a band: its position, emissions and warnings."""
 
 import math
 import os
@@ -25,19 +25,25 @@ from heimdall.wire.time import DateTime, later
 Kind = Literal["continuous", "intermittent", "hopping"]
 
 _CONTINUOUS: Final = 0.85
-"""Share of the recording. The rest allows for fades, and for other signals that cover it."""
+"""Fraction of the recording for which a transmitter must be active to count as continuous.
+
+The margin allows for fades, and for other signals that mask it.
+"""
 _HOPPING_CHANNELS: Final = 3
 _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
-"""A doubt applies to a transmitter if the fixes that have it make up these shares of its position or of its time."""
+"""Thresholds for passing a warning from individual fixes on to their transmitter.
+
+The affected fixes must make up `_TELLING_WEIGHT` of the position's weight, or `_TELLING_TIME` of the active time.
+"""
 _MIXED: Final = "another transmitter seems to be on at the same time and frequency, and the fix may be neither"
-"""In place of a single fix's words, which recommend the search that has just been made."""
+"""Replacement text for the `two_transmitters` warning, whose usual text recommends the search just made."""
 _FAINT_DB: Final = 6.0
 _FRAGMENT_PRODUCT: Final = 1000.0
-"""Bandwidth times duration. A faint emission below it may be a piece of another transmitter's skirts."""
+"""Time-bandwidth product below which a faint emission may be a fragment of another signal's spectral skirts."""
 
 
 class LocatedTransmitter(LocalizationResult):
-    """The merged fixes of one transmitter. `job_id`, `signal`, `arrivals` and `quality` are those of the best."""
+    """A transmitter's merged fixes. `job_id`, `signal`, `arrivals` and `quality` come from its best fix."""
 
     transmitter: str = Field(description="`t1` for the strongest, then `t2`; in a monitor, by first hearing.")
     kind: Kind = Field(description="How it uses the band over time.")
@@ -58,22 +64,22 @@ class LocatedTransmitter(LocalizationResult):
     recordings: int | None = Field(None, description="The number of recordings in which a monitor has detected it.")
 
     def span_s(self) -> tuple[float, float]:
-        """From the start of its first emission to the end of its last, in seconds of the recording."""
-        return self.emissions[0].start_s, max(one.span_s[1] for one in self.emissions)
+        """Return the start of the first emission and the end of the last, in seconds into the recording."""
+        return self.emissions[0].start_s, max(emission.span_s[1] for emission in self.emissions)
 
     def begins_s(self) -> float:
-        """The start of its first emission."""
+        """Return the start of the first emission, in seconds into the recording."""
         return self.emissions[0].start_s
 
     def parts(self) -> list[Signal]:
-        """The band and span of each emission."""
+        """Return the frequency band and time span of each emission."""
         return [
-            Signal(band_hz=one.band_hz, start_s=one.start_s, duration_s=one.duration_s, source="found")
-            for one in self.emissions
+            Signal(band_hz=emission.band_hz, start_s=emission.start_s, duration_s=emission.duration_s, source="found")
+            for emission in self.emissions
         ]
 
     def further_columns(self) -> dict[str, Cell]:
-        """What a row says of the transmitter beside its position."""
+        """Return the extra table columns that describe the transmitter's signal and activity."""
         low_hz, high_hz = self.band_hz
         return {
             "activity": self.kind,
@@ -87,7 +93,7 @@ class LocatedTransmitter(LocalizationResult):
         }
 
     def caption(self) -> str:
-        """The transmitter in a few words."""
+        """Return a one-line description of the transmitter's frequency, bandwidth, SNR and activity."""
         low_hz, high_hz = self.band_hz
         middle_hz, centre_hz = (low_hz + high_hz) / 2, self.center_frequency_hz
         where = format_frequency(round(centre_hz + middle_hz, -2)) if centre_hz else f"{middle_hz / 1e3:+.1f} kHz"
@@ -99,11 +105,11 @@ class LocatedTransmitter(LocalizationResult):
 
 
 class Transmitters(list[LocatedTransmitter]):
-    """The transmitters of a recording, the strongest first.
+    """The transmitters found in a recording, strongest first.
 
     Attributes:
-        unlocated: the number of emissions that were detected but gave no fix, by the reason or code of their error.
-        notes: what was left out of the search, in words.
+        unlocated: counts of the emissions that were detected but not located, keyed by error reason or code.
+        notes: messages that describe what the search skipped.
     """
 
     def __init__(self, found: Iterable[LocatedTransmitter], unlocated: Mapping[str, int], notes: Sequence[str]) -> None:
@@ -111,8 +117,8 @@ class Transmitters(list[LocatedTransmitter]):
         self.unlocated, self.notes = unlocated, notes
 
     def rows(self) -> list[dict[str, Cell]]:
-        """The rows that `--all --csv` writes, as records for a DataFrame."""
-        return [one.row(one.transmitter) for one in self]
+        """Return the rows that `--all --csv` writes, as records for a DataFrame."""
+        return [fix.row(fix.transmitter) for fix in self]
 
     def write_map(
         self,
@@ -121,31 +127,31 @@ class Transmitters(list[LocatedTransmitter]):
         marks: Mapping[str, tuple[float, float]] | None = None,
         capture: Capture | None = None,
     ) -> None:
-        """Write the page of `--all --map`. The arguments are those of a result's `write_map`."""
-        presenting.page_of([(one.transmitter, one) for one in self], marks or {}, capture).write(Path(path))
+        """Write the HTML report of `--all --map`. See `LocalizationResult.write_map` for the arguments."""
+        presenting.page_of([(fix.transmitter, fix) for fix in self], marks or {}, capture).write(Path(path))
 
     def _repr_html_(self) -> str:
-        return presenting.page_of([(one.transmitter, one) for one in self], {}, None).fragment()
+        return presenting.page_of([(fix.transmitter, fix) for fix in self], {}, None).fragment()
 
 
 def describe(groups: Iterable[Group], capture: Capture, *, compact: bool) -> list[LocatedTransmitter]:
-    """A transmitter for each group of sightings in a capture, the strongest first. `compact` omits GeoJSON."""
+    """Build a transmitter from each group of located emissions, strongest first. `compact` omits the GeoJSON."""
     ranked = sorted(groups, key=_snr_db, reverse=True)
     return [_transmitter(f"t{rank}", group, capture, compact=compact) for rank, group in enumerate(ranked, 1)]
 
 
 def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) -> LocatedTransmitter:
     best, box = group.best.fix(), group.best.emission
-    emissions = sorted((one.emission for one in group.sightings), key=lambda one: one.start_s)
-    active_s = sum(end - start for start, end in _joined(one.span_s for one in emissions))
-    channels = _joined(one.emission.band_hz for one in group.used)
-    hops = len(channels) >= _HOPPING_CHANNELS and 2 * active_s > sum(one.duration_s for one in emissions)
+    emissions = sorted((sighting.emission for sighting in group.sightings), key=lambda emission: emission.start_s)
+    active_s = sum(end - start for start, end in _joined(emission.span_s for emission in emissions))
+    channels = _joined(sighting.emission.band_hz for sighting in group.used)
+    hops = len(channels) >= _HOPPING_CHANNELS and 2 * active_s > sum(emission.duration_s for emission in emissions)
     flags, warnings = _doubts(group)
     date = capture.capture_time
     identity = FixIdentity(best.job_id, 0, None, date, best.model_version)
     return LocatedTransmitter.model_validate(
         dict(best)
-        | _position(group, [one.confidence for one in best.ellipses], None if compact else identity)
+        | _position(group, [ellipse.confidence for ellipse in best.ellipses], None if compact else identity)
         | {
             "capture_time": date,
             "center_frequency_hz": capture.center_frequency,
@@ -164,13 +170,13 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
             "active_s": round(active_s, 6),
             "emissions": emissions,
             "first_heard": date and later(date, emissions[0].start_s),
-            "last_heard": date and later(date, max(one.span_s[1] for one in emissions)),
+            "last_heard": date and later(date, max(emission.span_s[1] for emission in emissions)),
         }
     )
 
 
 def _position(group: Group, confidences: Sequence[float], drawn_as: FixIdentity | None) -> dict[str, Any]:
-    """The members of a result that follow from the merged estimate."""
+    """Return the result fields that describe a group's merged position and its uncertainty."""
     latitude, longitude, covariance_m2 = group.estimate
     (ee, en), (_, nn) = covariance_m2.tolist()
     axes = principal_axes(((ee, en), (en, nn)))
@@ -195,21 +201,25 @@ def _position(group: Group, confidences: Sequence[float], drawn_as: FixIdentity 
 
 
 def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
-    """Those of the best fix, of fixes that weigh in the position, and of most of the time that it was on."""
-    weights = {one: 1 / np.trace(one.estimate.covariance_m2) for one in group.used}
-    weight, duration_s = sum(weights.values()), sum(one.emission.duration_s for one in group.sightings)
+    """Return the flags and warnings that apply to a transmitter as a whole.
+
+    A flag or warning applies if the best fix has it, or if the fixes that have it account for enough of the position's
+    weight or of the active time.
+    """
+    weights = {sighting: 1 / np.trace(sighting.estimate.covariance_m2) for sighting in group.used}
+    weight, duration_s = sum(weights.values()), sum(sighting.emission.duration_s for sighting in group.sightings)
     of_weight: defaultdict[str, float] = defaultdict(float)
     of_time: defaultdict[str, float] = defaultdict(float)
     flags: dict[str, None] = {}
     warnings: dict[str, FixWarning] = {}
-    for one in group.sightings:
-        fix = one.fix()
+    for sighting in group.sightings:
+        fix = sighting.fix()
         flags |= dict.fromkeys(fix.flags)
         for warning in fix.warnings:
             warnings.setdefault(warning.code, warning)
         for doubt in {*fix.flags, *(warning.code for warning in fix.warnings)}:
-            of_weight[doubt] += 1.0 if one is group.best else weights.get(one, 0.0) / weight
-            of_time[doubt] += one.emission.duration_s / duration_s
+            of_weight[doubt] += 1.0 if sighting is group.best else weights.get(sighting, 0.0) / weight
+            of_time[doubt] += sighting.emission.duration_s / duration_s
     applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or of_time[doubt] > _TELLING_TIME}
     if "two_transmitters" in warnings:
         warnings["two_transmitters"] = FixWarning(code="two_transmitters", detail=_MIXED)
@@ -220,31 +230,33 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
 
 
 def _reworded(fix: LocalizationResult) -> Quality | None:
-    """A fix's quality, whose notes repeat its warnings."""
+    """Return a fix's quality, with the note about two transmitters reworded to suit a band search."""
     if fix.quality is None:
         return None
-    words = {one.detail: _MIXED for one in fix.warnings if one.code == "two_transmitters"}
+    words = {warning.detail: _MIXED for warning in fix.warnings if warning.code == "two_transmitters"}
     return fix.quality.model_copy(update={"notes": [words.get(note, note) for note in fix.quality.notes]})
 
 
 def _unconfirmed(group: Group) -> str | None:
-    """Why a group may be a mixture or a by-product of other transmitters; None if it is not suspect."""
-    if all(one.overshadowed for one in group.sightings):
+    """Return the reason why a group of emissions may be an artefact of other transmitters, or None."""
+    if all(sighting.overshadowed for sighting in group.sightings):
         return "it is only heard where far stronger signals leave splatter or IQ images"
-    emissions = [one.emission for one in group.used]
-    product = sum(one.duration_s * one.width_hz for one in emissions)
+    emissions = [sighting.emission for sighting in group.used]
+    product = sum(emission.duration_s * emission.width_hz for emission in emissions)
     if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:
         return f"it rests on one short emission of {emissions[0].snr_db:.0f} dB"
     return None
 
 
 def _snr_db(group: Group) -> float:
-    levels_db, durations_s = zip(*((one.emission.snr_db, one.emission.duration_s) for one in group.used), strict=True)
+    levels_db, durations_s = zip(
+        *((sighting.emission.snr_db, sighting.emission.duration_s) for sighting in group.used), strict=True
+    )
     return float(np.quantile(levels_db, 0.5, weights=durations_s, method="inverted_cdf"))
 
 
 def _joined(ranges: Iterable[tuple[float, float]]) -> list[tuple[float, float]]:
-    """The union of bands or spans, as separate ranges in ascending order."""
+    """Return the union of the intervals, as disjoint intervals in ascending order."""
     joined: list[tuple[float, float]] = []
     for low, high in sorted(ranges):
         if joined and low <= joined[-1][1]:

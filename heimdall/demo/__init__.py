@@ -6,8 +6,8 @@ from typing import Final
 from heimdall.errors import HeimdallError
 
 TORINO_MODEL: Final = Path(__file__).with_name("torino-timing.onnx")
-"""Locates by times of arrival at the sixteen receivers of the network `torino`."""
+"""Path of the demo model, which locates by times of arrival at the sixteen receivers of the network `torino`."""
 
 
 class NoServers(HeimdallError):
-    """RabbitMQ or Redis cannot be had on this machine."""
+    """RabbitMQ or Redis is not available on this machine."""

@@ -26,10 +26,10 @@ SESSIONS: Final = 6
 
 @dataclass(frozen=True)
 class Located:
-    """A scene with its answer and latency.
+    """A simulated scene, with the outcome of locating it.
 
     Attributes:
-        latency_s: from handing the job over to the answer.
+        latency_s: time from submitting the job to receiving its outcome.
     """
 
     scene: FreshScene
@@ -38,13 +38,13 @@ class Located:
 
     @property
     def result(self) -> LocalizationResult:
-        """The answer, which must not be an error."""
+        """The localisation result. Use it only if the job succeeded."""
         assert isinstance(self.answer, LocalizationResult)
         return self.answer
 
     @property
     def truth(self) -> tuple[float, float]:
-        """Latitude and longitude of the transmitter, degrees."""
+        """The true latitude and longitude of the transmitter, in degrees."""
         return self.scene.latitude_deg, self.scene.longitude_deg
 
     @property
@@ -59,7 +59,7 @@ class Located:
 
 
 def capture_of(scene: FreshScene) -> Capture:
-    """Make a scene's capture, as a client sends it."""
+    """Build the capture that a client would send for a simulated scene."""
     info, first = scene.metadata["global"], scene.metadata["captures"][0]
     return Capture(
         samples=scene.body,
@@ -77,7 +77,7 @@ async def locate_all(url: str, scenes: Sequence[FreshScene], progress: Progress)
 
     async with HeimdallClient(url) as client:
 
-        async def one(index: int, scene: FreshScene) -> Located:
+        async def locate(index: int, scene: FreshScene) -> Located:
             await asyncio.sleep(index * PACE_S)
             started = time.perf_counter()
             answer: LocalizationResult | HeimdallError
@@ -88,7 +88,7 @@ async def locate_all(url: str, scenes: Sequence[FreshScene], progress: Progress)
             progress.advance(task)
             return Located(scene, answer, time.perf_counter() - started)
 
-        return await asyncio.gather(*(one(index, scene) for index, scene in enumerate(scenes)))
+        return await asyncio.gather(*(locate(index, scene) for index, scene in enumerate(scenes)))
 
 
 def locate_here(locator: Locator, scenes: Sequence[FreshScene], progress: Progress) -> list[Located]:

@@ -1,4 +1,4 @@
-"""The demo's table, files and last line."""
+"""The demo's output: a table of fixes, result files and a summary line."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,7 +18,7 @@ _KM: Final = 1000
 
 
 def table_of(located: Sequence[Located]) -> Table:
-    """Make a table of the first answers."""
+    """Build a table of the first few fixes."""
     table = Table(
         title=f"The first {min(SHOWN, len(located))} of {len(located)} simulated scenes", title_justify="left"
     )
@@ -43,7 +43,7 @@ def _length(metres: float) -> str:
 
 
 def write_outputs(located: Sequence[Located], out: Path) -> list[Path]:
-    """Write the fixes as GeoJSON and as a map, and return the files."""
+    """Write the fixes as GeoJSON and as an HTML map, and return the paths of both files."""
     geojson, page = out / "results.geojson", out / "map.html"
     named = [(f"simulated scene {number}", item.result) for number, item in enumerate(located, 1)]
     with geojson.open("wb") as file:
@@ -55,7 +55,7 @@ def write_outputs(located: Sequence[Located], out: Path) -> list[Path]:
 
 
 def summary(located: Sequence[Located], answered: Sequence[Located]) -> str:
-    """The last line."""
+    """Return the demo's summary line, with job counts, median error, ellipse coverage and latency."""
     median_m = float(np.median([item.error_m for item in answered])) if answered else np.nan
     latencies_ms = [1000 * item.latency_s for item in answered]
     figures = {

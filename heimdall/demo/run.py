@@ -1,4 +1,4 @@
-"""The course of the demo: simulate, locate, report."""
+"""Run the demo: locate simulated scenes and report the results."""
 
 import asyncio
 import gc
@@ -21,16 +21,16 @@ from heimdall.simulation.simulator import Conditions
 
 WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
 SERVERS: Final = "heimdall.servers"
-"""Entry point of a context manager that serves a model file, and provides the broker's URL."""
+"""Entry-point group of the context manager that starts servers for a model and yields the broker's URL."""
 
 
 def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, *, local: bool) -> bool:
-    """Locate the scenes, print a table and a line of figures, and write the fixes. Returns whether each has a fix.
+    """Locate the scenes, print a report and write the fixes. Return whether every scene was located.
 
     Raises:
         HeimdallError: the model cannot be used, or a server or the worker did not start.
     """
-    locator = Locator(model)  # Also for a worker, which would wait for a better model instead of saying so.
+    locator = Locator(model)  # Validates the model now: a worker would silently wait for a usable one.
     located = None
     if not local:
         try:

@@ -1,1 +1,1 @@
-"""`heimdall doctor`: find configuration errors by making the same calls as the real work."""
+"""`heimdall doctor`: find configuration errors by making the same calls as a real client."""

@@ -1,7 +1,7 @@
-"""Check what a client needs: permissions, a worker that replies, events, stored outcomes.
+"""Check a client's setup: broker permissions, worker replies, events and stored outcomes.
 
-The test job has already expired. It is answered, stored and published as an event like any other, but causes no
-inference and no dead letter.
+The checks send a test job whose deadline has already passed. Its outcome is returned, stored and published like any
+other, but it causes no inference and no dead letter.
 """
 
 import asyncio
@@ -50,11 +50,11 @@ _SAMPLES: Final = 64
 
 
 async def examine_client(url: str, redis_url: str | None, timeout_s: float, routing_key: str = ROUTING_KEY) -> Findings:
-    """Check what a client needs.
+    """Check that a client can connect, publish jobs, and receive replies, events and stored outcomes.
 
     Args:
-        redis_url: of the workers' Redis; None = do not check stored outcomes.
-        timeout_s: for the broker and for a worker's reply, seconds.
+        redis_url: URL of the workers' Redis. If None, stored outcomes are not checked.
+        timeout_s: how long to wait for the broker and for a worker's reply.
 
     Yields:
         The result of each check.
@@ -84,13 +84,15 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float, rout
 
 
 async def examine_nodes(url: str, timeout_s: float) -> Findings:
-    """Connect to each of several nodes, since a mistake in a spare URL would only show when it is needed.
+    """Connect to each broker node if there are several, so that a wrong URL is noticed before a failover.
 
     Yields:
-        A finding for each.
+        One finding per node.
     """
-    urls = [parse_url(one) for one in split_urls(url)]
-    for node in urls if urls[1:] else ():
+    urls = [parse_url(node_url) for node_url in split_urls(url)]
+    if len(urls) <= 1:
+        return
+    for node in urls:
         what = f"node {node.host_port_subcomponent}"
         try:
             with broker_errors("no connection"):
@@ -135,7 +137,10 @@ def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, s
 
 
 def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Finding]:
-    """Compare clocks, if the worker states its own: it read that between these two times of ours, Unix seconds."""
+    """Compare the local clock with the worker's, if the worker's error reply includes its time.
+
+    The worker's time should lie between the local Unix times `sent_at` and `answered_at`.
+    """
     for detail in expired.errors or ():
         if detail.pointer == "deadline_ms" and isinstance(detail.expected, int | float):
             worker_at = detail.expected / 1000

@@ -11,10 +11,10 @@ class State(StrEnum):
 
     WELL = "well"
     NOTE = "note"
-    """It works, but the user should know something about it."""
+    """The check passed, but found something that the user should know."""
     WRONG = "wrong"
     SKIPPED = "skipped"
-    """Not checked, because it depends on something that is wrong."""
+    """The check was not run, because a check that it depends on failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +25,8 @@ class Finding:
         part: component, such as `RabbitMQ`.
         what: the thing checked, such as `queue heimdall.dead`.
         found: details in a sentence, without secrets.
-        cure: what to do about it; empty if nothing.
-        figures: its numbers, for programs.
+        cure: the suggested remedy, or an empty string.
+        figures: measured values in machine-readable form.
     """
 
     part: str
@@ -47,17 +47,17 @@ class Part:
     name: str
 
     def well(self, what: str, found: str = "") -> Finding:
-        """It works."""
+        """Return a finding for a check that passed."""
         return Finding(self.name, what, State.WELL, found)
 
     def note(self, what: str, found: str, cure: str = "") -> Finding:
-        """It works, but the user should know something about it."""
+        """Return a finding for a check that passed, but found something that the user should know."""
         return Finding(self.name, what, State.NOTE, found, cure)
 
     def wrong(self, what: str, found: str, cure: str) -> Finding:
-        """It does not work."""
+        """Return a finding for a check that failed."""
         return Finding(self.name, what, State.WRONG, found, cure)
 
     def skipped(self, what: str, found: str) -> Finding:
-        """It was not checked, for the reason in `found`."""
+        """Return a finding for a check that was skipped, with the reason in `found`."""
         return Finding(self.name, what, State.SKIPPED, found)

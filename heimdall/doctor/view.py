@@ -14,7 +14,7 @@ _WIDTH: Final = max(map(len, State))
 
 
 def line(finding: Finding) -> Text:
-    """Format a finding, with its cure on the next line."""
+    """Format a finding for the terminal, with its remedy on a second line."""
     head = Text(f"{finding.state:<{_WIDTH}}  ", style=_STYLES[finding.state])
     head.append(f"{finding.part}: {finding.what}", style="default")
     if finding.found:
@@ -31,11 +31,11 @@ def summary(findings: Sequence[Finding]) -> str:
 
 
 def document(findings: Sequence[Finding]) -> dict[str, Any]:
-    """The JSON document of `--json`."""
-    listed = [{key: value for key, value in asdict(one).items() if key != "figures"} for one in findings]
+    """Return the JSON document that `--json` prints."""
+    listed = [{key: value for key, value in asdict(finding).items() if key != "figures"} for finding in findings]
     return {"well": not any(is_wrong(finding) for finding in findings), "findings": listed}
 
 
 def is_wrong(finding: Finding) -> bool:
-    """Whether the finding is an error."""
+    """Return whether the finding is an error."""
     return finding.state is State.WRONG

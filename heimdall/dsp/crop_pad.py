@@ -17,7 +17,7 @@ _NUMPY_MODE: Final[dict[PadMode, Literal["constant", "reflect", "edge"]]] = {
 
 
 def kept(available: int, length: int, place: Place) -> slice:
-    """The elements that a crop to `length` keeps: the first ones, or those in the centre.
+    """Return the slice that crops `available` elements to `length`, keeping either the start or the centre.
 
     If the surplus is odd, the extra element is dropped at the end. Without a surplus, all are kept.
     """

@@ -1,4 +1,4 @@
-"""Windows, phasors and ranges of frequency bins, which both estimators use."""
+"""Window functions, phasors and frequency-bin helpers shared by both time-of-arrival estimators."""
 
 import math
 import operator
@@ -14,37 +14,37 @@ from heimdall.dsp.arrival.spec import ArrivalWindow, Band
 Floats = npt.NDArray[np.float64]
 
 TINY: Final = 1e-30
-"""Avoids division by zero; its reciprocal still fits into single precision."""
+"""A small value that prevents division by zero. Its reciprocal still fits into single precision."""
 TUKEY_SHARE: Final = 0.25
-"""Fraction of a recording that lies in the tapers of the window `tukey`, which the model contract defines."""
+"""Tapered fraction of the `tukey` window, as defined by the model contract."""
 _EDGE: Final = 1e-9
-"""Tolerance in bins: rounding may place a band's edge just beside the bin that lies on it."""
+"""Rounding tolerance in bins, so that a bin exactly on a band's edge counts as inside the band."""
 _QUARTER_TURN: Final = np.array([[0.0], [0.25]])
-"""Turns that give z and jz."""
+"""Phase offsets of 0° and 90°, in turns, which give a phasor z and its rotation jz."""
 _MAX_CACHED: Final = 1 << 15
 """Length of the longest window that is cached, so that the cache stays below 4 MiB."""
 
 
 def largest(values: Floats) -> float:
-    """The greatest magnitude in a short vector. For a few values, Python is faster than numpy."""
+    """Return the largest magnitude in a short vector. For a few values, Python is faster than numpy."""
     numbers: list[float] = values.tolist()
     return max(map(abs, numbers))
 
 
 def spread(values: Floats) -> float:
-    """The distance from the least to the greatest value of a short vector."""
+    """Return the maximum minus the minimum of a short vector."""
     numbers: list[float] = values.tolist()
     return max(numbers) - min(numbers)
 
 
 def centred(values: Floats) -> Floats:
-    """A short vector minus its mean."""
+    """Subtract the mean from a short vector."""
     mean: float = sum(values.tolist()) / len(values)
     return values - mean
 
 
 def chi2_about_mean(values: Floats, weight: Floats) -> float:
-    """Σ weight·(value - weighted mean)² of a short vector."""
+    """Return Σ weight·(value - weighted mean)² for a short vector."""
     numbers, weights = values.tolist(), weight.tolist()
     mean = sum(map(operator.mul, weights, numbers)) / (sum(weights) or TINY)
     rests = [number - mean for number in numbers]
@@ -52,13 +52,13 @@ def chi2_about_mean(values: Floats, weight: Floats) -> float:
 
 
 def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count: int) -> npt.NDArray[np.complex64]:
-    """e^{j2π(start + k·step)} for k = 0 … count - 1.
+    """Return the phasors e^{j2π(start + k·step)} for k = 0 … count - 1.
 
     Computed as a product of two short series, which is faster than exponentials.
 
     Args:
-        start: turns (…).
-        step: turns (…).
+        start: initial phases in turns, of any shape (…).
+        step: phase increments in turns, of the same shape.
         count: number of phasors per row.
 
     Returns:
@@ -74,15 +74,15 @@ def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count
 
 
 def phasor(turns: Floats) -> npt.NDArray[np.complex64]:
-    """e^{j2πt}. Sines in single precision take a tenth of the time of a complex exponential."""
+    """Return e^{j2π·turns}. Single-precision sine and cosine are ten times faster than a complex exponential."""
     angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
-    found = np.empty(turns.shape, np.complex64)
-    found.real, found.imag = np.cos(angle), np.sin(angle)
-    return found
+    result = np.empty(turns.shape, np.complex64)
+    result.real, result.imag = np.cos(angle), np.sin(angle)
+    return result
 
 
 def arrival_window(window: ArrivalWindow, n_samples: int) -> Floats:
-    """A taper that is symmetric about the middle of the recording, float64 (n_samples,).
+    """Return the named window function as float64, symmetric about the middle of the recording.
 
     `hann` is 0.5 - 0.5·cos(2π(n+½)/N). `tukey` is flat, with a raised cosine over an eighth of N at either end.
     """
@@ -96,7 +96,10 @@ def arrival_window(window: ArrivalWindow, n_samples: int) -> Floats:
 
 
 def tukey(n_samples: int, share: float) -> npt.NDArray[np.float32]:
-    """A flat window with raised cosines over this share of its length; 1 gives Hann. Do not write to it."""
+    """Return a Tukey window whose tapers cover the fraction `share` of its length. A share of 1 gives Hann.
+
+    The array may be cached, so do not modify it.
+    """
     return (_cached_tukey if n_samples <= _MAX_CACHED else _tukey)(n_samples, share)
 
 
@@ -110,14 +113,17 @@ _cached_tukey = lru_cache(maxsize=32)(_tukey)
 
 
 def tapered(iq: npt.NDArray[np.complex64], window: npt.NDArray[np.float32]) -> npt.NDArray[np.complex64]:
-    """Multiply by a window along the last axis, which must be contiguous. Real factors are twice as fast."""
+    """Multiply IQ by a window along the last axis, which must be contiguous.
+
+    The samples are viewed as real numbers, which is twice as fast as a complex product.
+    """
     return (iq.view(np.float32) * window.repeat(2)).view(np.complex64)
 
 
 def bins_within(
     bands: Sequence[Band], n_fft: int, sample_rate_hz: float, multiple: int = 1
 ) -> tuple[int, npt.NDArray[np.float32]]:
-    """Consecutive bins that cover the bands. Their count is rounded up to a multiple of `multiple`.
+    """Find the consecutive bins that cover the bands, rounding their count up to a multiple of `multiple`.
 
     Returns:
         The number of the first bin, and for each bin 1 if it is inside a band, else 0.
@@ -139,14 +145,14 @@ def take_bins(spectra: npt.NDArray[np.complex64], first_bin: int, bins: int) -> 
 
 
 def bin_span(band: Band, n_fft: int, spacing_hz: float) -> tuple[int, int] | None:
-    """First and last + 1 of the bin numbers within a band; None if there is none."""
+    """Return the half-open range of bin numbers within a band, or None if the band contains no bin."""
     low = max(math.ceil(band[0] / spacing_hz - _EDGE), -(n_fft // 2))
     high = min(math.floor(band[1] / spacing_hz + _EDGE), (n_fft - 1) // 2) + 1
     return (low, high) if high > low else None
 
 
 def bin_slices(low: int, high: int, n_fft: int) -> list[slice]:
-    """Slices of a DFT's output that hold the bins low … high - 1."""
+    """Return the slices of a DFT's output that hold the bins `low` to `high - 1`."""
     negative = slice(low + n_fft, min(high, 0) + n_fft)
     positive = slice(max(low, 0), high)
     return [part for part in (negative, positive) if part.stop > part.start]

@@ -1,4 +1,4 @@
-"""Times of arrival as either estimator gives them."""
+"""The result type shared by both time-of-arrival estimators."""
 
 from dataclasses import dataclass
 from typing import Self
@@ -10,15 +10,18 @@ from heimdall.dsp.arrival.bins import Floats
 
 @dataclass(frozen=True, slots=True)
 class ArrivalEstimates:
-    """Times of arrival at R receivers, each float64 (R,), or (B, R) for several jobs.
+    """Times of arrival at R receivers. Each attribute is float64 of shape (R,), or (B, R) for B jobs.
+
+    `lag_s`, `tilt_s` and `offset_hz` are relative to the mean of the receivers that detect the signal. They are 0 for
+    receivers that do not detect it.
 
     Attributes:
-        lag_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        sigma_s: standard deviation of the lag due to noise, without clock errors; `max_lag_s` if not heard.
-        tilt_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        coherence: with the reference, 0 to 1; 1 for the reference itself.
-        offset_hz: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        heard: 1 if the receiver hears the transmission, else 0.
+        lag_s: time of arrival.
+        sigma_s: standard deviation of the lag, excluding clock errors. It is `max_lag_s` without a detection.
+        tilt_s: spectral tilt, the slope of log amplitude against angular frequency. It indicates multipath.
+        coherence: coherence with the reference receiver, from 0 to 1. The reference itself has 1.
+        offset_hz: frequency offset.
+        heard: 1 if the receiver detects the signal, otherwise 0.
     """
 
     lag_s: Floats
@@ -30,21 +33,24 @@ class ArrivalEstimates:
 
     @classmethod
     def of_nobody(cls, count: int, unknown_s: float) -> Self:
-        """The estimates if no receiver hears anything."""
+        """Return the estimates for `count` receivers, none of which detects a signal."""
         lag_s, tilt_s, coherence, offset_hz, heard = (np.zeros(count) for _ in range(5))
         return cls(lag_s, np.array([unknown_s] * count, np.float64), tilt_s, coherence, offset_hz, heard)
 
     @property
     def count(self) -> int:
-        """Number of receivers that hear the transmission."""
+        """The number of receivers that detect the signal."""
         return int(np.count_nonzero(self.heard))
 
     def figures(self) -> Floats:
-        """All attributes in one array (6, …), in their order."""
+        """Stack all six attributes into one array, in declaration order."""
         return np.array([self.lag_s, self.sigma_s, self.tilt_s, self.coherence, self.offset_hz, self.heard])
 
     def from_mean(self, unknown_s: float) -> "ArrivalEstimates":
-        """Make figures with any origin relative to the mean of those that hear, and clear those of the others."""
+        """Return a copy whose lags, tilts and offsets are relative to the mean of the detecting receivers.
+
+        Receivers that do not detect the signal get zeros, and the sigma `unknown_s`.
+        """
         heard = self.heard > 0
         values = np.where(heard, np.array([self.lag_s, self.tilt_s, self.offset_hz]), 0.0)
         mean = values.sum(axis=-1, keepdims=True) / np.maximum(self.heard.sum(axis=-1, keepdims=True), 1)

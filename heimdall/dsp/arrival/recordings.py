@@ -1,4 +1,4 @@
-"""Recordings that are aligned by their stated clock errors, and read in parts of bounded size."""
+"""Align recordings in time using their known clock errors, and read them in parts of bounded size."""
 
 import math
 from dataclasses import dataclass
@@ -13,25 +13,26 @@ from heimdall.dsp.streamed import StreamedSamples
 
 Samples = npt.NDArray[np.complex64]
 Span = tuple[int, int]
-"""First and last + 1 of a range of samples or bins."""
+"""A half-open range (start, stop) of samples or bins."""
 
 PART_SAMPLES: Final = 1 << 21
-"""Samples of all receivers that are processed at once: 16 MiB, of which a few copies exist at a time."""
+"""Samples processed at a time, summed over receivers. They take 16 MiB, and a few copies exist at once."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
 class AlignedRecordings:
-    """A view of R recordings in which equal indices are equal true times, to the nearest sample.
+    """A view of several receivers' recordings, aligned in true time to the nearest sample.
 
-    `cut` and `row` are the only ways to the samples, which may be in files. Several threads may call them at once.
+    The samples may be in files, so read them only through `cut` and `row`. Both are thread-safe.
 
     Attributes:
-        iq: (R, N), streamed or complex64 with contiguous rows; never copied as a whole, and never written to.
-        skipped: samples left out at the start of each row.
-        length: samples that all rows have after that.
-        time_error_s: what remains of each clock's error (R,).
-        tuning_hz: by how much each row is shifted down as it is read; None = not at all.
-        stretch: by which share each row is compressed towards its first sample as it is read; likewise.
+        iq: samples of shape (receivers, samples), either streamed or complex64 with contiguous rows. They are never
+            modified, or copied as a whole.
+        skipped: number of samples skipped at the start of each row to align it.
+        length: number of aligned samples that all rows have.
+        time_error_s: each receiver's clock error that remains after alignment.
+        tuning_hz: optional frequency offset to remove from each row as it is read.
+        stretch: optional relative sample-clock offset to remove from each row. The first sample stays in place.
     """
 
     iq: Samples | StreamedSamples
@@ -44,7 +45,7 @@ class AlignedRecordings:
 
     @classmethod
     def aligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
-        """Align recordings with equal time stamps, where true time = time stamp - error."""
+        """Align recordings that have the same start timestamp, given that true time = timestamp - error."""
         errors_s = time_error_s.tolist()
         earliest_s, stored = min(errors_s), iq.shape[-1]
         skipped = tuple(round(min((error_s - earliest_s) * rate_hz, stored)) for error_s in errors_s)
@@ -55,15 +56,15 @@ class AlignedRecordings:
 
     @classmethod
     def unaligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
-        """Take recordings as they are, because their clocks' errors are small."""
+        """Wrap recordings without shifting them, for use when their clock errors are small."""
         return cls(iq, rate_hz, (0,) * len(iq), iq.shape[-1], time_error_s)
 
     def __len__(self) -> int:
-        """Number of receivers."""
+        """Return the number of receivers."""
         return len(self.iq)
 
     def cut(self, start: int, stop: int) -> Samples:
-        """Samples (R, stop - start) of all receivers, which may be a view."""
+        """Return the samples from `start` to `stop`, with one row per receiver. The result may be a view."""
         if self.tuning_hz is not None or self.stretch is not None:
             return np.array([self.row(row, start, stop) for row in range(len(self))])
         if isinstance(self.iq, StreamedSamples):
@@ -75,7 +76,7 @@ class AlignedRecordings:
         )
 
     def row(self, row: int, start: int, stop: int) -> Samples:
-        """Samples (stop - start,) of one receiver, which may be a view."""
+        """Return one receiver's samples from `start` to `stop`. The result may be a view."""
         start, stop = start + self.skipped[row], stop + self.skipped[row]
         if self.stretch is None or not (stretch := float(self.stretch[row])):
             samples = self._stored(row, start, stop)
@@ -103,6 +104,6 @@ class AlignedRecordings:
 
 
 def around(middle: int, length: int, span: Span) -> Span:
-    """The range of that length within a span that is closest to a sample."""
+    """Return a range of up to `length` samples within `span`, centred as closely as possible on `middle`."""
     start = max(span[0], min(middle - length // 2, span[1] - length))
     return start, min(start + length, span[1])

@@ -9,13 +9,13 @@ ArrivalWindow = Literal["hann", "tukey", "boxcar"]
 Weighting = Literal["none", "phat"]
 
 FALSE_ALARM: Final = 1e-4
-"""Default probability that noise passes for the signal. Chosen small; a tenth of it would cost only 0.5 dB."""
+"""Default probability of mistaking noise for the signal. A tenth of it would cost only 0.5 dB of sensitivity."""
 MIN_SEGMENT: Final = 32
 """Minimum length of a segment in samples; shorter ones do not resolve any band."""
 _CYCLES: Final = 0.45
-"""Rotation by the greatest frequency offset in one segment: a tenth below the half cycle at which it would alias."""
+"""Cycles per segment at the maximum frequency offset. This is 10 % below the aliasing limit of half a cycle."""
 _MIN_SPREADS: Final = 4
-"""A recording lasts this many times the greatest lag and a peak's width, so that receivers share 3/4 of it."""
+"""Minimum duration of a recording, in multiples of (maximum lag + 1/bandwidth). Receivers then share 3/4 of it."""
 MIN_BANDWIDTH_TIMES: Final = 40
 """Minimum product of bandwidth and duration. Below this, noise alone may be as coherent as a signal."""
 
@@ -27,7 +27,7 @@ class ArrivalSpec:
     Attributes:
         bands: [low, high] in hertz relative to the centre frequency, ascending. Frequencies outside are ignored.
         max_lag_s: greatest difference of arrival times to search.
-        max_offset_hz: greatest difference of the receivers' frequencies to search; 0 = no search.
+        max_offset_hz: greatest difference of the receivers' frequencies to search. 0 disables the search.
         window: taper over the whole recording.
         weighting: `phat` sets the magnitude of every bin to 1.
         false_alarm: probability, per receiver, that noise is taken for the transmission.
@@ -62,7 +62,7 @@ class ArrivalSpec:
         return max(_MIN_SPREADS * (self.max_lag_s + 1 / width), MIN_BANDWIDTH_TIMES / width)
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
-        """Why recordings with this sample rate cannot be measured, or None if they can."""
+        """Return the reason why this sample rate is unusable, or None if it is usable."""
         if refused := refuse_bands(self.bands, sample_rate_hz):
             return refused
         if self.max_offset_hz > 0:
@@ -78,7 +78,7 @@ class ArrivalSpec:
 
 
 def refuse_bands(bands: Sequence[Band], sample_rate_hz: float) -> str | None:
-    """Why a recording with this sample rate does not hold the bands, or None if it does."""
+    """Return an error message if a band extends beyond half the sample rate, otherwise None."""
     for low, high in bands:
         if low < -sample_rate_hz / 2 or high > sample_rate_hz / 2:
             return f"the band [{low:g}, {high:g}] Hz lies beyond ±{sample_rate_hz / 2:g} Hz, half the sample rate"
@@ -86,5 +86,8 @@ def refuse_bands(bands: Sequence[Band], sample_rate_hz: float) -> str | None:
 
 
 def segment_length(sample_rate_hz: float, max_offset_hz: float) -> int:
-    """Samples in which the greatest offset turns by just under half a cycle; beyond that, its sign is ambiguous."""
+    """Return the number of samples in which the maximum frequency offset rotates by just under half a cycle.
+
+    Longer segments would make the sign of the offset ambiguous.
+    """
     return int(_CYCLES * sample_rate_hz / max_offset_hz)

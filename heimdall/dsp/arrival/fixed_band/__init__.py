@@ -1,1 +1,1 @@
-"""The estimator for bands that a contract fixes. It compares each receiver with one reference; see `correlator`."""
+"""Time-of-arrival estimator for models with fixed frequency bands. See `correlator` for the method."""

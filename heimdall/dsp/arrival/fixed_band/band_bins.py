@@ -16,16 +16,16 @@ from heimdall.dsp.arrival.bins import TINY, Floats, bin_slices, bin_span, phasor
 from heimdall.dsp.arrival.spec import Band
 
 _TURNS_IN_SUM: Final = 1 / 8
-"""Rotation across one sum at the greatest lag. The loss is 1 - sinc(1/8) = 2.6 %."""
+"""Phase rotation allowed across a group of summed bins at the maximum lag. It loses 1 - sinc(1/8) = 2.6 %."""
 _STEPS: Final = 3
-"""Gauss-Newton steps from a lag of the search grid, which lies within a quarter of the main lobe of the peak."""
+"""Number of Gauss-Newton steps that refine a lag. The coarse search is within a quarter of the main lobe."""
 _MIN_SUMS: Final = 24
-"""Minimum number of sums over all bands; the phase slope over fewer would be coarse."""
+"""Minimum number of groups into which the bins are summed. Fewer would give a coarse phase slope."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
 class BandBins:
-    """DFT bins within bands, in ascending order.
+    """The K DFT bins that lie within a set of bands, and their grouping into J sums of neighbouring bins.
 
     Attributes:
         slices: slices of the DFT output, ordered by frequency. The output holds negative frequencies last.
@@ -77,17 +77,17 @@ class BandBins:
     def of_spectrum(
         self, spectrum: npt.NDArray[np.complex64], out: npt.NDArray[np.complex64] | None = None
     ) -> npt.NDArray[np.complex64]:
-        """Copy the bins (…, K) from a DFT (…, n_fft)."""
+        """Copy the selected bins out of a full DFT, along the last axis."""
         return np.concatenate([spectrum[..., part] for part in self.slices], axis=-1, out=out)
 
     def sums(self, values: npt.NDArray[Any]) -> npt.NDArray[Any]:
-        """Sum neighbouring bins: (…, K) to (…, J)."""
+        """Sum each group of neighbouring bins along the last axis."""
         if self.first.size == self.frequency_hz.size:  # Few bins: each is a sum of its own.
             return values
         return np.add.reduceat(values, self.first, axis=-1)
 
     def turn(self, values: npt.NDArray[np.complex64], lag_s: Floats, phase: Floats | None = None) -> None:
-        """Multiply by e^{j(2πfτ - φ)} in place.
+        """Rotate the phase of spectra in place, multiplying each bin by e^{j(2πfτ - φ)}.
 
         Args:
             values: complex64 (…, K).
@@ -103,7 +103,7 @@ class BandBins:
     def peak(
         self, sums: npt.NDArray[np.complex64], lag_s: Floats, step_s: float, steps: int = _STEPS
     ) -> tuple[Floats, npt.NDArray[np.complex128]]:
-        """Find the lag near a given one that maximises the magnitude of the summed cross-spectrum, and the sum there.
+        """Refine lags by maximising the magnitude of the summed cross-spectrum.
 
         Uses Gauss-Newton steps on the slope of the phase, with the phase as a free parameter.
 
@@ -125,28 +125,28 @@ class BandBins:
 
 
 def phase_slope(turned: npt.NDArray[np.complexfloating], moments: npt.NDArray[np.complex128]) -> Floats:
-    """Slope of the phase of each row (…, R), whose phases must be close to one angle.
+    """Return the slope of the phase along the last axis. The phases in each row must be nearly equal.
 
-    Values are weighted by their component at that angle.
+    Each value is weighted by its component along the row's mean phase.
 
     Args:
-        turned: complex128 (…, R, J).
-        moments: 1, u and u² of the abscissa u, (J, 3).
+        turned: phase-aligned complex values, of shape (…, receivers, points).
+        moments: 1, u and u² for the abscissa u of each point, of shape (points, 3).
     """
     zeroth, first, second = columns_of(turned @ moments)
     weight = np.maximum(np.abs(zeroth), TINY)
     direction = zeroth.conj() / weight
     aligned = first * direction
     bend = (second * direction).real - np.square(aligned.real) / weight
-    found: Floats = aligned.imag / np.maximum(bend, TINY)
-    return found
+    slope: Floats = aligned.imag / np.maximum(bend, TINY)
+    return slope
 
 
 def columns_of(moments: npt.NDArray[Any]) -> tuple[Any, Any, Any]:
-    """The three moments (…) of an array (…, 3)."""
+    """Split an array of shape (…, 3) into its zeroth, first and second moments."""
     return moments[..., 0], moments[..., 1], moments[..., 2]
 
 
 def moments_of(u: Floats) -> npt.NDArray[np.complex128]:
-    """1, u and u², (J, 3); complex, like the values they are multiplied with."""
+    """Return the matrix with columns 1, u and u². It is complex, to match the values that it multiplies."""
     return np.stack([np.ones_like(u), u, u * u], axis=-1).astype(np.complex128)

@@ -1,4 +1,4 @@
-"""Measure when each receiver hears a transmission in the bands that a contract fixes.
+"""Estimate times of arrival by cross-correlation, within the frequency bands that a model specifies.
 
 x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT of w·x_r at the bins within the bands:
 
@@ -6,7 +6,7 @@ x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT 
 |-----------|--------------------------------------------------------------------------------------------------|
 | reference | receiver with the highest signal-to-noise ratio; the next one if no other is coherent with it    |
 | offset    | see `frequency_offset`; removed from x_r, and its remainder from G'                              |
-| lag       | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = heard later      |
+| lag       | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = later arrival    |
 | sigma     | of a difference: sqrt(c·Σ(w·Im G')²)/Σ(w²·Re G'), G' = G aligned in lag and phase, w = 2π(f - f̄), |
 |           | plus the ambiguity of its peaks; of a receiver: see `reference.own_sigma`                        |
 | tilt      | Σ(w·(Re G' - a·P))/Σ(w²·Re G'), P = |X_ref|², a = ΣRe G'/ΣP: slope of ln|X_r/X_ref| over 2π·f    |
@@ -17,7 +17,7 @@ imaginary part is therefore the noise, whatever its spectrum.
 Neighbouring bins of a tapered DFT are correlated: c = N·Σwindow⁴/(Σwindow²)², which is 35/18 for Hann, 1.15 for the
 Tukey window, and 1 for a boxcar.
 
-The tilt indicates how far echoes may have moved the lag: see "Echoes" in docs/methods.md.
+The tilt indicates how far multipath may have biased the lag: see "Multipath" in docs/methods.md.
 """
 
 import math
@@ -44,29 +44,32 @@ Indices = npt.NDArray[np.intp]
 Reals = npt.NDArray[np.float32]
 
 _RIVAL: Final = 0.5
-"""Least height of a peak that is refined, relative to the highest value found: the grid may miss a peak's top."""
+"""Minimum height of a correlation peak worth refining, relative to the highest peak on the coarse grid."""
 WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
     "hann": 35 / 18,
     "tukey": (1 - TUKEY_SHARE * 93 / 128) / (1 - TUKEY_SHARE * 5 / 8) ** 2,
     "boxcar": 1.0,
 }
-"""The factor c above. A raised cosine has the mean square 3/8 and the mean fourth power 35/128."""
+"""Factor by which each window inflates variances by correlating adjacent bins (c in the module docstring).
+
+A raised cosine has a mean square of 3/8 and a mean fourth power of 35/128.
+"""
 _LAGS_PER_LOBE: Final = 2
-"""Lags searched per reciprocal bandwidth. Between two of them, the peak of an even spectrum loses 10 %."""
+"""Number of lags searched per 1/bandwidth. With a flat spectrum, a peak between two of them loses 10 %."""
 _MIN_LEFT: Final = 0.5
-"""Share of the required duration that must be left after aligning; admission has checked the whole."""
+"""Fraction of the minimum recording duration that must remain after the receivers are aligned in time."""
 _SCATTER_MARGIN: Final = 2
-"""Parts scatter by their own variance. Chosen so that only scatter beyond twice that widens the sigma."""
+"""Multiple of the expected variance above which scatter between a recording's parts increases the sigma."""
 
 
 def arrivals(
     iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats | None = None
 ) -> ArrivalEstimates:
-    """Measure times of arrival with the formulas of this module. Results are bit-identical for identical arguments.
+    """Estimate the time of arrival at each receiver. Identical arguments give bit-identical results.
 
     Args:
-        iq: complex64 (R, N); all recordings start at the same time by their receivers' clocks.
-        time_error_s: clock error of each receiver (R,): true time = time stamp - error.
+        iq: samples of shape (receivers, samples). All rows start at the same time by their receivers' clocks.
+        time_error_s: each receiver's clock error, such that true time = timestamp - error.
 
     Raises:
         ValueError: no bin lies within the bands.
@@ -78,7 +81,10 @@ def arrivals(
 def arrivals_together(
     jobs: Sequence[Spectra], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats
 ) -> list[ArrivalEstimates]:
-    """`arrivals` of B jobs of one shape, with clock errors (B, R). Faster than one by one, with the same results."""
+    """Estimate times of arrival for several jobs of the same shape, faster than calling `arrivals` for each.
+
+    The results are the same. `time_error_s` has shape (jobs, receivers).
+    """
     jobs = [iq if iq.strides[-1] == iq.itemsize else np.ascontiguousarray(iq) for iq in jobs]
     correlator = _correlator(spec, jobs[0].shape[-1], float(sample_rate_hz))
     figures, left = np.empty((6, *time_error_s.shape)), np.arange(len(jobs))
@@ -94,7 +100,10 @@ def arrivals_together(
 
 
 def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> ArrivalEstimates:
-    """Like `arrivals`; for a long recording, the weighted mean of the parts that the most receivers hear."""
+    """Estimate times of arrival, splitting a long recording into parts.
+
+    The result is the weighted mean of the parts in which the most receivers detect the signal.
+    """
     if recordings.length < _MIN_LEFT * spec.required_s * recordings.rate_hz:
         return ArrivalEstimates.of_nobody(len(recordings), spec.max_lag_s)
     spans = [(0, recordings.length)]
@@ -117,7 +126,7 @@ def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> Arriv
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Correlator:
-    """Precomputed values for recordings of one length and sample rate.
+    """Cross-correlates recordings of one length and sample rate, using precomputed tables.
 
     Attributes:
         window: taper, float32 (2N,); each value occurs twice, for real and imaginary part.
@@ -127,8 +136,8 @@ class _Correlator:
             their half-width.
         lags_s: lags to search (L,).
         to_lags: e^{j2πfτ}, complex64 (J, L).
-        threshold: minimum coherence of a receiver that hears the transmission.
-        snr: estimates how well each receiver hears it.
+        threshold: minimum coherence for a receiver to detect the signal.
+        snr: estimates each receiver's signal-to-noise ratio.
         search: search for frequency offsets, or None.
     """
 
@@ -145,7 +154,7 @@ class _Correlator:
     search: OffsetSearch | None
 
     def compare(self, jobs: Sequence[Spectra], references: Indices) -> ArrivalEstimates:
-        """Measure B recordings (R, N), each relative to one of its rows instead of relative to the mean."""
+        """Estimate each job's arrivals relative to its reference receiver, whose index is given in `references`."""
         offset_hz = self.search(jobs, references) if self.search else np.zeros((len(jobs), len(jobs[0])))
         spectra = np.empty((len(jobs), len(jobs[0]) + bool(self.search), self.bins.frequency_hz.size), np.complex64)
         for target, iq, reference, offsets_hz in zip(spectra, jobs, references, offset_hz, strict=True):
@@ -160,7 +169,10 @@ class _Correlator:
         return ArrivalEstimates(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
 
     def _transform(self, iq: Spectra, reference: int, offset_hz: Floats) -> Spectra:
-        """DFTs (R, N) of the tapered recordings without offsets; after a search, also the reference times `times`."""
+        """Window the recordings, remove their frequency offsets, and return their DFTs.
+
+        If offsets are searched, an extra last row holds the DFT of the time-weighted reference, for its group delay.
+        """
         windowed = np.empty((len(iq) + bool(self.search), iq.shape[-1]), np.complex64)
         np.multiply(iq.view(np.float32), self.window, out=windowed[: len(iq)].view(np.float32))
         if self.search:
@@ -171,7 +183,10 @@ class _Correlator:
     def _measure(
         self, cross: Spectra, reference: Spectra, delay: Reals | None
     ) -> tuple[Floats, Floats, Floats, Floats]:
-        """Compare normalised bins (B, R, K), which are overwritten, with the references' (B, 1, K).
+        """Cross-correlate each receiver's spectrum with the reference receiver's.
+
+        `cross` holds normalised spectra of shape (B jobs, R receivers, K bins), and is overwritten. `reference` has
+        shape (B, 1, K).
 
         Returns:
             Lag (B, R), covariance of the lags (B, R, R), tilt (B, R) and coherence (B, R).
@@ -200,7 +215,7 @@ class _Correlator:
     def _fine(
         self, real: Reals, imaginary: Reals, power: Reals, lag_s: Floats
     ) -> tuple[Floats, Floats, Floats, Floats]:
-        """Last correction from the phase slope over all bins. Returns the same as `_measure`."""
+        """Refine the lags from the phase slope over all bins. Return lag, lag covariance, tilt and coherence."""
         (r0, r1, r2), (i0, i1, _), (p0, p1, _) = (
             columns_of(np.vecdot(values[..., None, :], self.moments).astype(np.float64))
             for values in (real, imaginary, power)
@@ -226,7 +241,7 @@ class _Correlator:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Peaks:
-    """The highest peaks of R correlations, P in total.
+    """The P highest peaks found in a set of R cross-correlations.
 
     If a signal has two parts whose frequencies differ by D, its correlation has peaks at intervals of 1/D, which are
     almost equally high. Their heights can only be compared after each has been refined, and with enough noise, the
@@ -246,14 +261,14 @@ class _Peaks:
 
     @classmethod
     def of(cls, bins: BandBins, sums: npt.NDArray[np.complex64], found: Floats, lags_s: Floats, step_s: float) -> Self:
-        """Refine the local maxima of a search.
+        """Find the local maxima of a coarse lag search, and refine them.
 
         Args:
-            bins: what the sums are made of.
-            sums: cross-spectra, complex64 (R, J).
-            found: magnitude at the lags searched (R, L).
-            lags_s: these lags (L,).
-            step_s: limit of a refining step.
+            bins: the frequency bins that were summed.
+            sums: cross-spectra, of shape (correlations, groups of bins).
+            found: correlation magnitudes, of shape (correlations, lags).
+            lags_s: the lags that were searched.
+            step_s: maximum size of a refinement step.
         """
         local = found >= _RIVAL * found.max(axis=-1, keepdims=True)
         local[:, 1:] &= found[:, 1:] >= found[:, :-1]
@@ -268,12 +283,12 @@ class _Peaks:
         return cls(row, lag_s, power, highest)
 
     def ambiguity_s2(self, noise: Floats) -> Floats:
-        """Variance of each correlation's lag (R,) because another of its peaks may be the right one.
+        """Return the variance to add to each lag because a secondary peak may be the true one.
 
         The likelihood of a lag is exp(|sum|²/2v), where v is the variance of the sum's real part.
 
         Args:
-            noise: v of each correlation (R,).
+            noise: the variance v for each correlation.
         """
         first = self.highest[self.row]
         likelihood = np.exp((self.power - self.power[first]) / (2 * np.maximum(noise, TINY))[self.row])
@@ -306,7 +321,7 @@ def _correlator(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Co
 
 
 def _group_delay(late: Spectra, plain: Spectra) -> Reals:
-    """Group delay of each bin, from the bins of a recording times `times` and of the recording itself."""
+    """Return each bin's group delay, given the DFTs of t·x(t) in `late` and of x(t) in `plain`."""
     delay = (late * plain.conj()).real / np.maximum(np.square(np.abs(plain)), np.float32(TINY))
     limited: Reals = np.clip(delay, -0.5, 0.5)
     return limited

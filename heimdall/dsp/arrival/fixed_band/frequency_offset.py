@@ -17,12 +17,12 @@ from heimdall.dsp.arrival.fixed_band.band_bins import BandBins, columns_of, mome
 from heimdall.dsp.arrival.spec import ArrivalSpec, segment_length
 
 _PADDED: Final = 2
-"""Factor of zero padding over the segments. With their taper, a peak between two frequencies loses at most 3 %."""
+"""Zero-padding factor of the DFT across segments. A peak between two frequency bins then loses at most 3 %."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
 class OffsetSearch:
-    """Precomputed values for recordings of one length.
+    """Searches for the frequency offsets between receivers, using tables precomputed for one recording length.
 
     Attributes:
         segment: samples per segment.
@@ -45,7 +45,7 @@ class OffsetSearch:
 
     @classmethod
     def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float, lags_s: Floats) -> "OffsetSearch":
-        """Prepare for recordings of `n_samples` and the given lags."""
+        """Build the frequency-offset search for recordings of `n_samples` and the given lags."""
         segment = min(segment_length(sample_rate_hz, spec.max_offset_hz), n_samples)
         n_fft = scipy.fft.next_fast_len(segment + int(np.ceil(spec.max_lag_s * sample_rate_hz)))
         bins = BandBins.of(spec.bands, n_fft, sample_rate_hz, spec.max_lag_s)
@@ -55,23 +55,24 @@ class OffsetSearch:
         return cls(segment, count, n_fft, bins, taper, lags_s, to_lags, sample_rate_hz)
 
     def __call__(self, jobs: Sequence[npt.NDArray[np.complex64]], references: npt.NDArray[np.intp]) -> Floats:
-        """Offset of each receiver from its job's reference in hertz, float64 (B, R), from B recordings (R, N)."""
+        """Return each receiver's frequency offset from its job's reference, in hertz, with shape (jobs, receivers)."""
         padded = scipy.fft.next_fast_len(_PADDED * self.count)
         others = np.arange(len(jobs[0])) != references[:, None]
         offset_hz = np.zeros(others.shape)
         if not others.any():
             return offset_hz
         cross = [self._cross(iq, reference) for iq, reference in zip(jobs, references, strict=True)]
-        turns, lag = np.divmod([self._highest(one, padded) for one in cross], len(self.lags_s))
+        turns, lag = np.divmod([self._highest(spectra, padded) for spectra in cross], len(self.lags_s))
         turns = np.where(turns > padded / 2, turns - padded, turns) / padded
         turns = turns + self._rest(cross, turns, self.lags_s[lag])
         offset_hz[others] = turns.ravel() * self.sample_rate_hz / self.segment
         return offset_hz
 
     def _cross(self, iq: npt.NDArray[np.complex64], reference: int) -> npt.NDArray[np.complex64]:
-        """Sums of each segment's cross-spectrum of the other receivers with the reference (R - 1, count, J).
+        """Return the cross-spectrum of every other receiver with the reference, for each time segment.
 
-        The taper weights whole segments. Within a segment, it would shift the time that its phase belongs to.
+        The shape is (receivers - 1, segments, groups of bins). The taper is constant within a segment, because a
+        varying one would shift the time that the segment's phase refers to.
         """
         segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
         inside = self.bins.of_spectrum(scipy.fft.fft(segments, self.n_fft, axis=-1))
@@ -82,23 +83,25 @@ class OffsetSearch:
         return self.bins.sums(cross)
 
     def _highest(self, cross: npt.NDArray[np.complex64], padded: int) -> npt.NDArray[np.intp]:
-        """Index of each receiver's highest peak in the flattened array of rotations by lags."""
+        """Return the flat index of each receiver's highest peak in the grid of frequency offsets by lags."""
         by_lag = (cross.reshape(-1, cross.shape[-1]) @ self.to_lags).reshape(len(cross), self.count, -1)
         found: npt.NDArray[np.intp] = np.abs(scipy.fft.fft(by_lag, padded, axis=1)).reshape(len(cross), -1).argmax(-1)
         return found
 
     def _rest(self, cross: Sequence[npt.NDArray[np.complex64]], turns: Floats, lag_s: Floats) -> Floats:
-        """Remaining rotation per segment after the search (B, R - 1), in turns.
+        """Return the frequency offset that remains after the coarse search, in cycles per segment.
 
         The lag is refined first: with a wrong lag, the phase of a segment's sum depends on where in the bands the
         signal is.
         """
         number: Floats = np.arange(self.count, dtype=np.float64) - (self.count - 1) / 2
         still = phasor(turns[..., None] * -number)
-        by_bin = np.array([turn[:, None] @ one for turn, one in zip(still, cross, strict=True)])
+        by_bin = np.array([turn[:, None] @ spectra for turn, spectra in zip(still, cross, strict=True)])
         lag_s, _ = self.bins.peak(by_bin[..., 0, :], lag_s, self.lags_s[1] - self.lags_s[0])
         early = phasor(self.bins.sum_frequency_hz * lag_s[..., None])
-        summed = np.array([one @ turn[..., None] for one, turn in zip(cross, early, strict=True)])[..., 0] * still
+        summed = (
+            np.array([spectra @ turn[..., None] for spectra, turn in zip(cross, early, strict=True)])[..., 0] * still
+        )
         return phase_slope(summed.astype(np.complex128), moments_of(number)) / (2 * np.pi)
 
     def align(self, iq: npt.NDArray[np.complex64], offset_hz: Floats) -> None:

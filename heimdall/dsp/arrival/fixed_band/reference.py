@@ -1,4 +1,4 @@
-"""Choose the reference receiver that the others are compared with, and separate its noise from theirs."""
+"""Choose the reference receiver for cross-correlation, and divide the lag variances among the receivers."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -12,13 +12,13 @@ from heimdall.dsp.arrival.fixed_band.band_bins import BandBins
 from heimdall.dsp.arrival.spec import MIN_BANDWIDTH_TIMES, ArrivalSpec
 
 _MIN_SAMPLES: Final = 512
-"""Chosen so that the noise floor is a quantile of some hundred bins, at little cost beside the whole recording."""
+"""Minimum number of samples for estimating the SNR. It gives enough bins for a noise floor, at little cost."""
 _FLOOR_QUANTILE: Final = 0.15
-"""Chosen so that the floor is still noise if signals fill 85 % of the spectrum."""
+"""Quantile of the bin powers used as the noise floor. It is valid while signals fill up to 85 % of the bins."""
 REFERENCES: Final = 3
 """Maximum number of receivers to try as the reference; each try costs as much as the first."""
 _MIN_SHARE: Final = 0.04
-"""Least share of a difference's variance for either receiver; a thousand bins do not resolve less."""
+"""Smallest fraction of a pair's lag variance to assign to either receiver. 1,000 bins cannot resolve less."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -37,7 +37,7 @@ class SignalToNoise:
 
     @classmethod
     def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> "SignalToNoise":
-        """Prepare for recordings of `n_samples`."""
+        """Build the SNR estimator for recordings of `n_samples`."""
         resolving = int(np.ceil(MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
         size = min(scipy.fft.next_fast_len(max(_MIN_SAMPLES, resolving)), n_samples)
         first = (n_samples - size) // 2
@@ -45,14 +45,14 @@ class SignalToNoise:
         return cls(slice(first, first + size), arrival_window("hann", size).astype(np.float32), bins)
 
     def clearest(self, parts: npt.NDArray[np.complex64]) -> npt.NDArray[np.intp]:
-        """Receivers (…, 3) to try as the reference, the clearest first; of equal ones, the first.
+        """Return the indices of the three receivers with the highest SNR, best first. Ties keep their order.
 
-        A receiver whose filter empties the bins of its noise floor seems clear even if it hears nothing.
+        A receiver without any signal can rank high, if its filter suppresses the bins used for the noise floor.
         """
         return np.argsort(-self(parts), kind="stable")[..., :REFERENCES]
 
     def __call__(self, parts: npt.NDArray[np.complex64]) -> Floats:
-        """Power within the bands relative to the noise floor, up to a common factor, (…, R), from each `part`.
+        """Return each receiver's in-band power relative to its noise floor, up to a common factor.
 
         The noise floor is the 15th percentile of the power of all bins.
         """
@@ -67,16 +67,16 @@ class SignalToNoise:
 def own_sigma(
     covariance_s2: Floats, heard: npt.NDArray[np.bool_], reference: npt.ArrayLike, unknown_s: float
 ) -> Floats:
-    """Each receiver's own sigma (…, R), from the covariance of the lags relative to the reference.
+    """Derive each receiver's timing sigma from the covariance of the lags relative to the reference.
 
-    The reference's noise is in all lags, and the others' noise only in their own. So the variance of the reference is
-    the covariance of two lags, and what remains of a lag's variance is its receiver's.
+    The reference's noise appears in every lag, whereas another receiver's noise appears only in its own. The covariance
+    of two lags is therefore the reference's variance, and the rest of a lag's variance is its receiver's.
 
     Args:
-        covariance_s2: covariance of the lags relative to the reference (…, R, R).
-        heard: which receivers hear the transmission (…, R); the sigmas of the others mean nothing.
-        reference: index of the reference (…).
-        unknown_s: the reference's sigma if no other receiver hears the transmission, and the greatest of all.
+        covariance_s2: covariance of the lags, of shape (…, receivers, receivers).
+        heard: which receivers detect the signal. The sigma of any other receiver is meaningless.
+        reference: index of the reference receiver, of shape (…).
+        unknown_s: upper limit of the sigmas, and their value if only the reference detects the signal.
     """
     is_reference = np.arange(heard.shape[-1]) == np.asarray(reference)[..., None]
     pair_variance_s2 = covariance_s2.diagonal(axis1=-2, axis2=-1)
@@ -89,7 +89,10 @@ def own_sigma(
 
 
 def _shared(covariance: Floats, weight: Floats, least: Floats) -> Floats:
-    """Mean covariance (…, 1) of two different lags, weighted by both; of a single lag, half its variance."""
+    """Estimate the reference receiver's variance as the weighted mean covariance between different lags.
+
+    If there is only one lag, half of its variance is returned.
+    """
     weights = weight[..., None] * weight[..., None, :] * (1 - np.eye(weight.shape[-1]))
-    total, weighted = (one.reshape(*least.shape, -1).sum(axis=-1) for one in (weights, weights * covariance))
+    total, weighted = (matrix.reshape(*least.shape, -1).sum(axis=-1) for matrix in (weights, weights * covariance))
     return np.where(total > 0, weighted / np.maximum(total, TINY), least / 2)

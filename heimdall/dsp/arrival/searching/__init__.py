@@ -1,1 +1,1 @@
-"""The estimator that finds the signal itself. It compares every pair of receivers; see `search`."""
+"""Time-of-arrival estimator that finds the signal's band and time span itself. See `search` for an outline."""

@@ -23,37 +23,46 @@ from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.kernels import kernel
 
 _TAPER: Final = 0.5
-"""Share of a piece in its tapers. Chosen so that a line leaks little and most samples count fully."""
+"""Tapered fraction of the Tukey window. It limits leakage from tones while giving most samples full weight."""
 _ROUNDING: Final = 3e-7
-"""Bins this far below the greatest possible hold rounding errors, which are equal for equal recordings."""
+"""Magnitude, relative to the largest possible, below which a bin holds only rounding error and is ignored.
+
+Identical recordings have identical rounding errors, which would correlate.
+"""
 _LEAKAGE: Final = 5e-5
-"""Bins this far below a line may hold its leakage, which has the shape of the window at every receiver."""
+"""Magnitude, relative to the strongest bin, below which a bin is ignored as possible spectral leakage.
+
+Leakage has the same shape at every receiver, so it would correlate.
+"""
 _CYCLES: Final = 0.4
-"""Rotation by the greatest offset in one segment. It aliases at 0.5, and its peak loses 1 - sinc(0.4) = 24 %."""
+"""Cycles per segment at the maximum frequency offset. Aliasing starts at 0.5, and 0.4 lowers the peak by 24 %."""
 _MIN_SEGMENTS: Final = 4
-"""With fewer, the DFT over the segments would be too coarse to interpolate an offset."""
+"""Minimum number of time segments. With fewer, the DFT across them is too coarse to interpolate an offset."""
 _MAIN_LOBE: Final = 0.5
-"""Height relative to a peak down to which the lags around it belong to it."""
+"""Height, relative to a correlation peak, that defines the extent of its main lobe."""
 _RIVAL: Final = 0.7
-"""Height relative to the peak from which another lag may be right. The grid and the segments may cost it 30 %."""
+"""Height, relative to the main peak, above which a secondary correlation peak may be the true one.
+
+The coarse grid and the segmentation can lower a peak by 30 %.
+"""
 _RIVAL_SIGMAS: Final = 3
-"""A lower peak is a rival too if noise of this many sigmas would close the gap,"""
+"""A secondary correlation peak may be the true one if it is within this many noise sigmas of the main peak."""
 _FAINT_BY_CHANCE: Final = 0.3
-"""but not if noise alone would make more than this many such peaks,"""
+"""Expected number of noise peaks that may pass the threshold for weak secondary correlation peaks."""
 _FAINT_RIVALS: Final = 3
-"""and only at so many lags, as a weak signal that repeats has them."""
+"""Number of lags with weak secondary peaks that make a delay ambiguous, as for a weak periodic signal."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
 class Detection:
-    """The highest peak of each receiver's ambiguity function with a reference; arrays are (R,).
+    """The highest peak of each receiver's cross-ambiguity function with a reference receiver.
 
     Attributes:
-        lag_s: positive = heard later than by the reference.
-        ambiguity_s2: variance of the lag because other peaks are nearly as high.
-        coherence: of the whitened recordings, 0 to 1.
-        heard: whether chance cannot explain the peak. The reference hears if another receiver does.
-        bins: number of independent values behind a peak.
+        lag_s: each receiver's delay, which is positive if the signal arrives later than at the reference.
+        ambiguity_s2: variance of each lag due to secondary peaks that are nearly as high.
+        coherence: coherence of each whitened recording with the reference, from 0 to 1.
+        heard: whether each receiver detects the signal. The reference does if any other receiver does.
+        bins: number of independent values that were correlated.
     """
 
     reference: int
@@ -66,16 +75,19 @@ class Detection:
 
     @property
     def count(self) -> int:
-        """Number of receivers that hear the signal."""
+        """The number of receivers that detect the signal."""
         return int(np.count_nonzero(self.heard))
 
     @property
     def clear(self) -> int:
-        """Number of receivers that hear the signal at only one lag."""
+        """The number of receivers that detect the signal with an unambiguous lag."""
         return int(np.count_nonzero(self.heard & (self.ambiguity_s2 == 0)))
 
     def with_rows(self, rows: list[int], other: "Detection") -> "Detection":
-        """Replace some receivers' figures by those of another detection, which has the reference first, then these."""
+        """Return a copy in which the receivers `rows` take their results from another detection.
+
+        `other` must hold the reference first, followed by those receivers.
+        """
         changed = {
             name: getattr(self, name).copy() for name in ("lag_s", "offset_hz", "ambiguity_s2", "coherence", "heard")
         }
@@ -84,23 +96,23 @@ class Detection:
         return replace(self, bins=other.bins, **changed)
 
     def moved(self, rows: list[int], lag_s: Floats, offset_hz: Floats) -> "Detection":
-        """The same with better lags and offsets of some receivers."""
+        """Return a copy with new lags and frequency offsets for the receivers `rows`."""
         lags_s, offsets_hz = self.lag_s.copy(), self.offset_hz.copy()
         lags_s[rows], offsets_hz[rows] = lag_s, offset_hz
         return replace(self, lag_s=lags_s, offset_hz=offsets_hz)
 
 
 class Ambiguity:
-    """Prepares a piece of the recordings for comparison with any of them.
+    """Computes cross-ambiguity functions for a section of the recordings, with any receiver as the reference.
 
     Args:
-        iq: complex64 (R, N).
-        bands: what lies outside is ignored.
-        max_offset_hz: greatest frequency offset to search.
-        max_cells: limit of `cells`, beyond which only the middle of the piece is used.
+        iq: samples of shape (receivers, samples).
+        bands: the frequency bands to use.
+        max_offset_hz: largest frequency offset to search.
+        max_cells: upper limit for `cells`. If it would be exceeded, only the middle of the section is used.
 
     Attributes:
-        cells: points of all segments' DFTs, to which the time of a test is proportional.
+        cells: total number of DFT points, to which the run time of `detect` is proportional.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -126,7 +138,7 @@ class Ambiguity:
         self.cells = count * self._segments * self._n_fft
 
     def detect(self, reference: int, false_alarm: float) -> Detection:
-        """Compare all recordings with one; noise counts as heard with at most this probability per receiver."""
+        """Correlate every recording with the reference, with the given false-alarm probability per receiver."""
         offsets = scipy.fft.next_fast_len(2 * self._segments) if self._segments > 1 else 1
         peaks = ambiguity_peaks(
             self._baseband, self._filled, reference, self._reach, self._segment, self._segments, self._n_fft, offsets
@@ -142,7 +154,7 @@ class Ambiguity:
 
 
 class Baseband(NamedTuple):
-    """A band of R recordings at a lower sample rate, and the share of its bins that each has kept (R,)."""
+    """Whitened, decimated recordings of one band. `filled` is each recording's fraction of non-zero bins."""
 
     samples: Samples
     filled: Floats
@@ -152,7 +164,7 @@ class Baseband(NamedTuple):
 def whitened_baseband(
     iq: Samples, window: npt.NDArray[np.float32], first_bin: int, inside: npt.NDArray[np.float32], size: int
 ) -> Baseband:
-    """Cut a band out of recordings (R, N), set its bins to magnitude 1, and transform it back into `size` samples.
+    """Extract a band from each recording, whiten it, and transform it back into `size` samples.
 
     `first_bin` and `inside` describe the band, as `bins_within` returns them.
     """
@@ -167,14 +179,14 @@ def whitened_baseband(
 
 
 class Peaks(NamedTuple):
-    """The highest peak of each receiver's ambiguity function; arrays are (R,).
+    """The highest peak of each receiver's cross-ambiguity function. Arrays have one element per receiver.
 
     Attributes:
-        lag: its lag, in samples.
-        cycles: its frequency offset, in cycles per segment.
-        score: its squared height over what chance gives on average.
-        coherence: its height over the greatest that is possible.
-        lag_variance: the variance of the lag because other peaks are nearly as high.
+        lag: the peak's lag, in samples.
+        cycles: the peak's frequency offset, in cycles per segment.
+        score: the squared height, relative to its mean for noise alone.
+        coherence: the height, relative to the largest possible.
+        lag_variance: variance of the lag due to secondary peaks that are nearly as high.
     """
 
     lag: Floats
@@ -188,7 +200,7 @@ class Peaks(NamedTuple):
 def ambiguity_peaks(  # noqa: PLR0913, PLR0917
     baseband: Samples, filled: Floats, reference: int, reach: int, segment: int, segments: int, n_fft: int, offsets: int
 ) -> Peaks:
-    """Search the middle of a `Baseband` for each receiver's lag and frequency offset against the reference.
+    """Find each receiver's lag and frequency offset relative to the reference, using the central samples.
 
     Args:
         reach: the greatest lag, in samples.
@@ -228,7 +240,11 @@ def ambiguity_peaks(  # noqa: PLR0913, PLR0917
 
 
 def _surface(segments: Samples, reference: Samples, offsets: int, lags: int) -> npt.NDArray[np.float32]:
-    """|A|·n_fft at every half lag (R, offsets, lags), from segments (R, S, length) and the reference's (S, n_fft)."""
+    """Return the magnitude of the cross-ambiguity function, scaled by `n_fft`, at half-sample lags.
+
+    `segments` has shape (receivers, segments, length), and `reference` has shape (segments, n_fft). The result has
+    shape (receivers, offsets, lags).
+    """
     n_fft = reference.shape[-1]
     products = scipy.fft.fft(segments, n_fft)
     products *= scipy.fft.fft(reference, overwrite_x=True).conj()
@@ -240,13 +256,15 @@ def _surface(segments: Samples, reference: Samples, offsets: int, lags: int) -> 
 
 
 def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], least: Floats) -> Floats:
-    """Mean squared distance (R,) from each peak to the lags that may be right, in steps; 0 if it has no rival.
+    """Return each receiver's lag variance due to secondary peaks, in squared grid steps.
+
+    This is the mean squared distance from the main peak to all plausible lags, or 0 if there is no secondary peak.
 
     Args:
-        profile: greatest height of each lag at any offset, relative to the peak (R, L).
-        own: its height at the offset of the peak (R, L).
-        column: the lag of the peak (R,).
-        least: least height of a rival (R, 1).
+        profile: maximum over frequency offsets at each lag, relative to the main peak. Shape (receivers, lags).
+        own: relative height at each lag, taken at the main peak's frequency offset.
+        column: lag index of each receiver's main peak.
+        least: minimum relative height of a secondary peak. Shape (receivers, 1).
     """
     lobe = own > _MAIN_LOBE
     dips = (~lobe).cumsum(axis=-1)
@@ -256,12 +274,12 @@ def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], 
     count = rivals.sum(axis=-1)
     real = (count >= _FAINT_RIVALS) | ((profile * rivals).max(axis=-1) > _RIVAL)
     squares = np.square(np.arange(profile.shape[-1]) - column[:, None])
-    found: Floats = real * (squares * rivals).sum(axis=-1) / (count + 1)
-    return found
+    variance: Floats = real * (squares * rivals).sum(axis=-1) / (count + 1)
+    return variance
 
 
 def vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:
-    """Distance of a parabola's vertex from the highest of three values, in steps."""
+    """Return a peak's sub-sample offset, by fitting a parabola through the peak and its two neighbours."""
     before, after = neighbours
-    found: Floats = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)
-    return found
+    shift: Floats = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)
+    return shift

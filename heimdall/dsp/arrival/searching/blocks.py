@@ -16,32 +16,38 @@ from heimdall.dsp.kernels import kernel
 from heimdall.dsp.spectra import frames
 
 _BLOCK_BINS: Final = 256
-"""Bins of a block within the band, unless the signal is weak: 16 for each of 16 groups."""
+"""Target number of in-band bins per block: 16 groups of 16. Weak signals get longer blocks."""
 _BLOCK_SCORE: Final = 40.0
-"""Signal-to-noise ratio that the sum over a block needs, so that its phase is known to 0.11 rad."""
+"""Integrated SNR that a block needs for its phase to be accurate to 0.11 rad."""
 _TAPER: Final = 0.5
-"""Share of a block in its tapers. Chosen so that a line leaks into few bins."""
+"""Tapered fraction of a block's Tukey window, chosen so that a tone leaks into few bins."""
 _HOP: Final = 1 - _TAPER / 2
-"""Blocks overlap by one taper, so that their windows add up to 1."""
+"""Hop size as a fraction of the block length. Blocks overlap by one taper, so their windows add up to 1."""
 _HOP_SLACK: Final = 0.1
-"""Share of a hop that does not get a block of its own; the other blocks move apart instead."""
+"""Largest remainder, as a fraction of the hop size, that is covered by spreading blocks instead of adding one."""
 MANY_BLOCKS: Final = 4
-"""Fewer blocks must fit their span closely, so their length may have the slower factors 7 and 11."""
+"""Number of blocks that counts as many.
+
+Fewer blocks must fit their time span closely, so their FFT length may include the slower factors 7 and 11.
+"""
 _GROUPS: Final = (3, 16)
-"""Least and greatest number of groups. Three test a line; more than 16 cost time and show little more."""
+"""Minimum and maximum number of frequency groups. Three can test a straight-line fit, and over 16 add little."""
 _GROUP_BINS: Final = 14
-"""Least number of a block's bins in a group, so that a line of up to five bins does not move their median."""
+"""Minimum number of bins per frequency group, so that a tone up to five bins wide does not move the median."""
 _GROUP_SCORE: Final = 15.0
-"""Signal-to-noise ratio that the sum over a group needs, so that its phase error is small and nearly normal."""
+"""Integrated SNR that a frequency group needs for its phase error to be small and nearly Gaussian."""
 CACHED_SAMPLES: Final = 1 << 17
-"""Samples that are transformed at once: 1 MiB, which stays in the processor's cache."""
+"""Number of samples transformed at a time. They take 1 MiB, which fits into the CPU cache."""
 _LANES: Final = 4
-"""DFTs that scipy computes together in one vector register."""
+"""Number of DFTs that scipy computes together in one SIMD register."""
 
 
 @dataclass(frozen=True, slots=True)
 class Blocks:
-    """How a span is cut: `count` blocks of `size` samples, `hop` apart, whose bins form so many `groups`."""
+    """The layout of a short-time Fourier transform: `count` blocks of `size` samples, `hop` samples apart.
+
+    The bins of each block are divided into `groups` frequency groups.
+    """
 
     count: int
     size: int
@@ -50,7 +56,7 @@ class Blocks:
 
     @classmethod
     def of(cls, length: int, bandwidth: float, weakest: float, coherent_bins: int) -> "Blocks":
-        """Choose longer blocks and fewer groups for a weak signal.
+        """Choose the block layout for a signal. A weak signal gets longer blocks and fewer frequency groups.
 
         Args:
             length: samples in the span.
@@ -69,18 +75,18 @@ class Blocks:
 
     @property
     def independent(self) -> float:
-        """Number of independent values in each bin."""
+        """The number of independent values per frequency bin, allowing for the overlap between blocks."""
         return self.hop * (self.count - 1) / self.size + _HOP
 
     @property
     def window(self) -> npt.NDArray[np.float32]:
-        """The taper of a block."""
+        """The window function that is applied to each block."""
         return tukey(self.size, _TAPER)
 
     def transform(
         self, recordings: AlignedRecordings, starts: list[tuple[int, int]], windows: Samples, bins: range
     ) -> Samples:
-        """The spectra (H, blocks, groups, bins per group) of H recordings.
+        """Return the short-time spectra of H recordings, with shape (H, blocks, groups, bins per group).
 
         Args:
             starts: the row of each recording, and the sample at which its first block begins.
@@ -108,13 +114,16 @@ class Blocks:
 
 @kernel
 def mixing_windows(window: npt.NDArray[np.float32], turns_per_sample: Floats) -> Samples:
-    """A window (H, N) for each receiver that also shifts its frequency, by `turns_per_sample` (H,)."""
+    """Return one complex window per receiver, which also shifts the frequency by its `turns_per_sample`."""
     return phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
 
 
 @kernel
 def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: int, bins: int) -> Samples:
-    """Consecutive bins (H, blocks, bins) of the short-time spectra of H recordings, each with its own window."""
+    """Return a range of bins from each receiver's short-time spectra, with shape (receivers, blocks, bins).
+
+    Each receiver has its own window.
+    """
     size = windows.shape[1]
     blocks = np.empty((len(iq), (len(iq[0]) - size) // hop + 1, size), np.complex64)
     for samples, window, out in zip(iq, windows, blocks, strict=True):

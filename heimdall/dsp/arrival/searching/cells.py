@@ -19,29 +19,29 @@ Indices = npt.NDArray[np.intp]
 Complexes = npt.NDArray[np.complex128]
 
 MAX_SNR: Final = 1e5
-"""Of a group; single precision does not resolve more."""
+"""Largest SNR that a frequency group can have. Single precision cannot resolve more."""
 _LINE: Final = 12.0
-"""A bin with this multiple of its group's median power is a line. Noise reaches it in 1 of 2¹² bins of one block."""
+"""Power, relative to its group's median, above which a bin is a tone. Noise reaches it in 1 of 2¹² bins."""
 _STEADY_LINE: Final = 0.4
-"""A line that is on for less than this share of the time is a hop. Chosen at half of what noise seems to be, π/4."""
+"""Duty cycle below which a tone counts as a frequency hop. It is half the apparent duty cycle of noise, π/4."""
 _EVEN: Final = 2.0
-"""Mean square of the powers of an even spectrum's bins in a single block, over their squared mean."""
+"""The ratio E[P²]/E[P]² for the bin powers P of a flat, noise-like spectrum in a single block."""
 _PRESENT: Final = 0.25
-"""A block holds the signal if its squared coherence is at least this share of the best block's."""
+"""Minimum squared coherence of a block that contains the signal, as a fraction of the best block's."""
 _CRASH: Final = 2
-"""A block with more than this many times the usual incoherent power is weighted down in proportion."""
+"""Multiple of the median incoherent power above which a block is downweighted, as for impulsive noise."""
 _LOUD: Final = 0.5
-"""A block's coherence is watched for a change if it has this share of the signal's mean power; a pause has less."""
+"""Fraction of the mean power below which a block is a pause, and is ignored when testing for coherence changes."""
 
 
 class Groups(NamedTuple):
-    """What `normalise_groups` has done and found.
+    """The scale factors that `normalise_groups` applied, and its statistics for each frequency group.
 
     Attributes:
-        factors: what the bins of every block were multiplied by (H, J, bins).
-        power: the power of each group before that (H, J).
-        effective_bins: the number of bins that count in each group (J,).
-        centroid: the centre of the reference's power in each group (J,), in band widths from the middle.
+        factors: the factor applied to each bin of every block, of shape (receivers, groups, bins).
+        power: the power before normalisation, of shape (receivers, groups).
+        effective_bins: the effective number of bins in each group.
+        centroid: the reference's spectral centroid in each group, in bandwidths from the centre of the band.
     """
 
     factors: Samples
@@ -52,7 +52,7 @@ class Groups(NamedTuple):
 
 @kernel
 def normalise_groups(spectra: Samples, inside: Reals, first_bin: int, turns_per_bin: Floats) -> Groups:
-    """Change spectra in place: clear steady lines, remove a delay, and scale each group to the power 1.
+    """Normalise spectra in place: zero constant tones, remove delays, and scale each group to unit power.
 
     Args:
         inside: 1 for each bin within the bands, and 0 for each bin to clear (J · bins,).
@@ -71,9 +71,11 @@ def normalise_groups(spectra: Samples, inside: Reals, first_bin: int, turns_per_
 
 
 def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[Reals, Reals]:
-    """Power (H, J, size) of spectra (H, blocks, K) at the bins to keep; and 1 for these bins (J, size), else 0.
+    """Return the power spectra with unwanted bins zeroed, and a mask of the bins that were kept.
 
-    They are `inside` the bands (K,), and not at a line in any of the spectra, unless it comes and goes in all.
+    A bin is kept if it is `inside` the bands and no receiver has a constant tone in or next to it. `spectra` has shape
+    (receivers, blocks, bins). The power has shape (receivers, groups, bins per group), and the mask has the last two of
+    these axes.
     """
     parts = spectra.view(np.float32)
     squares = np.einsum("rbk,rbk->rk", parts, parts)
@@ -93,18 +95,20 @@ def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[
 
 
 def _effective_bins(power: Reals, total: Reals, kept: Reals) -> Floats:
-    """Number of bins that count in each group (J,): at the edge of a filter, signal and noise are in only a few."""
+    """Return the effective number of bins in each group. At a filter's edge, only a few bins carry power."""
     share = (power / total[:, :, None]).mean(axis=0, dtype=np.float64)
-    found: Floats = np.minimum(kept.sum(axis=-1), _EVEN / (np.vecdot(share, share) + TINY))
-    return found
+    effective: Floats = np.minimum(kept.sum(axis=-1), _EVEN / (np.vecdot(share, share) + TINY))
+    return effective
 
 
 class Cells(NamedTuple):
-    """Each receiver's cross-spectrum with the reference. Of the B blocks, P hold the signal.
+    """The weighted cross-spectra of H receivers with the reference, in B time blocks and J frequency groups.
+
+    P of the blocks contain the signal. A cell is one group in one block.
 
     Attributes:
         coherence: each block's squared coherence with the reference (H, B).
-        loud: 1 for the blocks that are no pause, else 0 (H, B).
+        loud: 1 for the blocks that are not pauses, otherwise 0 (H, B).
         mean_weight: the mean of the blocks' weights, from 0 to 1.
         sweep: how much the reference looks like a chirp, from 0 to 1.
         number: the blocks that hold the signal (P,).
@@ -125,7 +129,7 @@ class Cells(NamedTuple):
 
 @kernel
 def weighted_cells(spectra: Samples, values: Floats, turns_per_hop: Floats) -> Cells:
-    """Compare normalised spectra with the reference, and weight each cell by its coherence and its block's noise.
+    """Compute cross-spectra with the reference, weighted by each group's coherence and each block's noise.
 
     Args:
         values: the number of independent values in each group (J,).
@@ -159,11 +163,11 @@ def weighted_cells(spectra: Samples, values: Floats, turns_per_hop: Floats) -> C
 
 
 def _block_weights(coherence: Reals, power: Reals) -> Reals:
-    """Weight of each block: none without the signal, and little if a crash of noise or another signal is in it.
+    """Return a weight for each block: 0 if it lacks the signal, and low if it has a burst of interference.
 
     Args:
-        coherence: squared coherence of the others with the reference (H - 1, blocks).
-        power: their power (H - 1, blocks).
+        coherence: each other receiver's squared coherence with the reference, of shape (receivers - 1, blocks).
+        power: the power of those receivers, of the same shape.
     """
     total = coherence.sum(axis=0)
     present = total >= _PRESENT * total.max()
@@ -174,18 +178,22 @@ def _block_weights(coherence: Reals, power: Reals) -> Reals:
 
 
 def _sweep(spectra: Samples) -> float:
-    """Rms of sin(2π·t) over the groups of spectra (B, J, bins), where t is the time of a group's power in a block."""
+    """Measure how much a signal resembles a chirp, given spectra of shape (blocks, groups, bins).
+
+    The result is the RMS of sin(2π·t) over the groups, where t is the time within a block at which a group has power.
+    """
     # The phase from one bin to the next is the time at which their power comes.
     sines = np.vecdot(spectra[..., :-1], spectra[..., 1:]).imag.sum(axis=0)
     return math.sqrt(sines @ sines / len(sines))
 
 
 def cell_centroids(spectra: Samples, timed: Samples) -> Floats:
-    """The frequency and the time at which each cell of one receiver has its power (2, B, J).
+    """Return the power centroid of each cell in frequency and in time, with shape (2, blocks, groups).
 
     Args:
-        spectra: the receiver's spectra (B, J, bins). Frequencies count in band widths from their middle.
-        timed: the same spectra, with a window that is multiplied by the time.
+        spectra: one receiver's spectra, of shape (blocks, groups, bins). Frequencies are measured in bandwidths from
+            the centre of the band.
+        timed: the same spectra, computed with a time-weighted window.
     """
     place = np.arange(spectra[0].size, dtype=np.float32).reshape(spectra.shape[1:]) / spectra[0].size - 0.5
     moments: Floats = np.vecdot(spectra, np.array([spectra, spectra * place, timed])).real.astype(np.float64)
@@ -194,7 +202,10 @@ def cell_centroids(spectra: Samples, timed: Samples) -> Floats:
 
 
 class Coherences(NamedTuple):
-    """The complex coherence of all pairs in each group (J, H, H), and each receiver's log amplitude there (J, H)."""
+    """The complex coherence of all receiver pairs, and each receiver's log amplitude, per frequency group.
+
+    The shapes are (groups, receivers, receivers) and (groups, receivers).
+    """
 
     coherence: Complexes
     log_amplitude: Floats
@@ -204,7 +215,7 @@ class Coherences(NamedTuple):
 def pair_coherences(
     spectra: Samples, number: Indices, block_factor: Samples, rotation: Samples, group_power: Reals
 ) -> Coherences:
-    """Turn all cells to the phase of the reference, and sum each pair's products over the blocks.
+    """Compute the coherence of every receiver pair, by aligning phases and summing over the blocks.
 
     `number` and `block_factor` come from `Cells`, `rotation` from a `PhaseTrack`, and `group_power` from `Groups`.
     """

@@ -1,7 +1,7 @@
-"""Notice a second transmitter in the coherences of three receivers a, b and c.
+"""Detect a second transmitter from the closure phase of three receivers a, b and c.
 
-For one transmitter, the closure C_ab·C_bc·C_ca is real, whatever the noise, echoes and filters; and |C_bc| is at least
-|C_ab|·|C_ac|. See `two_transmitters` under "Flags and warnings" in docs/methods.md.
+With one transmitter, the product of the coherences C_ab·C_bc·C_ca is real, regardless of noise, multipath and filters.
+In addition, |C_bc| is at least |C_ab|·|C_ac|. See "Two transmitters, or fading" in docs/methods.md.
 """
 
 from typing import Final, NamedTuple
@@ -15,33 +15,40 @@ from heimdall.dsp.kernels import kernel
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
-"""By chance, the closures of J groups are χ² with J degrees of freedom, and exceed 2J + 20 in under 2 of 10⁵ tests."""
+"""Constant in the closure test's χ² threshold of 2J + 20, for J frequency groups.
+
+With noise alone, χ² has J degrees of freedom, and exceeds the threshold in fewer than 2 of 10⁵ tests.
+"""
 _FITTED_VALUES: Final = 2
-"""The determinant of three receivers, estimated from n values, is too low. Chosen to make up for that."""
+"""Number subtracted from the sample count, to correct the low bias of the coherence matrix's determinant."""
 _MIN_CLOSURE_RAD: Final = 0.03
-"""Closure phases of this size come from a second transmitter that is about 15 dB weaker."""
+"""Smallest closure phase that counts. It corresponds to a second transmitter that is about 15 dB weaker."""
 _MIN_RIPPLE_RAD: Final = 0.1
-"""Scatter of a pair's phases about their line that a second transmitter causes if it is 17 dB weaker."""
+"""Smallest phase ripple across frequency that counts. It corresponds to a second transmitter 17 dB weaker."""
 _CHANCE_MISFIT: Final = 3
-"""χ² per degree of freedom of that line which is put down to noise."""
+"""Reduced χ² of the straight-line fit of phase against frequency that is attributed to noise."""
 _APART: Final = 0.4
-"""Two receivers hear different signals if they have less than this share of the least squared coherence."""
+"""Fraction of the minimum expected squared coherence below which two receivers have different signals."""
 _SCORE_PER_GROUP: Final = 4
 _SCORE_MARGIN: Final = 30
-"""Tested only if their score must exceed 4J + 30. Noise then lowers it to 0.4 of that in fewer than 1 of 1,000."""
+"""Constant in the minimum expected score, 4J + 30 for J groups, for testing whether a pair shares a signal.
+
+Above this minimum, noise fails the test less than once in 1,000 times.
+"""
 
 
 def has_second_transmitter(spectra: CrossSpectra, misfit: Floats, weight: Floats) -> bool:
-    """Whether the coherences of the reference and any two other receivers contradict a single transmitter.
+    """Return whether the coherences between receivers are inconsistent with a single transmitter.
 
-    Real receivers have small closure phases even so. These count only together with a ripple in a pair's phase.
+    Real receivers have small closure phases even with one transmitter. A small closure phase therefore counts only if a
+    pair's phase also ripples across frequency.
 
     Args:
-        misfit: χ² per degree of freedom of the line through each pair's phases (H, H).
-        weight: reciprocal variance of each phase (J, H, H).
+        misfit: reduced χ² of each pair's straight-line phase fit, of shape (receivers, receivers).
+        weight: inverse variance of each phase, of shape (groups, receivers, receivers).
     """
     triangles, groups = closure_statistics(spectra.coherence, spectra.values), len(spectra.values)
-    # Two receivers that each follow another of the reference's two signals have too little in common.
+    # If the reference has two signals, and two receivers each have a different one, their coherence is too low.
     testable = triangles.least_score > _SCORE_PER_GROUP * groups + _SCORE_MARGIN
     if np.count_nonzero(testable & (triangles.score < _APART * triangles.least_score)):
         return True
@@ -55,7 +62,9 @@ def has_second_transmitter(spectra: CrossSpectra, misfit: Floats, weight: Floats
 
 
 class Triangles(NamedTuple):
-    """Statistics (H - 1, H - 1) of the reference a with any two other receivers b and c, over all groups.
+    """Closure statistics for each triangle of the reference a and two other receivers b and c.
+
+    Each array covers all frequency groups, and has shape (receivers - 1, receivers - 1).
 
     Attributes:
         chi2: χ² of the closure's imaginary part.
@@ -72,7 +81,10 @@ class Triangles(NamedTuple):
 
 @kernel
 def closure_statistics(coherence: Complexes, values: Floats) -> Triangles:
-    """The statistics of coherences (J, H, H) that were estimated from `values` (J,) independent values."""
+    """Compute closure statistics from coherences of shape (groups, receivers, receivers).
+
+    `values` is the number of independent values behind each group's coherences.
+    """
     values = values[:, None, None]
     closure = coherence[:, 0, 1:, None] * coherence[:, 1:, 1:] * coherence[:, None, 1:, 0]
     square = np.square(np.abs(coherence))

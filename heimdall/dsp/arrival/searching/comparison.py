@@ -1,4 +1,4 @@
-"""Compare the recordings within a proposal: detect the signal on short pieces, then measure its delays."""
+"""Detect a signal in a candidate band and time span by correlating short sections, then measure its delays."""
 
 import math
 from dataclasses import dataclass, replace
@@ -14,62 +14,71 @@ from heimdall.dsp.arrival.searching.survey import NEEDED, Proposal
 from heimdall.dsp.arrival.spec import FALSE_ALARM, Band
 
 _SHORT_BINS: Final = 768
-"""Bandwidth times duration of the first piece. With a threshold near 20, it detects a coherence of 0.16."""
+"""Time-bandwidth product of the first detection attempt. At a threshold of 20, it detects a coherence of 0.16."""
 _CLEAR_BINS: Final = _SHORT_BINS // 2
-"""The same if the survey sees the signal clearly at every receiver."""
+"""Time-bandwidth product of the first detection attempt if the signal is strong at every receiver."""
 _MEDIUM_BINS: Final = 4 * _SHORT_BINS
-"""Of the second piece: 6 dB more sensitive."""
+"""Time-bandwidth product of the second detection attempt, which is 6 dB more sensitive than the first."""
 _LONG_BINS: Final = 1 << 15
-"""Of the last piece: 16 dB more sensitive than the first. It bounds the time of a test."""
+"""Time-bandwidth product of the last and longest detection attempt, 16 dB more sensitive than the first."""
 _LAGS_IN_PIECE: Final = 6
-"""A piece lasts at least this many times the greatest lag, so that two receivers share 5/6 of it."""
+"""Minimum duration of a correlated section, in multiples of the maximum lag. Receivers then share 5/6 of it."""
 _WHOLE_PART: Final = 1.5
-"""A part that is less than this many times as long as a piece is tested whole, which saves a later test."""
+"""Factor by which a correlated section may be lengthened to cover all available samples, saving a later test."""
 _TESTS: Final = 45
-"""Greatest number of tests in a search: nine proposals, five times each. They share the false alarms."""
+"""Maximum number of detection tests, which share the false-alarm rate: five for each of nine candidates."""
 _TEST_CELLS: Final = 1 << 19
-"""Bounds the memory and the time of a test, to about 40 ms: the points of all its DFTs."""
+"""Maximum number of DFT points in one detection test. It bounds memory, and limits a test to about 40 ms."""
 _JOB_CELLS: Final = 64 * _TEST_CELLS
-"""The budget of a job, which its windows share. Chosen above the 45 tests that a single window can take."""
+"""A job's computation budget in DFT points, shared by its time windows. A single window needs at most 45 tests."""
 _MIN_TESTS: Final = 4
-"""Tests are made smaller until a window can afford so many: one proposal on a short piece and with three references."""
+"""Number of detection tests that each time window must be able to afford. Tests are shrunk to allow this.
+
+Four tests cover one candidate: one on a short section, and three with different reference receivers.
+"""
 _MEASUREMENT_CELLS: Final = 1 << 13
-"""Cells per receiver that take as long as measuring a short span."""
+"""Cost per receiver of one short delay measurement, in the DFT points of the computation budget."""
 _ZOOM: Final = 3.0
-"""A band is measured again if the receivers are coherent in less than a third of it."""
+"""Ratio of a band's width to the width of its coherent part above which that part is measured again alone."""
 _ZOOMS: Final = 2
-"""Each narrows a band by up to the number of its groups, 16."""
+"""Maximum number of times to narrow a band to its coherent part. Each step narrows it up to 16-fold."""
 _ZOOM_MARGIN: Final = 1 / 32
-"""Share of a band that is added to either side of its coherent part: half of one of 16 groups."""
+"""Margin on each side of a band's coherent part, as a fraction of the band. It equals half a frequency group."""
 _STILL_HEARD: Final = 0.8
-"""Share of its coherence that a signal keeps elsewhere if its lags still hold. Chosen above any side lobe."""
+"""Fraction of its coherence that a signal must keep in another time span for the known lags to be reused.
+
+The value is higher than any correlation side lobe.
+"""
 _SAME_PEAK: Final = 0.25
-"""Share of the reciprocal bandwidth within which two lags lie on one peak of the correlation."""
+"""Largest difference between two lags on the same correlation peak, in units of 1/bandwidth."""
 _MIRROR_GAIN: Final = 1.5
-"""Factor by which mirroring must raise a coherence. Chosen well above 1, which AM at the centre frequency has."""
+"""Factor by which conjugating a recording must raise its coherence to indicate swapped I and Q.
+
+It is well above 1, because AM at the centre frequency is equally coherent either way.
+"""
 _FARTHEST_CLOCK_S: Final = 0.05
-"""A clock's offset is looked for up to this: network time and the buffers of a driver stay within it."""
+"""Largest clock offset to search for. Errors from network time and driver buffering stay within it."""
 _FAR_LAGS_IN_PIECE: Final = 3
-"""The piece for that search lasts this many times its greatest lag, so that two thirds still overlap."""
+"""Duration correlated in the clock-offset search, in multiples of its maximum lag. Two thirds then overlap."""
 _FAR_SAMPLES: Final = 1 << 17
-"""Bounds that piece: at 2.4 MS/s it reaches 18 ms."""
+"""Maximum number of samples in the clock-offset search. At 2.4 MS/s, this finds offsets of up to 18 ms."""
 _BESIDE_BINS: Final = 1 << 13
-"""Bandwidth times duration of what is measured on either side of a change. Chosen to cost less than a part."""
+"""Time-bandwidth product measured on each side of a suspected step in delay. It is kept small to save time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSpec:
-    """What to search.
+    """The settings of a signal search.
 
     Attributes:
-        bands: where the signal is, or None to find it.
-        max_lag_s: greatest difference of two arrivals, after the stated clock errors are taken out.
-        max_offset_hz: greatest difference of two receivers' frequencies.
-        false_alarm: probability, per receiver, that noise is taken for the signal.
-        windows: number of windows in the job, of which these recordings are one.
-        centre_hz: the radio frequency of 0 Hz; 0 = unknown.
-        may_retune: whether offsets beyond `max_offset_hz` are looked for if receivers are missing.
-        may_fly: whether the transmitter may be fast.
+        bands: the signal's frequency bands, or None to find them.
+        max_lag_s: largest difference between two arrivals, after known clock errors are removed.
+        max_offset_hz: largest frequency offset between two receivers.
+        false_alarm: probability, per receiver, that noise is mistaken for the signal.
+        windows: number of time windows in the job, which share its computation budget.
+        centre_hz: the radio frequency of the baseband's centre, or 0 if unknown.
+        may_retune: whether to search beyond `max_offset_hz` if some receivers miss the signal.
+        may_fly: whether the transmitter may be moving fast.
     """
 
     bands: tuple[Band, ...] | None
@@ -83,7 +92,10 @@ class SearchSpec:
 
 
 class Comparison:
-    """Compares recordings. `detect` and `far_lags_s` spend the budget; several threads may use the rest at once."""
+    """Detects signals and measures their delays by correlating recordings, within a computation budget.
+
+    `detect` and `far_lags_s` consume the budget. Methods that do not are thread-safe.
+    """
 
     def __init__(self, recordings: AlignedRecordings, spec: SearchSpec) -> None:
         self._recordings = recordings
@@ -94,34 +106,35 @@ class Comparison:
         self._test_cells = min(_TEST_CELLS, self._cells_left // _MIN_TESTS)
 
     def of(self, recordings: AlignedRecordings) -> "Comparison":
-        """Compares corrected recordings, with the budget that is left."""
+        """Return a `Comparison` for other recordings that inherits the remaining computation budget."""
         other = Comparison(recordings, self._spec)
         other._cells_left = self._cells_left
         return other
 
     @property
     def exhausted(self) -> bool:
-        """Whether the budget is spent."""
+        """Whether the computation budget is used up."""
         return self._cells_left <= 0
 
     @property
     def affordable(self) -> int:
-        """Number of further measurements that the budget allows."""
+        """The number of further delay measurements that the computation budget allows."""
         return max(self._cells_left, 0) // (_MEASUREMENT_CELLS * len(self._recordings))
 
     def parts(self, span: Span) -> list[Span]:
-        """Divide a span into parts that are measured at once."""
+        """Divide a time span into parts that are small enough to process in one go."""
         return self._recordings.parts(span, self._min_piece)
 
     def anchor(self, proposal: Proposal) -> Span:
-        """The part in which a proposal is strongest."""
+        """Return the part of a candidate's time span in which the signal is strongest."""
         parts = self.parts(proposal.span)
         return next((part for part in parts if proposal.strongest < part[1]), parts[-1])
 
     def detect(self, proposal: Proposal, part: Span) -> Detection:
-        """The detection that most receivers share. Longer pieces are tried if one is missing or has rival peaks.
+        """Test which receivers detect a candidate signal, and return the attempt with the most detections.
 
-        The receiver with the most power is not the first reference, because it may have an interferer of its own.
+        Longer sections are tried if a receiver misses the signal or has an ambiguous lag. The second strongest receiver
+        is the first reference, because the strongest may owe its power to a local interferer.
         """
         short = self._piece(proposal, part, _CLEAR_BINS if proposal.clear else _SHORT_BINS)
         ambiguity = self._ambiguity(proposal, short)
@@ -133,7 +146,7 @@ class Comparison:
             # Most often only the farthest receivers are missing.
             missing = np.flatnonzero(~best.heard | (best.ambiguity_s2 > 0)).tolist()
             few = self._ambiguity(proposal, medium, [best.reference, *missing])
-            best = max(best.with_rows(missing, self._test(few, 0)), best, key=lambda one: one.count)
+            best = max(best.with_rows(missing, self._test(few, 0)), best, key=lambda detection: detection.count)
             if best.clear == len(self._recordings):
                 return best
         if long != short:
@@ -170,7 +183,7 @@ class Comparison:
         return Ambiguity(iq, rate_hz, proposal.bands, self._max_lag_s, max_offset_hz, self._test_cells)
 
     def delays(self, proposal: Proposal, part: Span, detection: Detection) -> Delays | None:
-        """Measure what three or more receivers were found to hear."""
+        """Measure the delays of a detected signal. Return None if there are too few receivers or samples."""
         if detection.count < NEEDED:
             return None
         return measure_delays(self._recordings, part, proposal.bands, detection)
@@ -178,7 +191,10 @@ class Comparison:
     def zoomed(
         self, proposal: Proposal, part: Span, detection: Detection, delays: Delays
     ) -> tuple[Proposal, Detection, Delays]:
-        """Narrow a band that is mostly noise, as the pass band of the receivers' filters may be."""
+        """Narrow a candidate's band to its coherent part and measure again, if most of the band is noise.
+
+        This happens when the passband of the receivers' filters is mistaken for the signal's band.
+        """
         for _ in range(_ZOOMS):
             low, high = delays.band
             if _ZOOM * (high - low) > proposal.width_hz or self.exhausted:
@@ -193,14 +209,17 @@ class Comparison:
         return proposal, detection, delays
 
     def resume(self, proposal: Proposal, part: Span, detection: Detection, known: Delays) -> Delays | None:
-        """Measure another span or band from lags that are known, without a search."""
+        """Measure delays in another time span or band, starting from known lags instead of searching for them."""
         heard = np.isin(np.arange(len(self._recordings)), known.rows)
         start = replace(detection.moved(known.rows, known.lag_s, known.offset_hz), reference=known.rows[0], heard=heard)
         delays = self.delays(proposal, part, start)
         return None if delays is None else replace(delays, ambiguity_s2=known.ambiguity_s2)
 
     def follow(self, proposal: Proposal, part: Span, detection: Detection, known: Delays) -> Delays | None:
-        """Measure another span with the same receivers, if they all hear a signal there, at whatever lags."""
+        """Measure delays in another time span with the same receivers, searching again if the lags have changed.
+
+        Return None unless all of those receivers detect a signal there.
+        """
         delays = self.resume(proposal, part, detection, known)
         if delays is None:
             return None
@@ -210,7 +229,10 @@ class Comparison:
         return self.find_again(replace(proposal, strongest=sum(part) // 2), part, known.rows)
 
     def find_again(self, proposal: Proposal, part: Span, rows: list[int]) -> Delays | None:
-        """Detect and measure with these receivers, of which the first is the reference, if they all hear a signal."""
+        """Detect a signal and measure its delays, using the receivers `rows` with the first as the reference.
+
+        Return None unless all of them detect the signal.
+        """
         best = None
         for piece in dict.fromkeys(self._piece(proposal, part, bins) for bins in (_SHORT_BINS, _LONG_BINS)):
             found = self._ambiguity(proposal, piece).detect(rows[0], self._spec.false_alarm)
@@ -221,12 +243,12 @@ class Comparison:
         return None if best is None else self.delays(proposal, part, best)
 
     def beside(self, proposal: Proposal, part: Span, change: Span) -> tuple[Span, Span]:
-        """Spans of limited length just before and after a change."""
+        """Return two short time spans, one just before and one just after a suspected step in delay."""
         length = math.ceil(_BESIDE_BINS * self._recordings.rate_hz / proposal.width_hz)
         return (max(part[0], change[0] - length), change[0]), (change[1], min(part[1], change[1] + length))
 
     def mirrored(self, proposal: Proposal, reference: int, rows: list[int]) -> list[int]:
-        """Those of the rows that match the reference better once their spectrum is mirrored, as by swapping I and Q."""
+        """Return the receivers among `rows` that match the reference better with I and Q swapped."""
         iq = self._recordings.cut(*self._piece(proposal, self.anchor(proposal), _MEDIUM_BINS))
         both = np.concatenate([iq[[reference, *rows]], iq[rows].conj()])
         found = self._prepared(proposal, both).detect(0, self._spec.false_alarm)
@@ -235,7 +257,10 @@ class Comparison:
         return [row for row, is_better in zip(rows, better, strict=True) if is_better]
 
     def far_lags_s(self, proposal: Proposal, reference: int, rows: list[int]) -> dict[int, float]:
-        """The lags behind the reference of those rows that have its signal where no position could put it."""
+        """Search the receivers `rows` for the signal at physically impossible lags, which indicate a clock offset.
+
+        Return the lag behind the reference for each receiver where the signal is found.
+        """
         rate_hz, length = self._recordings.rate_hz, self._recordings.length
         wanted_s = max(_FAR_LAGS_IN_PIECE * _FARTHEST_CLOCK_S, _SHORT_BINS / proposal.width_hz)
         size = scipy.fft.prev_fast_len(min(math.ceil(wanted_s * rate_hz), _FAR_SAMPLES, length))
@@ -246,7 +271,7 @@ class Comparison:
         for row in rows:
             if self.exhausted:
                 break
-            # The row is the base of the test, because only the middle of the other may be used, where the signal is.
+            # The roles are swapped because the second recording may be cut to its middle, where its signal must lie.
             pair = Ambiguity(
                 iq[[row, reference]], rate_hz, proposal.bands, reach_s, self._spec.max_offset_hz, self._test_cells
             )

@@ -27,17 +27,23 @@ from heimdall.dsp.arrival.searching.steadiness import steadiness
 from heimdall.dsp.arrival.spec import Band
 
 _MIN_BINS: Final = 24
-"""Least bandwidth times duration: eight values for each of three groups."""
+"""Minimum time-bandwidth product of a measurement: eight values for each of three frequency groups."""
 _CLEAR: Final = 0.5
-"""Least squared coherence of a block whose own phase is good enough: with 256 bins, it is known to 0.05 rad."""
+"""Minimum squared coherence for estimating each block's phase independently. With 256 bins it gives 0.05 rad."""
 _SWEEPING: Final = 0.15
-"""Rms of sin(2π·t) over the groups' times t in a block from which a signal may be a chirp. Noise has about 0.06."""
+"""Value of the statistic `Cells.sweep` above which a signal may be a chirp. Noise gives about 0.06."""
 _MOVING: Final = 0.03
-"""Information on τ between the blocks, relative to that within them, below which it is not worth the whole fit."""
+"""Fraction of extra delay information that coherently combining blocks must add to justify the full phase fit."""
 
 
 class BlockLags(NamedTuple):
-    """The middle of each block (B,), its lags' reciprocal variance (H, B), and that times what is left of them."""
+    """The residual lag of each time block, in weighted form.
+
+    Attributes:
+        time_s: the centre time of each block.
+        weight: inverse variance of each lag, of shape (receivers, blocks).
+        score: each residual lag multiplied by its weight.
+    """
 
     time_s: Floats
     weight: Floats
@@ -45,22 +51,22 @@ class BlockLags(NamedTuple):
 
 
 class CrossSpectra(NamedTuple):
-    """Cross-spectra of H aligned recordings in J groups of bins. The reference of the detection is the first.
+    """The cross-spectra of H aligned recordings in J frequency groups. The reference receiver comes first.
 
     Attributes:
-        coherence: complex (J, H, H).
-        log_amplitude: of each recording (J, H).
+        coherence: complex coherence of each pair (J, H, H).
+        log_amplitude: log amplitude of each recording (J, H).
         values: number of independent values in each group (J,).
         frequency_hz: centroid of each group (J,).
         low_hz: lower edge of the first group.
         group_hz: width of a group.
-        lag_s: the lags by which the recordings were aligned in the end (H,).
-        offset_hz: likewise, their frequency offsets (H,).
-        coupling: factor on the variance of each lag, because phases and offsets had to be fitted too (H,).
-        scatter_s2: variance of each lag against the reference, by the scatter of its blocks (H,).
-        drift_s2: variance of each lag over time, beyond its noise (H,).
-        moved: greatest rotation across a cell that the rough lags and offsets had left, in cycles.
-        change: the samples within which a receiver's lag or coherence seems to change, if there are any.
+        lag_s: total lag removed from each recording (H,).
+        offset_hz: total frequency offset removed from each recording (H,).
+        coupling: factor by which also fitting phases and offsets increases each lag's variance (H,).
+        scatter_s2: variance of each lag relative to the reference, estimated from the scatter of its blocks (H,).
+        drift_s2: variance of each lag over time, in excess of noise (H,).
+        moved: largest phase rotation across a cell that the coarse lags and offsets left, in cycles.
+        change: range of samples in which a receiver's lag or coherence seems to step, or None.
     """
 
     coherence: npt.NDArray[np.complex128]
@@ -82,7 +88,10 @@ class CrossSpectra(NamedTuple):
 def cross_spectra(
     recordings: AlignedRecordings, span: Span, bands: tuple[Band, ...], found: Detection, rows: list[int]
 ) -> CrossSpectra | None:
-    """Cross-spectra of these rows, of which the first is the reference. None if they share too few samples."""
+    """Compute the cross-spectra of the receivers `rows`, the first of which is the reference.
+
+    Return None if they have too few samples in common.
+    """
     rate_hz, width_hz = recordings.rate_hz, bands[-1][1] - bands[0][0]
     lag_s, offset_hz = found.lag_s.take(rows), found.offset_hz.take(rows)
     lag = lag_s * rate_hz
@@ -139,7 +148,7 @@ def cross_spectra(
 
 
 def _short_fit(cells: Cells, centroid: Floats) -> PhaseTrack | None:
-    """The fit of `free_phases`, if all blocks are clear and the signal's spectrum stays in place; else None."""
+    """Fit an independent phase to each block. Return None unless the signal is strong and stationary."""
     blocks = cells.coherence.shape[1]
     if len(cells.number) < max(blocks, MANY_BLOCKS) or cells.sweep > _SWEEPING or cells.coherence.min() <= _CLEAR:
         return None
@@ -148,7 +157,7 @@ def _short_fit(cells: Cells, centroid: Floats) -> PhaseTrack | None:
 
 
 def _in_all_blocks(values: Floats, cells: Cells) -> Floats:
-    """Insert zeros for the blocks without the signal: (H, P) to (H, B)."""
+    """Expand per-block values to cover all blocks, inserting zeros for the blocks that lack the signal."""
     if values.shape == cells.coherence.shape:
         return values
     filled = np.zeros(cells.coherence.shape)

@@ -1,4 +1,4 @@
-"""How far echoes have moved the lags, from how they tilt the amplitudes. See "Echoes" in docs/methods.md."""
+"""Estimate the delay error caused by multipath from spectral tilts. See "Multipath" in docs/methods.md."""
 
 import math
 from typing import Final
@@ -9,25 +9,28 @@ from heimdall.dsp.arrival.bins import TINY, Floats, chi2_about_mean
 from heimdall.dsp.arrival.searching.line_fit import LineFit
 
 _CHANCE_SIGMAS: Final = 2
-"""The tilts' χ² counts only beyond this many of its standard deviations, which noise exceeds in 5 % of jobs."""
+"""Threshold of the χ² test for multipath, in standard deviations. Noise exceeds it in 5 % of jobs."""
 _FREEDOM: Final = 0.6
-"""Degrees of freedom that a tilt is worth. Chosen below 1: echoes differ, and the strongest dominate the estimate."""
+"""Degrees of freedom per spectral tilt. The value is below 1 because the strongest reflections dominate."""
 _OUTSIDE: Final = 0.05
-"""Share of fixes that may lie outside the ellipse for which the variances are widened."""
+"""Target fraction of fixes whose true position lies outside the ellipse, used to inflate multipath variances."""
 _CHI2_OUTSIDE: Final = 6
-"""That ellipse's χ² with two degrees of freedom: -2·ln 0.05."""
+"""The 95 % quantile of χ² with two degrees of freedom: -2·ln 0.05."""
 _MAX_WIDENING: Final = 3.5
-"""Chosen so that three receivers, for which the formula gives 29, keep an ellipse of some use."""
+"""Cap on the inflation of multipath variances. Three receivers would otherwise get 29, and a useless ellipse."""
 _SHARED: Final = 0.7
-"""Weight of all receivers' tilts in a lag's variance. Chosen above half, as one tilt says little about its lag."""
+"""Weight of the tilt variance across all receivers in one receiver's multipath variance.
+
+The value is above 0.5 because a single spectral tilt says little about that receiver's delay error.
+"""
 _OWN: Final = 0.3
-"""Weight of the receiver's own tilt: the rest."""
+"""Weight of a receiver's own spectral tilt in its multipath variance."""
 _NOISE_MARGIN: Final = 2
-"""A receiver's own squared tilt counts beyond this many times its noise."""
+"""Multiple of the noise variance that is subtracted from a receiver's squared spectral tilt."""
 
 
 def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
-    """Each receiver's part of variances (H,) relative to the hub."""
+    """Convert spectral-tilt variances relative to the best receiver, `hub`, into a variance per receiver."""
     own: Floats = np.maximum(relative - noise_s2[hub], noise_s2)
     own[hub] = noise_s2[hub]
     return own
@@ -36,10 +39,11 @@ def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
 def tilts(
     log_amplitude: Floats, frequency_hz: Floats, magnitude: Floats, weight: Floats, best: list[int]
 ) -> tuple[Floats, Floats]:
-    """Slope of each receiver's log amplitude relative to the best one's, and its variance.
+    """Return each receiver's spectral tilt relative to the best receiver, and the variance of that tilt.
 
-    The best receiver's own power would include its noise; its cross-spectra with two others do not, but their
-    noise lowers the weights.
+    The tilt is the slope of log amplitude against angular frequency. The best receiver's amplitude is derived from its
+    cross-spectra with two others, because its own power spectrum would include its noise. The noise of those two
+    receivers lowers the weights of the fit.
     """
     a, b, c = best
     level = np.log(magnitude[:, a] + TINY)
@@ -51,10 +55,10 @@ def tilts(
 
 
 def echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
-    """Variance of the tilts beyond their noise (DerSimonian and Laird), and what to assume for each lag (H,).
+    """Return the variance of the spectral tilts in excess of noise, and each receiver's multipath variance.
 
-    Few receivers give a poor estimate of a variance. As with Student's t, the lags' variances are widened so that a
-    95 % ellipse still holds.
+    The excess is estimated by the method of DerSimonian and Laird. Because few receivers give a poor estimate, the
+    multipath variances are inflated, as with Student's t, so that a 95 % ellipse keeps its coverage.
     """
     weight, freedom = 1 / noise_s2, len(tilt_s) - 1
     excess = chi2_about_mean(tilt_s, weight) - freedom - _CHANCE_SIGMAS * math.sqrt(2 * freedom)
@@ -68,7 +72,7 @@ def echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
 
 
 def _widening(freedom: float) -> float:
-    """Factor for a variance that was estimated with so many degrees of freedom.
+    """Return the factor by which to inflate a variance that was estimated with few degrees of freedom.
 
     The squared distance in two dimensions is then 2·F(2, n) instead of χ², and exceeds n·(p^(-2/n) - 1) with the
     probability p.

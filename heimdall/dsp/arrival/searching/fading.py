@@ -1,8 +1,10 @@
-"""Tell paths that fade from a second transmitter. Both keep the receivers from being fully coherent.
+"""Distinguish fading from a second transmitter. Both reduce the coherence between receivers.
 
-With steady paths, the ratios of the receivers' powers only move between those of two transmitters, along one line. With
-fading, they move in all directions. One transmitter is then still coherent within cells so small that the paths do not
-change across them, whereas two are not. See `two_transmitters` under "Flags and warnings" in docs/methods.md.
+With two transmitters and no fading, the power ratios between receivers vary along a single line. With fading, they vary
+in all directions. A single fading transmitter is still coherent within small time-frequency cells, across which the
+channel is constant, whereas two transmitters are not.
+
+See "Two transmitters, or fading" in docs/methods.md.
 """
 
 import math
@@ -18,26 +20,32 @@ from heimdall.dsp.arrival.searching.blocks import block_spectra, mixing_windows
 from heimdall.dsp.arrival.searching.delays import Delays
 
 _PIECES, _PIECE_BINS = 24, 1024
-"""So many pieces, of this bandwidth times duration, are looked at: 8 s of a signal of 3 kHz, spread over its span."""
+"""Maximum number of sections to analyse, and the time-bandwidth product of each. They total 8 s at 3 kHz."""
 _TAPER: Final = 0.25
 _LEVEL_VALUES: Final = 64
-"""Of a power whose ratios are followed. Chance moves it by 0.5 dB."""
+"""Number of samples averaged into each power estimate, which gives it a random error of 0.5 dB."""
 _FEWEST_LEVELS: Final = 12
 _FADING_DB: Final = 1.0
-"""Standard deviation of the ratios across their main direction. Rayleigh fading gives 5.6 dB, three equal modes 2.7."""
+"""Standard deviation of the power ratios, along their second principal axis, that indicates fading.
+
+Rayleigh fading gives 5.6 dB, and three equally strong propagation modes give 2.7 dB.
+"""
 _CELL_VALUES: Final = 16
 _MOST_RECEIVERS: Final = _CELL_VALUES // 2
-"""That are compared in a cell; more would predict each other's noise."""
+"""Maximum number of receivers to compare in a time-frequency cell. More would overfit the noise."""
 _CELL_CUTS: Final = (1, 4, 16, 64)
-"""A piece is cut into so many times: from long, narrow cells for the ionosphere to short, wide ones for a car."""
+"""Numbers of time slices to try per section: few suit ionospheric fading, and many suit a moving car."""
 _SECOND_SHARE: Final = 0.11
-"""Power that one signal leaves unexplained. In simulations, fading mostly leaves less, and two transmitters more."""
+"""Relative power left unexplained by a single signal above which there may be a second transmitter.
+
+In simulations, fading usually leaves less than this, and two transmitters leave more.
+"""
 _RIDGE: Final = 1e-6
-"""Of the mean power: keeps the products of recordings without noise invertible."""
+"""Diagonal loading, relative to the mean power, that keeps noise-free covariance matrices invertible."""
 
 
 class Company(IntEnum):
-    """Whether the receivers hear more than one transmitter. Caches store these values."""
+    """Whether the recordings contain more than one transmitter. The numeric values are stored in caches."""
 
     NONE = 0
     SECOND_TRANSMITTER = 1
@@ -45,7 +53,10 @@ class Company(IntEnum):
 
 
 def company(recordings: AlignedRecordings, span: Span, delays: Delays) -> Company:
-    """Judge a span whose coherences contradict one transmitter on steady paths. `NONE` means that the paths fade."""
+    """Decide whether inconsistent coherences are caused by a second transmitter or by fading.
+
+    `Company.NONE` means that fading alone explains them.
+    """
     pieces = _pieces(recordings, span, delays)
     if pieces is None or _fading_db(pieces) < _FADING_DB:
         return Company.SECOND_TRANSMITTER
@@ -53,7 +64,10 @@ def company(recordings: AlignedRecordings, span: Span, delays: Delays) -> Compan
 
 
 def _pieces(recordings: AlignedRecordings, span: Span, delays: Delays) -> Samples | None:
-    """The band of each receiver (H, P, `_PIECE_BINS`), aligned, and with a level spectrum; None if it is too short."""
+    """Return aligned, whitened sections of the signal, or None if the signal is too short.
+
+    The shape is (receivers, sections, `_PIECE_BINS`).
+    """
     rate_hz, (low_hz, high_hz) = recordings.rate_hz, delays.band
     size = scipy.fft.next_fast_len(math.ceil(_PIECE_BINS * rate_hz / (high_hz - low_hz)))
     lag_s = delays.lag_s - delays.lag_s[0]
@@ -78,7 +92,10 @@ def _pieces(recordings: AlignedRecordings, span: Span, delays: Delays) -> Sample
 
 
 def _fading_db(pieces: Samples) -> float:
-    """How far the ratios of the powers scatter in their second direction, while the signal is on."""
+    """Measure fading as the standard deviation of the receivers' power ratios along their second principal axis.
+
+    Only times at which the signal is strong are used.
+    """
     levels = np.square(np.abs(pieces)).reshape(len(pieces), -1, _LEVEL_VALUES).mean(axis=-1) + TINY
     levels_db = 10 * np.log10(levels / levels.mean(axis=-1, keepdims=True))
     common_db = levels_db.mean(axis=0)
@@ -89,16 +106,19 @@ def _fading_db(pieces: Samples) -> float:
 
 
 def _second_share(pieces: Samples) -> float:
-    """The power that one signal leaves unexplained in the cells, beyond the noise that two leave, over its own."""
+    """Estimate the power of a second signal relative to the first, within small time-frequency cells.
+
+    This is the residual power of a one-signal model, minus the noise estimated from a two-signal model.
+    """
     pieces, products = pieces[:_MOST_RECEIVERS], []
     for cuts in _CELL_CUTS:
         spectra = scipy.fft.fft(pieces.reshape(len(pieces), -1, _PIECE_BINS // cuts), norm="ortho")
         cells = spectra.reshape(len(pieces), -1, _CELL_VALUES).swapaxes(0, 1).astype(np.complex128)
         products.append(cells @ cells.conj().mT)
     shapes = np.array(products) + (_RIDGE * np.abs(products[0]).mean() + TINY) * np.eye(len(pieces))
-    # What the others cannot predict of a receiver is its noise. That is made equal.
+    # Equalise the receivers' noise, taken as the part of each recording that the other recordings cannot predict.
     gain = np.sqrt(np.median(np.linalg.inv(shapes).diagonal(axis1=2, axis2=3).real, axis=1).max(axis=0))
     powers = np.linalg.eigvalsh(shapes * np.outer(gain, gain)).sum(axis=1)
-    one, two = (powers[:, :-signals].sum(axis=1).min() for signals in (1, 2))
+    rest_of_one, rest_of_two = (powers[:, :-signals].sum(axis=1).min() for signals in (1, 2))
     freedom = [(len(pieces) - signals) * (_CELL_VALUES - signals) for signals in (1, 2)]
-    return float((one - two * freedom[0] / freedom[1]) / powers[:, -1].max())
+    return float((rest_of_one - rest_of_two * freedom[0] / freedom[1]) / powers[:, -1].max())

@@ -1,4 +1,4 @@
-"""Faults of recordings that a look at their samples shows: clipping, one recording under two names, a mere pulse."""
+"""Detect faults that are visible in raw samples: clipping, duplicate recordings, and very short pulses."""
 
 from collections import defaultdict
 from enum import IntFlag
@@ -10,22 +10,28 @@ import scipy.fft
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, around
 
 _SAMPLES: Final = 512
-"""Samples of each recording that are looked at. Their 1,024 values show a share of 5 % to within a seventh."""
+"""Number of samples inspected per recording. This measures a clipped fraction of 5 % to within ±0.7 %."""
 _CLIPPED_SHARE: Final = 0.05
-"""Share of the values that lie at the extreme. Chosen so, because fewer distort a signal by less than -20 dB."""
+"""Fraction of values at the maximum that indicates clipping. Less clipping keeps distortion below -20 dB."""
 _SHOULDER: Final = 0.75
-"""A clipped signal has fewer values from this share of its extreme up than at the extreme; even a sine has more."""
+"""Lower end of the amplitude range just below the maximum, as a fraction of that maximum.
+
+A clipped signal has more values at its maximum than in this range. Even a sine wave does not.
+"""
 _MIN_LEVELS: Final = 3
-"""Pieces with fewer different samples, such as silence, are equal by chance."""
+"""Minimum number of distinct sample values for equal recordings to count as duplicates. This excludes silence."""
 _PULSE_SAMPLES: Final = 1 << 16
 _PULSE_LEVEL: Final = 40.0
-"""Power of a clean pulse over the median. Noise reaches it in one sample of 10¹²."""
+"""Minimum power of a clean pulse, relative to the median power. Noise reaches it once in 10¹² samples."""
 _PULSE_VALUES: Final = 30.0
-"""Bandwidth times duration. A detection needs a score of about 20, and no score exceeds the number of values."""
+"""Time-bandwidth product below which a pulse is too short to correlate.
+
+Detection needs a score of about 20, and the score cannot exceed the time-bandwidth product.
+"""
 
 
 class Fault(IntFlag):
-    """What is wrong with a receiver's recording. Caches store these values."""
+    """Faults of a receiver's recording. The numeric values are stored in caches."""
 
     CLIPPED = 1
     IDENTICAL = 2
@@ -37,28 +43,29 @@ class Fault(IntFlag):
 
 
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:
-    """The rows that are clipped, and those that equal another, around a sample."""
-    # A copy may be stated with another clock error, so the samples are taken where they lie in their files.
+    """Return the receivers whose recordings are clipped or duplicated, judged by the samples around `sample`."""
+    # Duplicates may have different clock errors, so the samples are compared without aligning them.
     stored = AlignedRecordings.unaligned(recordings.iq, recordings.rate_hz, recordings.time_error_s)
     piece = stored.cut(*around(sample, _SAMPLES, (0, recordings.length)))
     return {Fault.CLIPPED: _clipped(piece), Fault.IDENTICAL: _identical(piece)}
 
 
 def short_pulses(recordings: AlignedRecordings, sample: int) -> list[int]:
-    """The rows whose signal around a sample is a clean pulse with too few independent values to be correlated."""
-    found = []
+    """Return the receivers whose signal around `sample` is a clean pulse that is too short to correlate."""
+    rows = []
     for row, samples in enumerate(recordings.cut(*around(sample, _PULSE_SAMPLES, (0, recordings.length)))):
         power = np.square(np.abs(samples), dtype=np.float64)
         is_on = power > max(_PULSE_LEVEL * np.median(power), power.max() / _PULSE_LEVEL)
         if is_on.any():
             spectrum = np.square(np.abs(scipy.fft.fft(samples * is_on)), dtype=np.float64)
             bandwidth = spectrum.sum() ** 2 / (spectrum @ spectrum) / len(spectrum)
-            found += [row] * bool(bandwidth * is_on.sum() < _PULSE_VALUES)
-    return found
+            if bandwidth * is_on.sum() < _PULSE_VALUES:
+                rows.append(row)
+    return rows
 
 
 def _clipped(piece: Samples) -> list[int]:
-    """The rows whose values pile up at their extreme, whether or not that is full scale."""
+    """Return the rows that are clipped: their values pile up at the maximum, which need not be full scale."""
     size = np.abs(piece.view(np.float32))
     extreme, least = size.max(axis=-1, keepdims=True), _CLIPPED_SHARE * size.shape[-1]
     at_extreme = size == extreme
@@ -71,7 +78,7 @@ def _clipped(piece: Samples) -> list[int]:
 
 
 def _identical(piece: Samples) -> list[int]:
-    """The rows that equal another. Two receivers never have the same noise."""
+    """Return the rows that duplicate another row. Two real receivers never record the same noise."""
     if len(set(piece[:, 0].tolist())) == len(piece):
         return []
     alike = defaultdict(list)

@@ -1,4 +1,4 @@
-"""Levels in the spectrograms of R receivers. A level is a power relative to the receiver's own noise floor."""
+"""Measure signal levels in spectrograms. A level is a power relative to the receiver's own noise floor."""
 
 from typing import Final, NamedTuple
 
@@ -11,19 +11,22 @@ from heimdall.dsp.kernels import kernel
 Levels = npt.NDArray[np.float32]
 
 _FLOOR_QUANTILE: Final = 0.15
-"""Chosen so that the floor is still noise if signals fill 85 % of the spectrum."""
+"""Quantile of the bin powers used as the noise floor. It is valid while signals fill up to 85 % of the bins."""
 _MIN_FLOOR: Final = 1e-12
-"""Relative to the highest bin. Below this, a recording without noise holds only rounding errors."""
+"""Lowest noise floor, relative to the strongest bin. Below it, a noise-free recording has only rounding errors."""
 _STEADY_LINE: Final = 4
-"""A bin with more than this many times its band's median power is weighted down as a steady line."""
+"""Multiple of a band's median power above which a bin is downweighted as a constant tone."""
 _QUIET_QUANTILE: Final = 0.05
-"""The level of the pauses. Chosen so that it is still found if the signal is on for 95 % of the time."""
+"""Quantile over time that estimates the power during pauses. It is valid for duty cycles of up to 95 %."""
 _SORTED_VALUES: Final = 1024
 """Up to this many values per receiver, sorting across the receivers is faster than comparing whole arrays."""
 
 
 def common(levels: Levels, needed: int) -> Levels:
-    """The level that `needed` receivers reach, or all if there are fewer: (R, …) to (…)."""
+    """Return the level that at least `needed` receivers reach, reducing the first (receiver) axis.
+
+    If there are fewer receivers than that, the lowest level is returned.
+    """
     needed = min(needed, len(levels))
     if levels[0].size <= _SORTED_VALUES:
         found: Levels = np.sort(levels, axis=0)[-needed]
@@ -39,13 +42,19 @@ def common(levels: Levels, needed: int) -> Levels:
 
 
 def quantile(values: Levels, share: float) -> Levels:
-    """A quantile along the last axis, without the overhead of `np.quantile`."""
+    """Return a quantile along the last axis, without the overhead of `np.quantile`."""
     found: Levels = np.sort(values, axis=-1)[..., int(share * values.shape[-1])]
     return found
 
 
 class MeanSpectra(NamedTuple):
-    """The mean levels (R, bins), the reciprocal noise floors (R, 1), and the sum of all mean powers."""
+    """The time-averaged spectra of all receivers.
+
+    Attributes:
+        levels: mean power relative to the noise floor, of shape (receivers, bins).
+        gain: reciprocal of each noise floor, of shape (receivers, 1).
+        total_power: sum of the mean powers over all receivers and bins.
+    """
 
     levels: Levels
     gain: Levels
@@ -62,7 +71,7 @@ def mean_spectra(power: Levels) -> MeanSpectra:
 
 
 class CommonSpectrum(NamedTuple):
-    """The level that several receivers reach in each bin, its running median, and the noise floor of that."""
+    """The spectrum common to several receivers, with a median-filtered copy and its noise floor."""
 
     level: Levels
     smooth: Levels
@@ -71,7 +80,10 @@ class CommonSpectrum(NamedTuple):
 
 @kernel
 def common_spectrum(levels: Levels, needed: int, reach: int) -> CommonSpectrum:
-    """What `needed` of the spectra (R, bins) reach. The median covers `reach` bins on either side."""
+    """Return the level that at least `needed` receivers reach in each bin, with its running median.
+
+    `levels` has shape (receivers, bins). The median covers `reach` bins on either side.
+    """
     level = common(levels, needed)
     near = np.arange(len(level))[:, None] + np.arange(-reach, reach + 1)
     smooth = np.sort(level.take(near, mode="clip"), axis=-1)[:, reach]
@@ -79,13 +91,13 @@ def common_spectrum(levels: Levels, needed: int, reach: int) -> CommonSpectrum:
 
 
 class BandLevels(NamedTuple):
-    """A band over time.
+    """The power in a frequency band as a function of time.
 
     Attributes:
-        weight: the factor on the power in each of its bins (R, bins).
-        level: the weighted sum that several receivers reach in each row.
-        quiet: that level in the pauses.
-        peak: its maximum.
+        weight: the weight of each bin's power, of shape (receivers, bins).
+        level: the weighted power that several receivers reach, for each spectrogram row.
+        quiet: the value of `level` during pauses.
+        peak: the maximum of `level`.
     """
 
     weight: Levels
@@ -96,7 +108,7 @@ class BandLevels(NamedTuple):
 
 @kernel
 def band_levels(power: Levels, levels: Levels, gain: Levels, low: int, high: int, needed: int) -> BandLevels:  # noqa: PLR0913, PLR0917
-    """Follow the bins from `low` to before `high` through spectrograms. `levels` and `gain` are their `MeanSpectra`."""
+    """Compute the power over time in the bins `low:high`. `levels` and `gain` come from `mean_spectra`."""
     # Steady lines count no more than other bins: they would hide a burst.
     mean = levels[:, low:high]
     weight: Levels = np.reciprocal(np.maximum(mean, np.maximum(_STEADY_LINE * quantile(mean, 0.5), 1.0)[:, None]))

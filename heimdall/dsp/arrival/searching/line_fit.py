@@ -1,4 +1,4 @@
-"""Weighted least squares of straight lines over frequency."""
+"""Weighted least-squares fits of straight lines against frequency."""
 
 from dataclasses import dataclass
 
@@ -9,11 +9,12 @@ from heimdall.dsp.arrival.bins import TINY, Floats
 
 @dataclass(frozen=True, eq=False, slots=True)
 class LineFit:
-    """Fits lines along the first axis.
+    """Fits straight lines against angular frequency, which runs along the first axis.
 
     Attributes:
-        weight: reciprocal variance of each value.
-        lever: angular frequency from the weighted mean.
+        weight: inverse variance of each value.
+        lever: angular frequency minus its weighted mean.
+        variance: variance of the fitted slope.
     """
 
     weight: Floats
@@ -22,20 +23,20 @@ class LineFit:
 
     @classmethod
     def of(cls, weight: Floats, frequency_hz: Floats) -> "LineFit":
-        """Prepare for values with these weights (J, …) at these frequencies (J,)."""
+        """Set up a fit with the given weights. The first axis of `weight` corresponds to `frequency_hz`."""
         omega = (2 * np.pi * (frequency_hz - frequency_hz[0])).reshape(-1, *[1] * (weight.ndim - 1))
         lever = omega - (weight * omega).sum(axis=0) / weight.sum(axis=0)
         return cls(weight, lever, 1 / ((weight * lever * lever).sum(axis=0) + TINY))
 
     def slope(self, values: Floats) -> Floats:
-        """Slope over the angular frequency; of phases, it is a time."""
-        found: Floats = (self.weight * self.lever * values).sum(axis=0) * self.variance
-        return found
+        """Return the slope of `values` against angular frequency. For phases, the slope is in seconds."""
+        fitted: Floats = (self.weight * self.lever * values).sum(axis=0) * self.variance
+        return fitted
 
     def misfit(self, values: Floats, slope: Floats) -> Floats:
-        """χ² per degree of freedom."""
+        """Return the reduced χ² of the values about a line with the given slope."""
         rest = values - slope * self.lever
         weighted = self.weight * rest
         square = (weighted * rest).sum(axis=0) - np.square(weighted.sum(axis=0)) / self.weight.sum(axis=0)
-        found: Floats = square / (len(values) - 2)
-        return found
+        reduced_chi2: Floats = square / (len(values) - 2)
+        return reduced_chi2

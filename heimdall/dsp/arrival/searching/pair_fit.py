@@ -11,26 +11,31 @@ from heimdall.dsp.arrival.searching.line_fit import LineFit
 from heimdall.dsp.kernels import kernel
 
 _FITTED_VALUES: Final = 3
-"""Of a group's n values, chosen to go to the fit: chance alone gives g²/(1 - g²) = 1/(n - 2), and a phase is fitted."""
+"""Degrees of freedom subtracted from a frequency group's n values when its coherence g is converted to SNR.
+
+Noise alone gives g²/(1 - g²) = 1/(n - 2), and the fitted phase uses one more.
+"""
 _MIN_SNR: Final = 1e-3
-"""Keeps the weight of a group without signal above 0, so that a line can always be fitted."""
+"""Lower limit of a frequency group's SNR. It keeps all weights positive, so that a line can always be fitted."""
 _MIN_COSINE: Final = 0.03
-"""Likewise for a group whose phase is more than a quarter turn off."""
+"""Lower limit of cos(phase error) in a group's weight. It keeps the weight positive for errors beyond 90°."""
 _MISFIT_ALLOWANCE: Final = 0.5
-"""χ² per degree of freedom scatters by 0.4 with 16 groups, so it widens a variance only from 1.5 on."""
+"""Excess of the reduced χ² over 1 tolerated before a variance is inflated. With 16 groups, its sigma is 0.4."""
 _STEP_ERROR: Final = 0.02
-"""Relative error of the step from the rough lag, which is taken only once."""
+"""Relative error assumed for the final lag correction, which is not iterated."""
 _MIN_HUB_SHARE: Final = 0.1
 _MAX_HUB_SHARE: Final = 0.6
-"""Limits of the best receiver's part in its best pair's variance. Chosen around 0 to 0.5, which holds without noise."""
+"""Largest fraction of the best pair's variance to assign to the best receiver. In theory it is at most 0.5."""
 _MIN_OWN_SHARE: Final = 0.3
-"""Least part of another receiver in its pair with the best. Chosen below 0.5, which holds without noise."""
+"""Smallest fraction of a pair's variance to assign to the partner of the best receiver. In theory it is 0.5."""
 _RIDGE: Final = 1e-12
-"""Keeps the normal equations solvable if a receiver has no weight."""
+"""Regularisation that keeps the normal equations solvable if a receiver has zero weight."""
 
 
 class PairFit(NamedTuple):
-    """The fit to H receivers in J groups of bins. The hub is the receiver whose pairs are the most precise.
+    """The result of fitting phase against frequency for all pairs of H receivers, in J frequency groups.
+
+    The "hub" is the receiver whose pairs are measured most precisely.
 
     Attributes:
         step_s: the correction of each lag (H,).
@@ -62,7 +67,10 @@ def fit_pairs(  # noqa: PLR0913, PLR0917
     coupling: Floats,
     scatter_s2: Floats,
 ) -> PairFit:
-    """Fit three or more receivers. The arguments are attributes of their `CrossSpectra`."""
+    """Estimate lag corrections and variances from the phase slopes of all pairs of three or more receivers.
+
+    The arguments are the attributes of `CrossSpectra` with the same names.
+    """
     magnitude = np.abs(coherence)
     direction = coherence / (magnitude + TINY)
     weight = _weights(magnitude, values)
@@ -89,24 +97,27 @@ def fit_pairs(  # noqa: PLR0913, PLR0917
 
 
 def _weights(coherence: Floats, values: Floats) -> Floats:
-    """Reciprocal variance of each phase (J, H, H), without the coherence that chance alone gives."""
+    """Return the inverse variance of each pair's phase in each group, corrected for chance coherence."""
     square = np.square(coherence)
     ratio = square / np.maximum(1 - square, 1 / MAX_SNR)
     snr = np.maximum(np.maximum(values - _FITTED_VALUES, 0)[:, None, None] * ratio - 1, _MIN_SNR)
     # 2·snr is Hannan and Thomson's weight. The second factor lowers it where the snr itself is uncertain.
-    found: Floats = 2 * snr * snr / (snr + 2)
-    return found
+    weight: Floats = 2 * snr * snr / (snr + 2)
+    return weight
 
 
 def _least_squares(difference: Floats, precision: Floats) -> Floats:
-    """The values (H,), with sum 0, whose differences best fit those measured for all pairs (H, H)."""
+    """Return one value per receiver such that their differences best fit the measured ones. They sum to 0."""
     weight = precision / precision.max()
     laplacian = np.diag(weight.sum(axis=-1) + _RIDGE) - weight
     return np.asarray(np.linalg.solve(laplacian + 1.0, (weight * difference).sum(axis=-1)), np.float64)
 
 
 def _own_variances(variance: Floats, best: list[int]) -> Floats:
-    """Each receiver's part (H,) of the pairs' variances (H, H), by the three-cornered hat of the best three."""
+    """Split the pairs' variances into a variance per receiver, by the three-cornered-hat method.
+
+    `best` holds the indices of the three best receivers.
+    """
     a, b, c = best
     trust = min(variance[a, b] / variance[a, c], 1.0) ** 2  # A noisy third receiver cannot tell the others apart.
     share = 0.5 + trust * (variance[a, c] - variance[b, c]) / (2 * variance[a, b])
@@ -117,17 +128,17 @@ def _own_variances(variance: Floats, best: list[int]) -> Floats:
 
 
 def _widened(variance: Floats, coupling: Floats, scatter_s2: Floats) -> Floats:
-    """Widen the pairs' variances (H, H), whose fit took the blocks' phases as known and their noise as steady."""
+    """Inflate the pairs' lag variances, because their fit assumed known block phases and stationary noise."""
     widening = np.maximum(coupling, scatter_s2 / variance[0])
-    widening[0] = widening[1:].min()  # What all others share may be the reference's.
+    widening[0] = widening[1:].min()  # Error common to all pairs may come from the reference.
     widened: Floats = variance * np.maximum.outer(widening, widening)
     return widened
 
 
 def _band_coherence(coherence: Complexes, log_amplitude: Floats, hub: int) -> Floats:
-    """Each receiver's coherence (H,) with the hub over all groups."""
+    """Return each receiver's coherence with the receiver `hub` over the whole band."""
     amplitude = np.exp(log_amplitude - log_amplitude.max(axis=0))
     cross = (coherence[:, :, hub] * amplitude * amplitude[:, hub, None]).sum(axis=0)
     norm = np.sqrt(np.square(amplitude).sum(axis=0))
-    found: Floats = np.minimum(np.abs(cross) / (norm * norm[hub]), 1.0)
-    return found
+    magnitude: Floats = np.minimum(np.abs(cross) / (norm * norm[hub]), 1.0)
+    return magnitude

@@ -1,13 +1,13 @@
-"""Follow each receiver's phase against the reference through the blocks of a span.
+"""Track each receiver's phase relative to the reference receiver across time blocks.
 
-In the cell of block b and group j, whose power is centred at the time t and the angular frequency ω, it is
+Consider the cell of block b and frequency group j, whose power is centred at time t and angular frequency ω. With the
+residual frequency offset δ and lag τ, its phase is
 
     θ = φ_b + δ·t - τ·ω + noise
 
-with the remaining frequency offset δ and lag τ. The oscillators' phase φ is a random walk whose step is estimated. If
-it stands still, blocks at different frequencies measure τ together, as the hops of a transmitter do. If it wanders,
-only the slope within each block counts. Where ω rises with t, as in a chirp, δ and τ look alike, and their joint
-information says how much less is known of τ. See "Delay and its sigma" in docs/methods.md.
+The oscillator phase φ is a random walk whose step size is estimated. If φ is stable, blocks at different frequencies,
+such as frequency hops, measure τ jointly. If φ wanders, only the slope within each block counts. In a chirp, ω rises
+with t, so δ and τ look alike and the variance of τ increases. See "Delay and its sigma" in docs/methods.md.
 """
 
 import math
@@ -22,32 +22,35 @@ from heimdall.dsp.arrival.searching.cells import Complexes, Indices
 from heimdall.dsp.kernels import kernel
 
 _OFFSET_SIGMA_RAD: Final = 0.3
-"""Prior of δ, per block: the error of a detection whose score is 60. It matters if there is only one block."""
+"""Prior sigma of the residual frequency offset, in radians per block.
+
+This is the error of a detection with a score of 60. The prior matters when there is only one block.
+"""
 _LAG_SIGMA_RAD: Final = 2 * math.pi
-"""Prior of τ, across the band: one cycle, the width of the peak that the detection has found."""
+"""Prior sigma of the residual lag, as phase across the band. One cycle is the width of the correlation peak."""
 _MAX_STEP: Final = np.array([_LAG_SIGMA_RAD, math.pi])
-"""Of τ and δ. Beyond these, phases wrap around, and the fit means nothing."""
+"""Largest corrections to the lag and the frequency offset. Beyond them, phases wrap and the fit is meaningless."""
 _WANDER_SIGMAS: Final = 3
-"""The blocks' phases wander if their χ² about a line is this many of its standard deviations too high."""
+"""Threshold of the χ² test for oscillator phase wander, in standard deviations."""
 _WALK_ABOUT_LINE: Final = 15
-"""A random walk of n steps with variance 1 has the mean square n/15 about the line that fits it best."""
+"""A random walk of n unit-variance steps has a mean square of n/15 about its best-fitting line."""
 _STEPS_IN_BLOCK: Final = 2
-"""Over half a block, the slope of a random walk has twice the variance of its step."""
+"""Variance of a random walk's slope over half a block, relative to the variance of its step per block."""
 _STILL: Final = 1e-3
-"""Least variance of the whole walk, relative to a block's noise. Chosen to keep its equations well conditioned."""
+"""Minimum variance of the phase random walk, relative to a block's noise. It keeps the system well conditioned."""
 
 
 class PhaseTrack(NamedTuple):
-    """The fit to the cells of H receivers.
+    """The phase model fitted to H receivers, in B time blocks and J frequency groups.
 
     Attributes:
-        rotation: takes the fitted phase out of each cell (H, B, J).
-        lag: τ in radians per band width (H,).
-        offset: δ in radians per hop (H,).
-        coupling: variance of τ over what it would be with φ and δ known (H,); at least 1.
-        variance: variance of τ if the cells have only the noise that their weights say (H,).
-        score: each block's own estimate of what is left of τ, times its `information` (H, B).
-        information: the reciprocal variance of that estimate (H, B).
+        rotation: phasors that remove the fitted phase from each cell (H, B, J).
+        lag: the residual lag τ, in radians across the band (H,).
+        offset: the residual frequency offset δ, in radians from one block to the next (H,).
+        coupling: factor of at least 1 by which also fitting phase and offset increases the variance of τ (H,).
+        variance: variance of τ, assuming that the cells' weights describe their noise correctly (H,).
+        score: each block's estimate of the remaining error in τ, multiplied by its `information` (H, B).
+        information: the inverse variance of that estimate (H, B).
     """
 
     rotation: Samples
@@ -60,7 +63,10 @@ class PhaseTrack(NamedTuple):
 
 
 class _Slopes(NamedTuple):
-    """Normal equations for (τ, δ) within each block: matrices (H, B, 2, 2) and right sides (H, B, 2)."""
+    """The normal equations for lag and frequency offset within each block.
+
+    `normal` has shape (receivers, blocks, 2, 2), and the right-hand side `right` has shape (receivers, blocks, 2).
+    """
 
     normal: Floats
     right: Floats
@@ -73,7 +79,11 @@ class _Slopes(NamedTuple):
         return _Slopes(self.normal * trust[..., None, None], self.right * trust[..., None])
 
     def solve(self, between: Floats) -> tuple[Floats, Floats]:
-        """(τ, δ) of each receiver (H, 2) and the variance of τ, with the products (H, 3, 3) of the blocks' series."""
+        """Solve for each receiver's lag and frequency offset, and return them with the variance of the lag.
+
+        `between` adds the information between blocks. It holds each receiver's 3 x 3 weighted cross-products of the two
+        regressors and the phase.
+        """
         (lag, both), (_, offset) = (self.normal.sum(axis=1) + between[:, :2, :2]).transpose(1, 2, 0)
         by_lag, by_offset = (self.right.sum(axis=1) + between[:, :2, 2]).T
         lag = lag + _LAG_SIGMA_RAD**-2
@@ -87,7 +97,9 @@ class _Slopes(NamedTuple):
 
 @kernel
 def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Floats, number: Indices) -> PhaseTrack:
-    """Fit φ, δ and τ by generalised least squares. `cross`, `floor` and `number` come from `Cells`.
+    """Fit each receiver's oscillator phase, frequency offset and lag by generalised least squares.
+
+    `cross`, `floor` and `number` come from `Cells`.
 
     Args:
         frequency: centroid of the reference's power in each cell (B, J), in band widths from the middle.
@@ -110,7 +122,7 @@ def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Float
     trust = slope_information / (slope_information + empty + TINY)
     blocks = _Slopes(within, moments.imag[..., :2]).weighted(trust)
 
-    # Those between the blocks are added: first for steady oscillators, then for the wander that is left.
+    # Add the equations between blocks: first for steady oscillators, then for the wander that is left.
     series = np.concatenate([centroid, _unwrapped(sums, number)[..., None]], axis=-1)
     series[..., 1] += number
     mean = (weight[:, None] @ series) / weight.sum(axis=-1)[:, None, None]
@@ -139,11 +151,11 @@ def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Float
 
 @kernel
 def free_phases(cross: Complexes, frequency: Floats) -> PhaseTrack:
-    """A much shorter fit, with a free φ for each block. It suits a signal whose spectrum stays in place.
+    """Fit the lags with an independent phase per block. This is a fast fit for signals with a stationary spectrum.
 
     Args:
-        cross: as in `Cells`, of consecutive blocks.
-        frequency: centroid of each group (J,), in band widths.
+        cross: the weighted cross-spectra from `Cells`. The blocks must be consecutive.
+        frequency: the centroid of each frequency group, in bandwidths.
     """
     sums = cross.sum(axis=-1)
     weight = np.abs(sums) + TINY
@@ -162,7 +174,7 @@ def free_phases(cross: Complexes, frequency: Floats) -> PhaseTrack:
 
 
 def _unwrapped(sums: Complexes, number: Indices) -> Floats:
-    """Phase of each block (H, B), continued along the mean rotation between neighbouring blocks."""
+    """Return the phase of each block, unwrapped using the mean rotation between adjacent blocks."""
     steps, gaps = sums.copy(), number[1:] - number[:-1]
     steps[:, 1:] *= sums[:, :-1].conj()
     phase = np.angle(steps)
@@ -172,7 +184,10 @@ def _unwrapped(sums: Complexes, number: Indices) -> Floats:
 
 
 def _wander(residual: Floats, weight: Floats, number: Indices) -> Floats | None:
-    """Variance of the walk's step per hop (H,), from the phases about their line (H, B); None if all stand still."""
+    """Estimate the step variance of each receiver's phase random walk, from the residuals of a linear fit.
+
+    Return None if no receiver's phase wanders significantly.
+    """
     blocks = len(number)
     excess = np.vecdot(weight * residual, residual) - blocks - _WANDER_SIGMAS * math.sqrt(2 * blocks)
     if excess.max() <= 0:
@@ -186,7 +201,7 @@ def _wander(residual: Floats, weight: Floats, number: Indices) -> Floats | None:
 
 
 def _smoothed(series: Floats, weight: Floats, step: Floats, number: Indices) -> Floats:
-    """The random walks (H, B, n) that best explain n noisy series: one tridiagonal system for all receivers."""
+    """Smooth noisy series of shape (receivers, blocks, n) with a random-walk model, in one tridiagonal solve."""
     step = np.maximum(step, _STILL / weight.sum(axis=-1))
     link = np.zeros_like(weight)
     link[:, :-1] = 1 / (step[:, None] * np.diff(number))

@@ -1,7 +1,7 @@
-"""Compare the delays of a signal's parts and bursts, and combine those that belong together.
+"""Compare the delays of a signal's parts and bursts, and combine the consistent ones.
 
-If one receiver's lag jumps while the others' stay, it has lost samples. A recording's time stamp is that of its first
-sample, so only what lies before the jump is used. If several lags change, another transmitter has taken over.
+If only one receiver's lag jumps, that receiver has lost samples. A recording's timestamp refers to its first sample, so
+only the signal before the jump is used. If several lags change, another transmitter has taken over.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,26 +16,29 @@ from heimdall.dsp.arrival.recordings import Span
 from heimdall.dsp.arrival.searching.delays import Delays
 
 _AGREE_SIGMAS: Final = 6
-"""Lags that differ by more have changed. Chosen so that chance never does this."""
+"""Difference, in sigmas, above which two lag measurements disagree. Noise practically never reaches it."""
 _AGREE_LOBE: Final = 0.05
-"""Share of the reciprocal bandwidth by which one transmitter's lags may differ in addition, as fading moves them."""
+"""Extra tolerance for fading when lags are compared, in units of 1/bandwidth."""
 _JUMP_SAMPLES: Final = 0.5
-"""A jump exceeds the noise by half a sample, or by that share if it is less: a recording may have been resampled."""
+"""Step in lag, in samples beyond the noise, that indicates lost samples.
+
+`_AGREE_LOBE` applies instead if it is smaller, because the recording may have been resampled.
+"""
 _SCATTER_MARGIN: Final = 2
-"""Parts scatter by their own noise. Chosen so that only scatter beyond twice that variance widens the sigma."""
+"""Multiple of the noise variance above which scatter between a signal's parts increases the sigma."""
 _SECOND_SHARE: Final = 1 / 4
-"""Share of the parts' weight that must show a second transmitter. Chosen so that one odd part of many does not."""
+"""Weighted fraction of a signal's parts that must show a second transmitter, so that one outlier is ignored."""
 
 
 class Segment(NamedTuple):
-    """What was measured in a span."""
+    """A range of samples, and the delays measured in it."""
 
     span: Span
     delays: Delays
 
 
 class Jump(NamedTuple):
-    """A receiver's lag grows by so many samples just before the time `at_s`; lost samples make it negative."""
+    """A step in the lag of receiver `row` just before `at_s`. `samples` is negative if samples were lost."""
 
     row: int
     samples: float
@@ -43,18 +46,18 @@ class Jump(NamedTuple):
 
 
 def agree(first: Delays, other: Delays, width_hz: float) -> bool:
-    """Whether two measurements are of the same transmitter."""
+    """Return whether two delay measurements are consistent with the same transmitter."""
     return not _changes(first, other, _AGREE_LOBE / width_hz).any()
 
 
 def differ(sides: Sequence[Segment], width_hz: float, rate_hz: float) -> bool:
-    """Whether segments are parted by a jump or hold different transmitters."""
+    """Return whether consecutive segments differ because of lost samples or a different transmitter."""
     changed = any(not agree(before.delays, after.delays, width_hz) for before, after in pairwise(sides))
     return changed or first_jump(sides, width_hz, rate_hz) is not None
 
 
 def first_jump(segments: Sequence[Segment], width_hz: float, rate_hz: float) -> Jump | None:
-    """The first jump of a single receiver between segments, which are in the order of time."""
+    """Return the first step in a single receiver's lag between chronologically ordered segments, or None."""
     for before, after in pairwise(segments):
         steps_s = _changes(before.delays, after.delays, min(_AGREE_LOBE / width_hz, _JUMP_SAMPLES / rate_hz))
         changed = np.flatnonzero(steps_s)
@@ -64,7 +67,7 @@ def first_jump(segments: Sequence[Segment], width_hz: float, rate_hz: float) -> 
 
 
 def _changes(first: Delays, other: Delays, tolerance_s: float) -> Floats:
-    """How each lag has moved against the median receiver's; 0 where noise and the tolerance explain it."""
+    """Return the change in each lag relative to the median change. Insignificant changes are set to 0."""
     step_s = other.lag_s - first.lag_s
     variance_s2 = first.variance_s2 + other.variance_s2
     middle = step_s.argsort()[len(step_s) // 2]
@@ -75,12 +78,12 @@ def _changes(first: Delays, other: Delays, tolerance_s: float) -> Floats:
 
 
 def _others_stay(first: Delays, other: Delays, index: int) -> bool:
-    """Whether the lags of all receivers but one differ only by noise."""
+    """Return whether all lags except the one at `index` are unchanged, within noise."""
     return not np.delete(_changes(first, other, 0.0), index).any()
 
 
 def combined(parts: Sequence[Delays]) -> Delays:
-    """The weighted mean of parts. Their noise averages out; their bias and their scatter beyond the noise do not."""
+    """Return the weighted mean of delay measurements. Averaging reduces noise, but not bias or excess scatter."""
     if len(parts) == 1:
         return parts[0]
     weight = 1 / np.array([part.noise_s2.sum() for part in parts])
@@ -91,7 +94,7 @@ def combined(parts: Sequence[Delays]) -> Delays:
 
     lags_s = [part.lag_s - part.lag_s.mean() for part in parts]
     lag_s, noise_s2 = mean(lags_s), mean(part.noise_s2 for part in parts)
-    scatter_s2 = np.maximum(mean(np.square(one - lag_s) for one in lags_s) - _SCATTER_MARGIN * noise_s2, 0.0)
+    scatter_s2 = np.maximum(mean(np.square(part_s - lag_s) for part_s in lags_s) - _SCATTER_MARGIN * noise_s2, 0.0)
     return replace(
         parts[0],
         lag_s=lag_s,

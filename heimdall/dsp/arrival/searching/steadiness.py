@@ -1,4 +1,4 @@
-"""Check a lag against its own blocks: how they scatter, whether they drift, and where they change."""
+"""Test whether lags are stable over time, by checking per-block estimates for scatter, drift and steps."""
 
 import math
 from typing import Final, NamedTuple
@@ -9,28 +9,31 @@ from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.kernels import kernel
 
 _MIN_BLOCKS: Final = 4
-"""A step takes two degrees of freedom, and fewer than two more cannot tell it from scatter."""
+"""Minimum number of blocks for detecting a step: two to fit it, and two more to estimate the scatter."""
 _SCATTER_SIGMAS: Final = 1
-"""Scatter counts less this many of its standard deviations, so that chance widens few sigmas."""
+"""Standard errors by which the measured scatter is reduced, so that chance rarely inflates a sigma."""
 _DRIFT_CHI2: Final = 15
-"""χ² of the best step that is put down to chance, which exceeds it in about 1 of 300 series of 100 blocks."""
+"""χ² of a step in lag that is attributed to noise. Noise exceeds it in about 1 of 300 series of 100 blocks."""
 _DRIFT_FACTOR: Final = 16
-"""A lag that drifts by D has the χ² I·D²/16 with the information I. Any lag within D may be the right one."""
+"""Factor that converts a step's χ² into a drift variance.
+
+A total drift D gives χ² = I·D²/16, where I is the Fisher information. Any lag within D may be the true one.
+"""
 _CHANGE_CHI2: Final = 25
-"""χ² from which the two sides are measured and compared. Chance exceeds it in under 1 of 10,000 series."""
+"""χ² of a step above which its two sides are measured separately. Noise exceeds it in under 1 of 10,000 series."""
 _COHERENCE_SIGMA: Final = 0.1
-"""Least scatter of a block's squared coherence. Chosen so that one block shows a fall of 0.5."""
+"""Minimum sigma assumed for a block's squared coherence. A drop of 0.5 is then significant in a single block."""
 _ROUNDING: Final = 1e-9
-"""Share of the whole weight that either side of a step has at least; less is lost in the cumulative sums."""
+"""Minimum fraction of the total weight on either side of a step, which guards against rounding errors."""
 
 
 class Steadiness(NamedTuple):
-    """What the blocks of H receivers show.
+    """How stable each receiver's lag is from one time block to the next.
 
     Attributes:
-        scatter: variance of the blocks' lags over what their noise explains (H,).
-        drift: variance of each lag over time, beyond that scatter (H,).
-        change: the first block after the most likely step of any lag or coherence; None if chance explains it.
+        scatter: ratio of the observed variance of the blocks' lags to the variance expected from noise.
+        drift: variance of each lag over time, in excess of that scatter.
+        change: index of the first block after the clearest step in lag or coherence, or None if none is significant.
     """
 
     scatter: Floats
@@ -39,7 +42,7 @@ class Steadiness(NamedTuple):
 
 
 def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steadiness:
-    """Judge the series of the blocks' lags and coherences.
+    """Test the lags and coherences of H receivers in B time blocks for scatter, drift and steps.
 
     Args:
         lag_score: each block's lag times its information (H, B).
@@ -55,7 +58,10 @@ def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts
 
 
 class Steps(NamedTuple):
-    """Scatter and drift as in `Steadiness`, the χ² of the clearest step in any series, and the block after it."""
+    """The result of step detection: the χ² of the clearest step, and the index of the first block after it.
+
+    See `Steadiness` for `scatter` and `drift`.
+    """
 
     scatter: Floats
     drift: Floats
@@ -65,7 +71,7 @@ class Steps(NamedTuple):
 
 @kernel
 def step_statistics(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steps:
-    """Find the best step in each series by its cumulative sum. The arguments are those of `steadiness`."""
+    """Find the most significant step in each series by CUSUM. See `steadiness` for the arguments."""
     receivers = len(coherence)
     counts = counts / _COHERENCE_SIGMA**2
     weight, score = np.concatenate([information, counts]) + TINY, np.concatenate([lag_score, counts * coherence])
@@ -74,7 +80,7 @@ def step_statistics(lag_score: Floats, information: Floats, coherence: Floats, c
     score -= weight * (score.sum(axis=-1, keepdims=True) / total)
     chi2 = np.square(score.cumsum(axis=-1)) / (before * (1 - before / total) + _ROUNDING * total)
     step = chi2.max(axis=-1)
-    # Echoes, fading and wandering oscillators make blocks scatter by more than their noise.
+    # Multipath, fading and wandering oscillators make blocks scatter by more than their noise.
     freedom = max(int(np.count_nonzero(information[0])) - 2, 2)
     scatter = np.maximum((np.vecdot(score, score / weight) - step) / freedom, 1.0)
     row = int((step / scatter).argmax())

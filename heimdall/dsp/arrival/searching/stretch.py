@@ -1,7 +1,10 @@
-"""Whether a frequency offset has also stretched the time, as one crystal for tuner and sampling does, or motion.
+"""Correct the delay drift caused by sample-clock offset or Doppler. The drift rate is called "stretch".
 
-A receiver that has the signal at f too low by Δ then gains a lag of Δ/f per second. Time stamps belong to the first
-sample, but lags are measured later. If only the tuner is off, they stay. The lags' slopes over time tell which holds.
+Suppose a receiver sees a signal of frequency f too low by Δ. If the cause is motion, or a crystal that also drives the
+sampling, its lag grows by Δ/f per second. A local-oscillator offset alone causes no drift. The slope of the lags over
+time tells which case applies. Lags are then extrapolated back to the first sample, to which timestamps refer.
+
+See "Sample-clock offset and Doppler" in docs/methods.md.
 """
 
 import math
@@ -18,44 +21,47 @@ from heimdall.dsp.arrival.searching.survey import NEEDED
 from heimdall.dsp.kernels import kernel
 
 _PRIOR_ODDS: Final = 0.5
-"""Of a stretch. Receivers that locate by time often have their sampling corrected by GNSS, and their tuning not."""
+"""Prior odds that a frequency offset comes with delay drift. TDOA receivers often lock only sampling to GNSS."""
 _FASTEST: Final = 1.2e-6
-"""The stretch by an airliner's motion, at 350 m/s."""
+"""Largest delay drift rate due to motion, which corresponds to an airliner at 350 m/s."""
 _SURE: Final = 30.0
-"""Logarithm of odds that leave no doubt."""
+"""Magnitude at which log odds are clipped, because they already amount to certainty."""
 
 
 class Slopes(NamedTuple):
-    """How the lags (H,) change with time: in seconds per second, with the reciprocal variance of that."""
+    """The drift rate of each receiver's lag, in seconds per second, and the inverse variance of that rate."""
 
     slope: Floats
     weight: Floats
 
     @staticmethod
     def of(parts: Sequence[Delays]) -> "Slopes":
-        """Fit lines to the blocks of some parts, which scatter about them by their noise or more."""
+        """Estimate the drift rates from the per-block lags of one or more measurements."""
         if len(parts) == 1:
             return lag_slopes(*parts[0].blocks)
-        time_s = np.concatenate([one.blocks.time_s for one in parts])
-        weight = np.concatenate([one.blocks.weight for one in parts], axis=-1)
+        time_s = np.concatenate([part.blocks.time_s for part in parts])
+        weight = np.concatenate([part.blocks.weight for part in parts], axis=-1)
         score = np.concatenate(
-            [one.blocks.score + one.blocks.weight * (one.lag_s - one.lag_s[0])[:, None] for one in parts], axis=-1
+            [part.blocks.score + part.blocks.weight * (part.lag_s - part.lag_s[0])[:, None] for part in parts], axis=-1
         )
         return lag_slopes(time_s, weight, score)
 
     def misfit(self, expected: Floats | float) -> float:
-        """χ² against slopes of any common origin."""
+        """Return the χ² of the measured drift rates against the expected ones, ignoring a common offset."""
         return chi2_about_mean(self.slope - expected, self.weight)
 
     def share(self, expected: Floats) -> tuple[float, float]:
-        """The factor on expected slopes that fits these best, and its sigma."""
+        """Return the factor that best scales the expected drift rates to the measured ones, and its sigma."""
         centred = expected - self.weight @ expected / self.weight.sum()
         information = float(self.weight @ np.square(centred)) + TINY
         share = float(self.weight @ (centred * self.slope)) / information
         return share, math.sqrt(max(self.misfit(share * expected) / (len(expected) - 2), 1.0) / information)
 
     def chance(self, stretched: Floats, steady: Floats | float) -> float:
-        """The probability of the first of two sets of slopes. If neither fits, as with fading, these tell less."""
+        """Return the probability that the true drift rates are `stretched` rather than `steady`.
+
+        If neither hypothesis fits, as with fading, the evidence is discounted.
+        """
         misfits = self.misfit(stretched), self.misfit(steady)
         odds = (misfits[1] - misfits[0]) / (2 * max(min(misfits) / (len(stretched) - 1), 1.0)) + math.log(_PRIOR_ODDS)
         return 1 / (1 + math.exp(-min(max(odds, -_SURE), _SURE)))
@@ -79,18 +85,20 @@ def lag_slopes(time_s: Floats, weight: Floats, score: Floats) -> Slopes:
 
 
 def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats, *, may_fly: bool) -> Delays:
-    """Combine parts, each moved to the first sample as far as a stretch is likely. The doubt widens the variances.
+    """Extrapolate lags to the time of the first sample, and combine the measurements.
+
+    The correction is weighted by the probability that the lags drift. Its uncertainty is added to their variances.
 
     Args:
-        parts: of one transmitter.
-        stretch: the slopes (H,) that the frequency offsets would cause.
-        resampled: those that were taken out before the parts were measured.
-        may_fly: whether the cause may be the transmitter's motion.
+        parts: measurements of one transmitter.
+        stretch: the drift rate that each receiver's frequency offset would cause.
+        resampled: the drift rates that were removed by resampling before the measurement.
+        may_fly: whether the transmitter's motion may be the cause.
     """
     slopes = Slopes.of(parts)
     chance = slopes.chance(stretch - resampled, -resampled)
     left = chance * stretch - resampled
-    # A drift has widened the variances. That goes as far as the stretch explains the slopes.
+    # Remove the variance that was added for drift, to the extent that the correction explains the drift.
     drifts = any(largest(part.drift_s2) for part in parts)
     explained = max(1 - slopes.misfit(left) / (slopes.misfit(0.0) + TINY), 0.0) if drifts else 0.0
     moved = []
@@ -98,7 +106,7 @@ def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats,
         weight = one.blocks.weight[1:].sum(axis=0) + TINY
         time_s = sum((weight * one.blocks.time_s).tolist()) / sum(weight.tolist())
         doubt_s2 = chance * (1 - chance) * time_s**2 * stretch * stretch
-        if may_fly:  # Shared so among the lags, the way since the first sample lies within the ellipse.
+        if may_fly:  # Make the ellipse cover the distance travelled since the first sample.
             doubt_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / NEEDED
         bias_s2 = one.bias_s2 - explained * one.drift_s2 + doubt_s2
         moved.append(replace(one, lag_s=one.lag_s - left * time_s, bias_s2=bias_s2))

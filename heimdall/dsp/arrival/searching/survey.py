@@ -1,8 +1,8 @@
-"""Propose bands and time spans in which several receivers may hear one signal, from their spectrograms.
+"""Find candidate bands and time spans ("proposals") for a common signal in the receivers' spectrograms.
 
-Each receiver's power is taken relative to its own noise floor. The level that counts is the third highest of the
-receivers, so that nothing is proposed for what only one or two hear, however strongly. Power cannot tell whether they
-hear the same signal: `search` tests each proposal by correlation. See "Detection" in docs/methods.md.
+Each receiver's power is measured relative to its own noise floor. The third highest of these levels is used, which
+ignores signals that reach only one or two receivers, however strongly. Power cannot tell whether the receivers have the
+same signal, so `search` tests each candidate by correlation. See "Detection" in docs/methods.md.
 """
 
 import itertools
@@ -23,100 +23,103 @@ from heimdall.dsp.parallel import map_parts
 from heimdall.dsp.spectra import pooled_power
 
 SHARE_OF_WORK: Final = 0.35
-"""The survey's share of the time of a whole search, for reporting progress."""
+"""Fraction of a search's run time that the spectrograms take, used for reporting progress."""
 NEEDED: Final = 3
-"""Receivers that a position needs."""
+"""Minimum number of receivers needed to compute a position."""
 
 # The spectrograms.
 _N_FFT: Final = (32, 2048)
-"""Least and greatest length of a frame. Between them, it is chosen to give as many frames as bins."""
+"""Minimum and maximum FFT length. Within these limits, the length gives about as many frames as bins."""
 _CHANNEL_RESOLUTION_HZ: Final = 1500.0
-"""Resolves the channels of narrow-band radio in a wide recording."""
+"""Target frequency resolution, which separates narrowband channels in a wideband recording."""
 _MIN_FRAMES: Final = 32
-"""Frames that are left even for that resolution, so that a burst can still be told from a steady signal."""
+"""Number of frames to keep when raising the frequency resolution, so that bursts can still be recognised."""
 _MAX_ROWS: Final = 256
-"""Bounds the memory: 2 MiB per receiver."""
+"""Maximum number of spectrogram rows, which limits memory to 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
-"""Recordings with this many samples in all, 4 MiB, are transformed at once."""
+"""Largest total number of samples (4 MiB) that is transformed in a single call."""
 _CACHED_SAMPLES: Final = 3 << 15
-"""Longer ones are transformed in pieces of 768 KiB, which stay in the processor's cache."""
+"""Samples transformed at a time in long recordings. They take 768 KiB, which fits into the CPU cache."""
 _MAX_POWER: Final = 1e22
-"""Leaves room for the sums of the later steps in single precision."""
+"""Largest total power accepted. It leaves headroom for later sums in single precision."""
 
 # Bands. A level in sigmas counts the scatter of noise; a false proposal costs only the time of its test.
 _STEADY_BANDS: Final = 3
-"""Bands of the mean spectrum that are proposed."""
+"""Maximum number of candidate bands taken from the time-averaged spectrum."""
 _MEDIAN_BINS: Final = 7
-"""A median over this many bins removes a line, which is up to three bins wide."""
+"""Width of the median filter that removes tones, which are up to three bins wide."""
 _BAND_SIGMAS: Final = 5
-"""A band's peak is this far above the floor, which itself lies a sigma below the mean of the noise."""
+"""Minimum height of a band's peak above the noise floor, in sigmas. The floor is one sigma below the mean noise."""
 _MIN_BAND_LEVEL: Final = 1.2
-"""And at least this many times the floor, because a receiver's pass band has ripple."""
+"""Minimum ratio of a band's peak to the noise floor, which excludes ripple in a receiver's passband."""
 _LINE_SIGMAS: Final = 12
-"""Likewise for a line. Chosen higher, since single bins scatter more than medians and have longer tails."""
+"""Minimum height of a tone above the noise floor, in sigmas. It is high because single bins have heavy tails."""
 _MIN_LINE_LEVEL: Final = 2.0
-"""A line has at least as much power as the noise in its bin."""
+"""Minimum ratio of a tone's bin to the noise floor, which corresponds to an SNR of 0 dB."""
 _LINE_REACH: Final = 2
-"""Bins on either side of a line that belong to it: the main lobe of the Hann window."""
+"""Number of bins on each side of a tone that belong to it, covering the main lobe of the Hann window."""
 _EDGE_LEVEL: Final = 2
 """A band ends at this multiple of the floor, where the signal is as strong as the noise."""
 _CLEAR_LEVEL: Final = 4
-"""A band with this many times the power of the noise has a coherence of 0.75 between two receivers."""
+"""In-band power, relative to the noise, above which a signal counts as strong. It gives a coherence of 0.75."""
 _DYNAMIC_RANGE: Final = 1e3
-"""A band ends this far below its peak: beyond, a receiver's filter shapes the spectrum more than the signal does."""
+"""Power ratio between a band's peak and its edges, at most. Lower down, receiver filters shape the spectrum."""
 _VALLEY: Final = 10.0
-"""A rise by this factor on the way from a peak is another signal."""
+"""Factor by which the spectrum must rise again, moving away from a peak, to indicate another signal."""
 _CORE: Final = 0.1
-"""Level relative to the peak that bounds the core of a band."""
+"""Power, relative to a band's peak, that defines the edges of the band's strongest part (its core)."""
 _CORE_NARROWER: Final = 3
-"""A core is proposed if its band is this many times as wide; else the band's own test is nearly as sensitive."""
+"""Factor by which a band's core must be narrower than the band to be worth testing separately."""
 _CARRIER_LEVEL: Final = 2
-"""A carrier is at least this many times as high as the peak of its sideband."""
+"""Minimum power ratio of a carrier to the peak of its sideband."""
 _CARRIER_REACH: Final = 3
-"""It lies within a third of the sideband's width from an edge."""
+"""Divisor of a sideband's width that gives the carrier's maximum distance from the sideband's edge."""
 _SIDEBAND_RATIO: Final = 3
-"""The other sideband has at least a third of the power. Chosen to allow for selective fading."""
+"""Largest power ratio between a signal's two sidebands, which allows for selective fading."""
 
 # Bursts.
 _BURST: Final = 2.0
-"""Least ratio of the power in a burst to the power outside."""
+"""Minimum ratio of the power during a burst to the power during pauses."""
 _BURST_BINS: Final = 4
-"""Bins that are averaged in the search for a burst: the main lobe of the Hann window."""
+"""Number of bins averaged when searching for a burst, equal to the main lobe of the Hann window."""
 _BURST_MEAN: Final = np.full(_BURST_BINS, 1 / _BURST_BINS, np.float32)
 _BURST_SIGMAS: Final = 10
-"""Level of a cell in a burst. Chosen so that noise rarely reaches it at three receivers at once."""
+"""Detection threshold for a burst, in noise sigmas. Noise rarely reaches it at three receivers at once."""
 _ROW_SIGMAS: Final = 7
-"""Noise alone makes the highest and the lowest rows differ by about five sigmas of their logarithm."""
+"""Range of log power over time, in sigmas, that indicates bursts. Noise alone spans about five."""
 _ACTIVE_LEVEL: Final = 4
-"""A row with this many times the power of the noise is active, however strong the strongest is."""
+"""Power, relative to the noise, above which a spectrogram row is active even if it is far below the peak."""
 _PAUSE_COST: Final = 0.25
-"""A pause is part of a burst if it is less than four times as long as what it connects."""
+"""Cost of an idle row relative to the gain of an active one. A burst bridges pauses up to 4 times its length."""
 _SHORT_BURST: Final = 0.5
-"""A burst shorter than this share of the recording is over 3 dB lower in the mean spectrum, and gets its own."""
+"""Fraction of the recording below which a burst gets its own spectrum, as averaging would weaken it by 3 dB."""
 _STRONG: Final = 0.5
-"""A burst is tested in the middle of its rows within 3 dB of the highest, which itself may lie at its edge."""
+"""Fraction of a burst's peak power above which a spectrogram row counts as strong.
+
+Detection is centred on the middle strong row, because the peak itself may lie at the burst's edge.
+"""
 _MAX_BURSTS: Final = 32
-"""Further bursts that are measured, the longest first. Bounds the time; each costs as much as a short job."""
+"""Maximum number of additional bursts to measure, longest first. Each costs as much as a short job."""
 _HOP_RANGE: Final = 30.0
-"""A transmitter's other hops are at least 1/30 as strong. Chosen to allow for fading, and to leave out splatter."""
+"""Largest power ratio between a transmitter's frequency hops. It allows for fading but excludes splatter."""
 _HOP_PAUSE: Final = 0.25
-"""The level of a hop's channel is that of its quietest quarter of the time; a steady signal has no such pauses."""
+"""Quantile over time that estimates a channel's idle power, which tells hops from continuous signals."""
 _WIDER: Final = 1.1
-"""A band is measured again if its hops widen it by more than this factor."""
+"""Factor by which additional frequency hops must widen a band to justify measuring it again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """Where a common signal may be.
+    """A candidate signal: the frequency bands and time span in which several receivers show power.
 
     Attributes:
-        bands: in hertz from the centre frequency.
-        span: in samples.
-        strongest: the sample around which it is strongest.
-        receivers: all, the one with the most power above its noise first.
-        clear: whether every receiver has it well above the noise.
-        steady: whether its power is about the same all the time.
-        bursts: other spans in which the bands have power.
+        bands: the frequency bands, in hertz from the centre frequency.
+        span: the range of samples.
+        strongest: the sample around which the signal is strongest.
+        receivers: the indices of all receivers, by descending SNR.
+        clear: whether the signal is well above the noise at every receiver.
+        steady: whether the signal's power is roughly constant.
+        bursts: other ranges of samples in which the bands have power.
     """
 
     bands: tuple[Band, ...]
@@ -139,7 +142,13 @@ class Proposal:
 
 
 class _Activity(NamedTuple):
-    """The rows of the longest burst, its strongest row, and all runs of active rows; none for a steady signal."""
+    """The spectrogram rows in which a band is active.
+
+    Attributes:
+        rows: the range of rows of the longest burst.
+        strongest: a row in the strongest part of that burst.
+        runs: all ranges of active rows. It is empty for a continuous signal.
+    """
 
     rows: Span
     strongest: int
@@ -147,10 +156,10 @@ class _Activity(NamedTuple):
 
 
 class SignalSurvey:
-    """The spectrograms of recordings, with at most 256 rows however long they are.
+    """Finds candidate signals in spectrograms, which have at most 256 rows however long the recordings are.
 
     Args:
-        recordings: at least 32 samples each.
+        recordings: the recordings to analyse, with at least 32 samples each.
         max_lag_s: greatest difference of two arrivals, by which spans are widened.
         max_offset_hz: greatest difference of two receivers' frequencies, by which bands are widened.
 
@@ -164,7 +173,7 @@ class SignalSurvey:
         wanted = max(math.sqrt(self._length), min(self._rate_hz / _CHANNEL_RESOLUTION_HZ, self._length / _MIN_FRAMES))
         self._n_fft: int = min(max(2 ** round(math.log2(wanted)), _N_FFT[0]), _N_FFT[1])
         self._pooled = -(-(self._length // self._n_fft) // _MAX_ROWS)
-        """Frames in each row."""
+        """Number of FFT frames summed into each spectrogram row."""
         self._burst_level = 1 + _BURST_SIGMAS / math.sqrt(_BURST_BINS * self._pooled)
         self._power = _spectrograms(recordings, self._n_fft, self._pooled)
         self._rows: int = self._power.shape[1]
@@ -176,7 +185,7 @@ class SignalSurvey:
             raise OverflowError("the power of the samples overflows")
 
     def proposals(self) -> Iterator[Proposal]:
-        """Proposals, the most promising first; computed as they are asked for. The whole band is the last."""
+        """Lazily yield candidate signals, the most promising first. The whole band comes last."""
         frames, seen = self._rows * self._pooled, {(0, self._n_fft)}
         for bins, rows in self._regions(_Spectrum(self._mean, frames)):
             if bins not in seen:
@@ -185,7 +194,7 @@ class SignalSurvey:
         yield from self.within(((-self._rate_hz / 2, self._rate_hz / 2),))
 
     def within(self, bands: tuple[Band, ...]) -> Iterator[Proposal]:
-        """Proposals for given bands: the strongest burst, then all of the recording, which may hold more of them."""
+        """Yield candidates within the given bands: first the main burst, then the whole recording."""
         bins = self._bins(_edges(bands))
         burst = self._described(bands, bins, self._activity(bins))
         yield burst
@@ -193,13 +202,13 @@ class SignalSurvey:
             yield replace(burst, span=(0, self._length), bursts=())
 
     def levels(self, proposal: Proposal) -> npt.NDArray[np.float32]:
-        """Each receiver's mean power (R,) in a proposal's band over the whole recording, relative to its noise."""
+        """Return each receiver's power in a candidate's band, averaged over the recording and relative to noise."""
         return np.asarray(self._mean[:, slice(*self._bins(proposal.edges_hz))].mean(axis=-1))
 
     def with_hops(self, proposal: Proposal, reach_hz: float) -> Proposal | None:
-        """A proposal that adds the channels within reach where power comes and goes; None if there are none.
+        """Extend a candidate to the intermittently active channels within `reach_hz`, or return None if none exist.
 
-        Steady signals between them are left out.
+        Continuous signals between those channels are excluded.
         """
         level = common(_cells(self._power) * self._gain[:, None], NEEDED)
         low, high = self._bins(proposal.edges_hz)
@@ -223,7 +232,7 @@ class SignalSurvey:
         return replace(proposal, bands=tuple(self._band(run, 0.0) for run in runs), span=span, bursts=())
 
     def _regions(self, steady: "_Spectrum") -> Iterator[tuple[Span, Span | None]]:
-        """Bins of each proposal, and its rows if they are known."""
+        """Yield each candidate's range of bins, with its range of spectrogram rows if that is known."""
         for rank in range(_STEADY_BANDS):
             if (bins := steady.take_band()) is None:
                 break
@@ -239,7 +248,7 @@ class SignalSurvey:
             yield bins, None
 
     def _burst(self) -> tuple[Span, Span] | None:
-        """The strongest burst, which may be too short to show in the mean spectrum."""
+        """Return the bins and rows of the strongest burst, or None. A burst may not show in the mean spectrum."""
         relative: Levels = np.multiply(self._power, (self._gain / np.maximum(self._mean, 1.0))[:, None])
         cells = _cells(relative)
         if (cells > self._burst_level).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
@@ -263,8 +272,8 @@ class SignalSurvey:
         # The logarithm keeps one strong line from deciding.
         level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1).tolist()
         receivers = sorted(range(len(level)), key=level.__getitem__, reverse=True)
-        others = [one for one in _merged(map(self._span, activity.runs)) if one[1] <= span[0] or one[0] >= span[1]]
-        bursts = tuple(sorted(others, key=lambda one: one[0] - one[1])[:_MAX_BURSTS])
+        others = [run for run in _merged(map(self._span, activity.runs)) if run[1] <= span[0] or run[0] >= span[1]]
+        bursts = tuple(sorted(others, key=lambda run: run[0] - run[1])[:_MAX_BURSTS])
         clear = min(level) > (bins[1] - bins[0]) * math.log1p(_CLEAR_LEVEL)
         return Proposal(bands, span, activity.strongest * step + step // 2, receivers, clear, not activity.runs, bursts)
 
@@ -284,7 +293,7 @@ class SignalSurvey:
         return max(rows[0] * step - margin, 0), stop
 
     def _activity(self, bins: Span) -> _Activity:
-        """When there is power in these bins."""
+        """Find the spectrogram rows in which the given bins contain a signal."""
         weight, level, quiet, peak = band_levels(self._power, self._mean, self._gain, *bins, NEEDED)
         least = quiet * max(_BURST, math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled)))
         if peak <= least:
@@ -317,7 +326,7 @@ class _Spectrum:
         self._free = np.ones(len(self._level), bool)
 
     def take_band(self, near: Span | None = None) -> Span | None:
-        """The band around the highest peak that is left, if that stands out of the noise. Lines are no peaks."""
+        """Claim and return the band around the highest unclaimed peak, or None if only noise and tones remain."""
         first, last = near or (0, len(self._level))
         top = first + int((self._smooth * self._free)[first:last].argmax())
         peak = float(self._smooth[top])
@@ -333,7 +342,7 @@ class _Spectrum:
         return low, high
 
     def take_line(self) -> Span | None:
-        """The band around the highest line that is left: it may be a signal too narrow to be resolved."""
+        """Return the band around the strongest unclaimed tone, or None. A tone may be an unresolved narrow signal."""
         top = int((self._level * self._free).argmax())
         least = self._floor * max(1 + _LINE_SIGMAS * self._scatter, _MIN_LINE_LEVEL)
         if not self._free[top] or self._level[top] < least:
@@ -341,7 +350,10 @@ class _Spectrum:
         return max(top - _LINE_REACH, 0), min(top + _LINE_REACH + 1, len(self._level))
 
     def core(self, bins: Span) -> Span | None:
-        """The top of a band, if it is much narrower: the rest may be noise within the receivers' filters."""
+        """Return the strongest part of a band if it is much narrower than the band, otherwise None.
+
+        The rest of the band may be just noise within the receivers' passband.
+        """
         top = bins[0] + int(self._smooth[bins[0] : bins[1]].argmax())
         level = max(_CORE * float(self._smooth[top]), _EDGE_LEVEL * float(np.median(self._smooth[bins[0] : bins[1]])))
         if level >= self._smooth[top]:
@@ -353,7 +365,7 @@ class _Spectrum:
         return top + 1 - _reach(self._smooth[top::-1], least), top + _reach(self._smooth[top:], least)
 
     def _with_other_sideband(self, low: int, high: int, peak: float) -> Span:
-        """Mirror a band at a carrier beside it, if there is as much power on the other side."""
+        """Extend a band across an adjacent carrier, if the opposite sideband has comparable power."""
         reach = (high - low) // _CARRIER_REACH
         first = max(low - reach, 0)
         carrier = first + int(self._level[first : high + reach].argmax())
@@ -367,7 +379,7 @@ class _Spectrum:
 
 
 def _reach(slope: Levels, least: float) -> int:
-    """Number of bins from a peak to where its signal falls below a level, or to the valley before the next signal."""
+    """Return the number of bins from a peak until the spectrum falls below `least` or dips before another signal."""
     lowest, valley = math.inf, 0
     for distance, level in enumerate(slope.tolist()):
         if level < least:
@@ -381,51 +393,57 @@ def _reach(slope: Levels, least: float) -> int:
 
 @cache
 def _centring_window(n_fft: int) -> Levels:
-    """A Hann window whose alternating signs move 0 Hz to the middle bin."""
+    """Return a Hann window with alternating signs, which moves 0 Hz to the middle bin."""
     window = tukey(n_fft, 1.0).copy()
     window[1::2] *= -1
     return window
 
 
 def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Levels:
-    """Power (R, rows, n_fft) by ascending frequency, summed over `pooled` frames in each row."""
+    """Return power spectrograms of shape (receivers, rows, n_fft), with `pooled` frames summed per row.
+
+    Bins are in order of ascending frequency.
+    """
     count, rows = len(recordings), recordings.length // (n_fft * pooled)
     window = _centring_window(n_fft)
     if count * rows * pooled * n_fft <= _CHUNK_SAMPLES:
         return pooled_power(recordings.cut(0, rows * pooled * n_fft), window, n_fft, pooled)
 
-    found = np.zeros((count, rows, n_fft), np.float32)
+    power = np.zeros((count, rows, n_fft), np.float32)
     step = max(1, _CACHED_SAMPLES // n_fft)
     together = max(1, step // pooled)
 
     def add_rows(top: int) -> None:
-        """A piece is either several whole rows, or some frames of one row."""
+        """Compute one batch of spectrogram rows, starting at row `top`, in cache-sized pieces."""
         bottom = min(top + together, rows)
         for receiver, first in itertools.product(range(count), range(0, pooled, step)):
             start, frames = (top * pooled + first) * n_fft, min(step, pooled - first)
             iq = recordings.row(receiver, start, start + (bottom - top) * frames * n_fft)
-            found[receiver, top:bottom] += pooled_power(iq[None], window, n_fft, frames)[0]
+            power[receiver, top:bottom] += pooled_power(iq[None], window, n_fft, frames)[0]
 
     map_parts(np.errstate(over="ignore", invalid="ignore")(add_rows), range(0, rows, together), (0.0, SHARE_OF_WORK))
-    return found
+    return power
 
 
 def _cells(power: Levels) -> Levels:
-    """The mean of neighbouring bins: (R, rows, n_fft) to (R, rows, n_fft / 4)."""
+    """Average every four adjacent frequency bins of the spectrograms."""
     return (power.reshape(-1, _BURST_BINS) @ _BURST_MEAN).reshape(*power.shape[:2], -1)
 
 
 def _runs(active: npt.NDArray[np.bool_]) -> list[Span]:
-    """The ranges in which the values are true."""
+    """Return the (start, stop) range of each run of true values."""
     edges = np.flatnonzero(np.diff(active, prepend=False, append=False)).tolist()
     return list(zip(edges[::2], edges[1::2], strict=True))
 
 
 def _merged(spans: Iterable[Span]) -> list[Span]:
-    """Join ascending spans that touch."""
+    """Merge sorted ranges that touch or overlap."""
     merged: list[Span] = []
     for start, stop in spans:
-        merged.append((merged.pop()[0] if merged and start <= merged[-1][1] else start, stop))
+        if merged and start <= merged[-1][1]:
+            merged[-1] = merged[-1][0], stop
+        else:
+            merged.append((start, stop))
     return merged
 
 

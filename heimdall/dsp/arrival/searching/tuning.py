@@ -1,7 +1,7 @@
-"""Frequency offsets of any size, from the fine structure of the receivers' power spectra.
+"""Estimate arbitrarily large frequency offsets from the fine structure of the receivers' spectra.
 
-A piece of a signal has a speckled spectrum, which every receiver shows at its own tuning. Its magnitude depends
-neither on the delay nor on the phase, so one correlation over frequency finds each offset.
+A short section of a signal has a speckled magnitude spectrum, which each receiver sees shifted by its own offset. The
+magnitude depends on neither delay nor phase, so one correlation along frequency finds each offset.
 """
 
 from typing import Final
@@ -15,21 +15,24 @@ from heimdall.dsp.arrival.searching.ambiguity import vertex
 from heimdall.dsp.spectra import padded_fft
 
 _FRAME: Final = (64, 8192)
-"""Least and greatest length. Frames must be long beside the delays, and resolve what a search of offsets covers."""
+"""Minimum and maximum frame length, in samples.
+
+A frame must be much longer than the delays, and must resolve offsets to within the range of the fine search.
+"""
 _FRAMES: Final = 4
 _ENVELOPE_BINS: Final = 65
-"""The mean over so many bins is the spectrum's envelope, which receivers' filters shape and which is taken away."""
+"""Width of the moving average that estimates the spectral envelope, which is removed before correlating."""
 _SIGMAS: Final = 6.0
-"""Height of a peak that chance does not explain: among 16,000 offsets, it gives one in 60,000 receivers."""
+"""Detection threshold for a frequency offset, in sigmas. With 16,000 offsets, 1 in 60,000 tests is a false alarm."""
 
 
 def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, reference: int, most_hz: float) -> Floats:
-    """By how much each receiver (R,) has the signal higher than the median one; 0 where nothing tells.
+    """Return each receiver's frequency offset from the median receiver, or 0 where no offset is detected.
 
     Args:
-        span: that has the signal.
-        middle: the sample around which it is strongest.
-        reference: a receiver that probably hears it.
+        span: the range of samples that contains the signal.
+        middle: the sample around which the signal is strongest.
+        reference: index of a receiver that probably has the signal.
     """
     length = span[1] - span[0]
     size = scipy.fft.prev_fast_len(min(max(length // 2, _FRAME[0]), _FRAME[1], length))

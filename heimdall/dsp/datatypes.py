@@ -31,11 +31,11 @@ _WORD: Final[dict[int, np.dtype[Any]]] = {
     16: np.dtype(np.complex128),
 }
 _PART_SAMPLES: Final = 1 << 20
-"""Samples of all channels that are converted at once, which bounds the temporary arrays."""
+"""Number of samples converted at a time, summed over channels. It bounds the size of temporary arrays."""
 _CACHED_SAMPLES: Final = 1 << 15
-"""Samples that are scaled at once: their 256 KiB stay in a core's cache from one step to the next."""
+"""Number of samples scaled at a time. They take 256 KiB, which fits into a CPU core's cache."""
 _SHORT_CODES: Final = frozenset(map(np.dtype, (np.int8, np.uint8, np.int16)))
-"""The types of I and Q that most receivers write, and that `scale_codes` takes."""
+"""The common integer sample types, which have a fast path through `scale_codes`."""
 _FLOAT32_BITS: Final = 24
 _CF32: Final = Datatype.parse("cf32_le")
 
@@ -49,7 +49,7 @@ def decode(
     valid and has no samples.
 
     Args:
-        body: the dataset alone.
+        body: the sample bytes, without any header.
         channels: number of channels, 1 or more.
         full_scales_dbm: power of a full-scale tone in each channel. If given, |x|² of the result is in milliwatts.
 
@@ -82,7 +82,7 @@ def decode(
 def decode_into(
     out: npt.NDArray[np.complex64], body: bytes, datatype: Datatype, channels: int, chosen: Sequence[int]
 ) -> None:
-    """Decode some channels of whole samples, without checking their values.
+    """Decode the chosen channels of interleaved samples into `out`, without validating the values.
 
     Args:
         out: (len(chosen), samples) with contiguous rows.
@@ -125,7 +125,7 @@ def count_clipped(body: bytes, datatype: Datatype, channels: int, origin: tuple[
 def checked(
     iq: npt.NDArray[np.complex64], full_scales_dbm: tuple[float, ...] = ()
 ) -> tuple[npt.NDArray[np.complex64], float]:
-    """What `decode` returns, for samples that are complex64 (channels, samples) already.
+    """Validate and scale already decoded samples. Return them with their clipped fraction, as `decode` does.
 
     The array is never written to. It is copied only to scale it, or if its last axis is not contiguous.
 
@@ -141,7 +141,7 @@ def checked(
 
 
 def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
-    """Fraction of samples with I or Q at full scale, which indicates a clipped recording.
+    """Return the fraction of samples with I or Q at full scale, which indicates a clipped recording.
 
     Full scale is the greatest code of either sign (ci16: |code| ≥ 32767; cu8: 0 and 255), and 1.0 for floating point.
     float32 cannot distinguish the upper 64 codes of ci32, or the outer codes of cu32, from the greatest one.
@@ -160,7 +160,7 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
 
 
 def _check(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
-    """Refuse samples that are not finite, and return the `full_scale_fraction`."""
+    """Return the fraction of clipped samples. Raise NonFiniteIq if any sample is NaN or infinite."""
     step, clipped = max(1, _PART_SAMPLES // max(len(iq), 1)), 0
     for start in range(0, iq.shape[1], step):
         part = iq[:, start : start + step]
@@ -172,12 +172,12 @@ def _check(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
 
 @lru_cache(maxsize=256)
 def _gains(full_scales_dbm: tuple[float, ...]) -> npt.NDArray[np.float32]:
-    """Factor of each channel, (channels, 1)."""
+    """Return the amplitude gain that scales each channel's power to milliwatts, as a column vector."""
     return np.array([[10 ** (dbm / 20)] for dbm in full_scales_dbm], np.float32)
 
 
 def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -> bool:
-    """Whether all components are finite and none is clipped, as in most recordings. NaN fails both comparisons."""
+    """Return whether all I and Q values are finite and below full scale."""
     limit = _full_scale(datatype.kind, datatype.component_bytes)
     # For short recordings, `argmax` takes a fraction of the time of `max`.
     return (
@@ -227,7 +227,10 @@ def _convert(words: npt.NDArray[np.generic], datatype: Datatype, out: npt.NDArra
 
 @kernel
 def scale_codes(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.NDArray[np.complex64]) -> None:
-    """Write (code - centre) / full scale into `out` (channels, samples), for codes (samples, channels, 2)."""
+    """De-interleave integer samples into `out`, scaling them as (code - centre) / full_scale.
+
+    `codes` has shape (samples, channels, 2), and `out` has shape (channels, samples).
+    """
     words = codes.view(_WORD[2 * codes.itemsize])[..., 0]
     _scale(np.ascontiguousarray(words.T).view(codes.dtype), centre, full_scale, out.view(np.float32))
 
@@ -240,7 +243,7 @@ def _scale(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.N
 
 
 def _require_finite(iq: npt.NDArray[np.complex64], first_channel: int, start: int) -> None:
-    """Raise NonFiniteIq with the first invalid sample of the first invalid channel, in a part of a recording."""
+    """Raise NonFiniteIq if any sample is NaN or infinite, naming its position in the whole recording."""
     finite = np.isfinite(iq.view(np.float32))
     if not finite.all():
         channel, component = np.unravel_index(int(np.argmin(finite)), finite.shape)
@@ -253,6 +256,6 @@ def _require_finite(iq: npt.NDArray[np.complex64], first_channel: int, start: in
 
 @cache
 def _full_scale(kind: str, component_bytes: int) -> float:
-    """Decoded magnitude of the greatest code."""
+    """Return the decoded magnitude of a datatype's largest sample value."""
     steps = 2 ** (8 * component_bytes - 1)
     return float(np.float32((steps - 1) / steps)) if kind == "i" else 1.0

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from heimdall.dsp.progress import report_progress
 
 Mapper = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
-"""Like `map`, or the method `map` of a pool of threads."""
+"""A callable with the signature of `map`, such as a thread pool's `map` method."""
 _Part = TypeVar("_Part")
 _Result = TypeVar("_Result")
 
@@ -17,7 +17,7 @@ _MAPPER: Final[ContextVar[Mapper]] = ContextVar("mapper", default=map)
 
 @contextmanager
 def mapping_parts(mapper: Mapper) -> Iterator[None]:
-    """Within the block and this thread, `map_parts` uses this mapper."""
+    """Make `map_parts` use `mapper` in the current thread, for the duration of a `with` block."""
     token = _MAPPER.set(mapper)
     try:
         yield
@@ -28,7 +28,10 @@ def mapping_parts(mapper: Mapper) -> Iterator[None]:
 def map_parts(
     function: Callable[[_Part], _Result], parts: Sequence[_Part], progress: tuple[float, float] | None = None
 ) -> list[_Result]:
-    """Apply a function to parts that do not depend on each other, and report progress from one fraction to another."""
+    """Apply a function to independent parts, in parallel if a thread pool has been set with `mapping_parts`.
+
+    `progress` optionally gives the fractions of the overall work at which this step starts and ends.
+    """
     if len(parts) <= 1:
         return [function(part) for part in parts]
     results = []

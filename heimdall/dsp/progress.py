@@ -1,4 +1,4 @@
-"""Report how far the processing of a long recording has come, without passing a callback through every layer."""
+"""Report progress on a long recording, without passing a callback through every layer."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,7 +10,7 @@ _CALLBACK: Final[ContextVar[Callable[[float], None] | None]] = ContextVar("progr
 
 @contextmanager
 def reporting_progress(callback: Callable[[float], None] | None) -> Iterator[None]:
-    """Within the block and this thread, call `callback` with the fraction of a recording that is done, 0 to 1."""
+    """Send the current thread's progress, from 0 to 1, to `callback` for the duration of a `with` block."""
     token = _CALLBACK.set(callback)
     try:
         yield
@@ -19,7 +19,7 @@ def reporting_progress(callback: Callable[[float], None] | None) -> Iterator[Non
 
 
 def report_progress(fraction: float) -> None:
-    """Tell the callback, if there is one."""
+    """Pass the completed fraction to the current progress callback, if there is one."""
     callback = _CALLBACK.get()
     if callback is not None:
         callback(fraction)

@@ -36,8 +36,8 @@ class MeasurementSpec:
     Attributes:
         epsilon: added to powers before a logarithm or quotient, in units of |x|².
         epsilon_in_signal: whether it is also added to the numerator of the SNR.
-        chunk_s: duration of a chunk, seconds; None = one DFT of all samples.
-        max_chunks: number of chunks used, from the first sample on; None = as many as fit.
+        chunk_s: duration of a chunk in seconds, or None for a single DFT over all samples.
+        max_chunks: number of chunks used, from the first sample on. None uses as many as fit.
     """
 
     epsilon: float = 0.0
@@ -46,12 +46,12 @@ class MeasurementSpec:
     max_chunks: int | None = None
 
     def chunk_samples(self, sample_rate_hz: float) -> int | None:
-        """Samples per chunk, at least 1; None without chunks."""
+        """Return the number of samples per chunk (at least 1), or None if chunking is disabled."""
         return None if self.chunk_s is None else max(1, round(self.chunk_s * sample_rate_hz))
 
 
 WHOLE: Final = MeasurementSpec()
-"""One DFT of all samples, without an epsilon."""
+"""The default settings: a single DFT over all samples, with no epsilon added."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,21 +71,21 @@ class ReceiverFeatures:
     power_dbm: npt.NDArray[np.float64]
 
     def of(self, rows: npt.NDArray[np.intp]) -> "ReceiverFeatures":
-        """The features of some receivers."""
-        return ReceiverFeatures(*(getattr(self, one.name)[rows] for one in fields(self)))
+        """Return the features of the receivers with the given indices."""
+        return ReceiverFeatures(*(getattr(self, field.name)[rows] for field in fields(self)))
 
 
 def receiver_features(
     iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: MeasurementSpec = WHOLE
 ) -> ReceiverFeatures:
-    """Compute features with the formulas of this module.
+    """Compute each receiver's SNR, peak spectral density, peak frequency and power.
 
     Powers below 1e-30 count as 1e-30, so the features of silence are finite: 0 dB, a very low density, 0 Hz.
 
     Args:
-        iq: complex64 (R, N), N at least 1.
-        sample_rate_hz: true sample rate.
-        spec: epsilon and chunks.
+        iq: complex64 of shape (receivers, samples), with at least one sample.
+        sample_rate_hz: the recording's actual sample rate.
+        spec: the settings for epsilon and chunking.
 
     Raises:
         ValueError: no samples, or fewer than one chunk.
@@ -97,7 +97,7 @@ def receiver_features(
     if count == 0:
         raise ValueError(f"{iq.shape[-1]} samples are fewer than the {size} of a chunk")
     found = _features(iq[:, : count * size].reshape(-1, size), sample_rate_hz, spec)
-    return ReceiverFeatures(*(getattr(found, one.name).reshape(-1, count).mean(axis=-1) for one in fields(found)))
+    return ReceiverFeatures(*(getattr(found, field.name).reshape(-1, count).mean(axis=-1) for field in fields(found)))
 
 
 def _features(iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: MeasurementSpec) -> ReceiverFeatures:
@@ -121,13 +121,13 @@ def _features(iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: Measur
 
 
 def mean_power(iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.float64]:
-    """Mean of |x|² of each receiver, float64 (R,), from complex64 (R, N). Used to select the strongest receivers."""
+    """Return each receiver's mean power |x|² as float64, for selecting the strongest receivers."""
     mean: npt.NDArray[np.float64] = np.mean(np.square(np.abs(iq)), axis=-1, dtype=np.float64)
     return mean
 
 
 def _noise_power(power: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
-    """Median of the lowest 30 % of each row, float32 (R,)."""
+    """Estimate each row's noise power as the median of its lowest 30 % of values."""
     lowest = max(1, int(_NOISE_FRACTION * power.shape[-1]))
     middle = lowest // 2
     # One order statistic instead of a sort. numpy is ten times slower if it partitions around two of them.

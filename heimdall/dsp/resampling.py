@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from heimdall.errors import CaptureError
 
 MARGIN: Final = 24
-"""Number of samples used for interpolation on either side; beyond the edges they are zero."""
+"""Half-length of the interpolation filter, in samples. Samples beyond the ends of a signal count as zero."""
 _KAISER_BETA: Final = 8.6  # About 90 dB, under the noise of 14 bits.
 _TAPS_PER_PHASE: Final = 32
 _MAX_FACTOR: Final = 1000
@@ -37,12 +37,12 @@ def resample(  # noqa: PLR0913
     """Resample a signal.
 
     Args:
-        samples: (R, N), at `rate`.
-        rate: hertz.
-        new_rate: hertz; frequencies above half of it are filtered out.
-        first: position of the first new sample, in old samples.
-        count: number of new samples; default: all.
-        late: for each new sample, by how many old ones it is taken later.
+        samples: the input, of shape (R channels, N samples).
+        rate: the input sample rate, in hertz.
+        new_rate: the output sample rate, in hertz. Frequencies above half of it are filtered out.
+        first: position of the first output sample, in input samples.
+        count: number of output samples. By default, the output covers all of the remaining input.
+        late: an extra shift of each output sample's position, in input samples.
 
     Returns:
         (R, count) complex64; sample k lies at `first / rate + k / new_rate` seconds.
@@ -83,7 +83,7 @@ def _by_ratio(samples: NDArray[np.complex64], ratio: Fraction) -> NDArray[np.com
 
 
 def _decimate(samples: NDArray[np.complex64], factor: int) -> NDArray[np.complex64]:
-    """What `resample_poly` gives for a whole factor, as one matrix product per channel, which is much faster."""
+    """Decimate by an integer factor. This matches `resample_poly`, but uses much faster matrix products."""
     count, half = -(-samples.shape[1] // factor), _TAPS_PER_PHASE // 2
     taps = np.pad(_low_pass(factor), (0, factor - 1)).reshape(-1, factor).astype(np.complex64)
     decimated = np.zeros((len(samples), count), np.complex64)
@@ -125,7 +125,10 @@ def _at(samples: NDArray[np.complex64], positions: NDArray[np.float64]) -> NDArr
 
 @cache
 def _weight_polynomials() -> NDArray[np.float32]:
-    """The windowed sinc as one polynomial per neighbour, in the position between two samples (-1 to 1)."""
+    """Return polynomials that give each windowed-sinc tap as a function of the fractional delay.
+
+    The fractional delay is scaled to the range -1 to 1.
+    """
     nodes = np.polynomial.chebyshev.chebpts1(4 * _DEGREE)
     distance = np.arange(1 - MARGIN, MARGIN + 1) - (nodes[:, np.newaxis] + 1) / 2
     window = np.i0(_KAISER_BETA * np.sqrt(1 - (distance / MARGIN) ** 2)) / np.i0(_KAISER_BETA)

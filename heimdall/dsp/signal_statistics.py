@@ -45,7 +45,7 @@ OVER_RECEIVERS: Final = ("mean", "std", "worst")
 STATISTICS: Final = tuple(f"{figure}.{over}" for over, figure in product(OVER_RECEIVERS, FIGURES))
 """Names of the statistics, in the order of `job_statistics`."""
 CURRENT: Final = tuple(name for name in STATISTICS if not name.startswith(("entropy.", "correlation.")))
-"""Names of the statistics that new checks use."""
+"""Names of the statistics used by newly created out-of-distribution checks."""
 
 SEGMENT: Final = 128
 _SEGMENTS: Final = 16
@@ -56,14 +56,20 @@ _MIN_SHARE: Final = 1e-4
 
 
 def job_statistics(samples: npt.NDArray[np.complex64]) -> Floats:
-    """Statistics of one job, float64 (len(STATISTICS),), from complex64 (R, N) with at least `SEGMENT` samples."""
+    """Compute a job's signal statistics, in the order of `STATISTICS`.
+
+    `samples` has one row per receiver, with at least `SEGMENT` samples each.
+    """
     figures = signal_figures(samples)
     mean = figures.mean(axis=0)
     return np.concatenate([mean, figures.std(axis=0), np.abs(figures - mean).max(axis=0)])
 
 
 def signal_figures(samples: npt.NDArray[np.complex64]) -> Floats:
-    """Figures of each receiver, float64 (R, len(FIGURES)), from complex64 (R, N) with at least `SEGMENT` samples."""
+    """Compute the signal features named in `FIGURES`, with one row per receiver.
+
+    Each receiver needs at least `SEGMENT` samples.
+    """
     segments = _segments(samples)
     power = np.square(np.abs(segments))
     mean = np.maximum(power.mean(axis=(1, 2), dtype=np.float64), _MIN_POWER)
@@ -82,14 +88,14 @@ def signal_figures(samples: npt.NDArray[np.complex64]) -> Floats:
 
 
 def _segments(samples: npt.NDArray[np.complex64]) -> npt.NDArray[np.complex64]:
-    """Up to 16 segments, evenly spread over the recording, (R, segments, SEGMENT)."""
+    """Return up to 16 evenly spaced segments of each recording, with shape (receivers, segments, SEGMENT)."""
     count = samples.shape[-1] // SEGMENT
     whole = samples[:, : count * SEGMENT].reshape(len(samples), count, SEGMENT)
     return whole[:, np.unique(np.linspace(0, count - 1, min(count, _SEGMENTS)).astype(int))]
 
 
 def _shape(density: Floats) -> tuple[Floats, Floats, Floats]:
-    """Entropy, centroid and log of the rms bandwidth of spectra (R, n), each (R,)."""
+    """Return the entropy, centroid and log RMS bandwidth of each receiver's power spectrum."""
     share = density / np.maximum(density.sum(axis=-1, keepdims=True), _MIN_POWER)
     frequency = scipy.fft.fftfreq(SEGMENT)
     entropy = -(share * np.log(np.maximum(share, _MIN_POWER))).sum(axis=-1) / np.log(SEGMENT)

@@ -1,4 +1,4 @@
-"""FFTs and power spectra of many samples, for the searches of signals."""
+"""Batched FFTs and power spectra for the signal searches."""
 
 import numpy as np
 import scipy.fft
@@ -8,23 +8,23 @@ from heimdall.dsp.kernels import kernel
 
 
 def frames(samples: NDArray[np.complex64], size: int, hop: int) -> NDArray[np.complex64]:
-    """A view (frames, size) of all whole frames in one recording, which begin `hop` samples apart."""
+    """Return a view of one recording as complete frames of `size` samples, which start `hop` samples apart."""
     shape, strides = ((len(samples) - size) // hop + 1, size), (hop * samples.itemsize, samples.itemsize)
     return np.ndarray(shape, np.complex64, np.ascontiguousarray(samples), 0, strides)
 
 
 @kernel
 def padded_fft(iq: NDArray[np.complex64], n_fft: int) -> NDArray[np.complex64]:
-    """The DFT (R, n_fft) of each row of `iq` (R, N), after padding it with zeros."""
+    """Return the DFT of each row of `iq`, zero-padded to `n_fft` points."""
     return np.asarray(scipy.fft.fft(iq, n_fft))
 
 
 @kernel
 def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: int, pooled: int) -> NDArray[np.float32]:
-    """Spectrograms (R, rows, n_fft) of recordings (R, N). Samples after the last whole row are ignored.
+    """Compute power spectrograms of shape (receivers, rows, n_fft), ignoring samples after the last whole row.
 
     Args:
-        window: its length is that of a frame, n_fft.
+        window: the window function, whose length sets n_fft.
         hop: the number of samples from one frame to the next.
         pooled: the number of consecutive frames whose power is summed into a row.
     """

@@ -1,4 +1,4 @@
-"""Samples that stay where they are stored, and are decoded span by span, so that memory does not grow with length.
+"""Decode samples from files on demand, so that memory use does not grow with a recording's length.
 
 Nothing here keeps state, so several threads may read at once.
 """
@@ -18,9 +18,9 @@ from heimdall.errors import CaptureError
 from heimdall.wire.sigmf import Datatype
 
 HELD_SAMPLES: Final = 1 << 22
-"""Up to this many samples of all receivers, 32 MiB, are decoded once and held. Only more are worth streaming."""
+"""Largest total number of samples (32 MiB) that is loaded into memory. Longer recordings are streamed."""
 _PIECE_SAMPLES: Final = 1 << 18
-"""Samples that are read at once: enough to make the cost of a call negligible, and about a core's cache."""
+"""Number of samples read at a time. It makes call overhead negligible, and roughly fits a CPU core's cache."""
 
 
 class StoredSamples(Protocol):
@@ -39,19 +39,19 @@ class StoredSamples(Protocol):
         """SigMF datatype of what `read` returns."""
 
     def read(self, first: int, count: int) -> bytes | NDArray[np.complex64]:
-        """Samples of all channels: interleaved bytes, or an array (channels, count)."""
+        """Read samples of all channels, either as interleaved bytes or as an array of shape (channels, count)."""
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some channels, full scale = 1."""
+        """Decode the given channels into the rows of `out`, starting at sample `first`. Full scale becomes 1."""
 
 
 class Oscillator(NamedTuple):
-    """What a receiver's oscillator has done to its samples.
+    """The sample-clock and tuning errors of a receiver's oscillator.
 
     Attributes:
-        at: ascending positions of samples; between them, `late` is interpolated.
-        late: by how many samples that which belongs to each of these positions comes later.
-        tuning_hz: by how much the receiver is tuned too high.
+        at: ascending sample positions at which the timing error is given. It is interpolated between them.
+        late: the timing error at each position, as the number of samples by which the signal appears late.
+        tuning_hz: the amount by which the receiver is tuned too high.
     """
 
     at: tuple[float, ...] = ()
@@ -59,7 +59,7 @@ class Oscillator(NamedTuple):
     tuning_hz: float = 0.0
 
     def taken_out_of(self, samples: NDArray[np.complex64], rate_hz: float) -> NDArray[np.complex64]:
-        """One receiver's samples (N,) as a perfect oscillator would have given them."""
+        """Return one receiver's samples, corrected for these timing and tuning errors."""
         if self.at:
             late = np.interp(np.arange(len(samples)), self.at, self.late)
             samples = resample(samples[None], rate_hz, rate_hz, count=len(samples), late=late)[0]
@@ -68,13 +68,13 @@ class Oscillator(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """One receiver's stored samples.
+    """One receiver's stored samples, with the corrections to apply when they are read.
 
     Attributes:
-        channel: of the stored samples.
-        first: position of the first sample that is wanted; it may lie between two.
-        shift_hz: raises the centre frequency.
-        at: with `late`, as in `Oscillator`, in stored samples.
+        channel: the receiver's channel in the stored samples.
+        first: position of the first sample to read, which may be fractional.
+        shift_hz: amount by which to raise the centre frequency.
+        at: positions, in stored samples, of the timing errors in `late`. See `Oscillator`.
     """
 
     stored: StoredSamples
@@ -88,12 +88,12 @@ class Stream:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class StreamedSamples:
-    """The samples (R, N) of several receivers at one rate, which are not in memory.
+    """The samples of several receivers at a common rate, read lazily from files.
 
     Attributes:
-        streams: one per row.
-        rate_hz: streams at another rate are resampled as they are read.
-        length: N.
+        streams: one stream per receiver.
+        rate_hz: the common sample rate. Streams with another rate are resampled as they are read.
+        length: number of samples per receiver.
     """
 
     streams: tuple[Stream, ...]
@@ -102,29 +102,32 @@ class StreamedSamples:
 
     @property
     def shape(self) -> tuple[int, int]:
-        """(R, N)."""
+        """The number of receivers, and the number of samples per receiver."""
         return len(self.streams), self.length
 
     @property
     def size(self) -> int:
-        """Samples of all receivers."""
+        """The total number of samples of all receivers."""
         return len(self.streams) * self.length
 
     @property
     def is_converted(self) -> bool:
-        """Whether reading resamples or retunes, which takes far longer than to decode."""
-        return any(one.rate_hz != self.rate_hz or one.shift_hz or one.at or one.first % 1 for one in self.streams)
+        """Whether reading involves resampling or frequency shifting, which is much slower than decoding alone."""
+        return any(
+            stream.rate_hz != self.rate_hz or stream.shift_hz or stream.at or stream.first % 1
+            for stream in self.streams
+        )
 
     def __len__(self) -> int:
-        """Number of receivers."""
+        """Return the number of receivers."""
         return len(self.streams)
 
     def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> NDArray[Any]:  # noqa: FBT001
-        """Read everything, for `np.asarray`."""
+        """Read all samples into memory, so that `np.asarray` works."""
         return np.asarray(self.read(), dtype)
 
     def read(self, start: int = 0, stop: int | None = None) -> NDArray[np.complex64]:
-        """Decode a span, by default all, into a new array (R, stop - start).
+        """Decode the samples from `start` to `stop` into a new array with one row per receiver.
 
         Raises:
             CaptureError: a file is unreadable or real-valued, the rate is out of range, or memory is short.
@@ -142,39 +145,41 @@ class StreamedSamples:
         return out
 
     def part(self, start: int, stop: int | None = None) -> "StreamedSamples":
-        """A span, still unread. Like a slice, it ends where the samples end."""
+        """Return a lazy view of the samples from `start` to `stop`. The bounds are clipped like those of a slice."""
         start, stop, _ = slice(start, stop).indices(self.length)
         return replace(self.shifted([start] * len(self)), length=max(0, stop - start))
 
     def shifted(self, samples: Sequence[float]) -> "StreamedSamples":
-        """The same length, with each row beginning so many samples later."""
+        """Return a lazy view of the same length, with each receiver's start advanced by its entry in `samples`."""
         streams = (
-            replace(one, first=one.first + count * (one.rate_hz / self.rate_hz))
-            for one, count in zip(self.streams, samples, strict=True)
+            replace(stream, first=stream.first + count * (stream.rate_hz / self.rate_hz))
+            for stream, count in zip(self.streams, samples, strict=True)
         )
         return replace(self, streams=tuple(streams))
 
     def rows(self, rows: Sequence[int]) -> "StreamedSamples":
-        """Some receivers, still unread."""
+        """Return a lazy view of the receivers with the given indices."""
         return replace(self, streams=tuple(self.streams[row] for row in rows))
 
     def resampled(self, rate_hz: float) -> "StreamedSamples":
-        """The same span at another rate, still unread."""
+        """Return a lazy view of the same time span at another sample rate."""
         return replace(self, rate_hz=rate_hz, length=int((self.length - 1) * rate_hz / self.rate_hz) + 1)
 
     def steadied(self, oscillators: Sequence[Oscillator]) -> "StreamedSamples":
-        """The samples without the errors of each receiver's oscillator, still unread."""
+        """Return a lazy view that compensates each receiver's clock drift and tuning error."""
         streams = []
-        for one, (at, late, tuning_hz) in zip(self.streams, oscillators, strict=True):
-            step = one.rate_hz / self.rate_hz
-            warp = tuple(one.first + step * each for each in at), tuple(step * each for each in late)
+        for stream, (at, late, tuning_hz) in zip(self.streams, oscillators, strict=True):
+            step = stream.rate_hz / self.rate_hz
+            warp = tuple(stream.first + step * position for position in at), tuple(step * delay for delay in late)
             streams.append(
-                replace(one, shift_hz=one.shift_hz - tuning_hz, at=warp[0] or one.at, late=warp[1] or one.late)
+                replace(
+                    stream, shift_hz=stream.shift_hz - tuning_hz, at=warp[0] or stream.at, late=warp[1] or stream.late
+                )
             )
         return replace(self, streams=tuple(streams))
 
     def pieces(self) -> Iterator["Piece"]:
-        """The stored samples that these are made from, undecoded."""
+        """Yield the underlying stored samples in chunks, without decoding them."""
         for row, (stream, *_) in _groups(self.streams):
             stored = stream.stored
             start = max(0, math.floor(stream.first))
@@ -186,7 +191,7 @@ class StreamedSamples:
                 yield Piece(body, Datatype.parse(stored.datatype), stored.channels, row, first - start)
 
     def full_scale_fraction(self) -> float:
-        """Share of the stored samples that are clipped.
+        """Return the fraction of the stored samples that are clipped.
 
         Raises:
             NonFiniteIq: a sample is NaN or infinite.
@@ -200,11 +205,11 @@ class StreamedSamples:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Interleaved samples as they are stored.
+    """A chunk of interleaved samples in their stored format.
 
     Attributes:
-        row: of the first channel, among all receivers.
-        start: samples before this piece.
+        row: the receiver index of the chunk's first channel.
+        start: the number of samples that precede this chunk.
     """
 
     body: bytes
@@ -215,17 +220,19 @@ class Piece:
 
 
 def _groups(streams: Sequence[Stream]) -> Iterator[tuple[int, list[Stream]]]:
-    """Adjacent channels of one file, which are read together, with the row of the first."""
+    """Yield groups of consecutive streams that can be read from one file together, each with its first index."""
     row = 0
-    for _, group in groupby(streams, lambda one: (id(one.stored), one.rate_hz, one.first, one.shift_hz, one.late)):
+    for _, group in groupby(
+        streams, lambda stream: (id(stream.stored), stream.rate_hz, stream.first, stream.shift_hz, stream.late)
+    ):
         alike = list(group)
         yield row, alike
         row += len(alike)
 
 
 def _fill(out: NDArray[np.complex64], alike: Sequence[Stream], rate_hz: float) -> None:
-    """Fill a row for each of several streams that differ only in their channel."""
-    stream, channels = alike[0], [one.channel for one in alike]
+    """Decode streams that differ only in their channel into the rows of `out`, resampling if necessary."""
+    stream, channels = alike[0], [member.channel for member in alike]
     stored, step = stream.stored, stream.rate_hz / rate_hz
     is_plain = step == 1 and not stream.shift_hz and not stream.at
     # Include the neighbours that the filter needs, so that only the recording's own ends have edge effects.
@@ -248,7 +255,7 @@ def _fill(out: NDArray[np.complex64], alike: Sequence[Stream], rate_hz: float) -
 
 
 def _oscillator(cycles_per_sample: float, begin: int, end: int) -> NDArray[np.complex64]:
-    """A complex tone whose phase is zero at sample 0, as the product of two short ones."""
+    """Generate a complex tone with zero phase at sample 0. For speed, it is an outer product of two short tones."""
     width = math.isqrt(end - begin) + 1
     coarse, fine = (
         np.exp(2j * np.pi * (cycles_per_sample * at % 1)).astype(np.complex64)

@@ -1,1 +1,1 @@
-"""Evaluate the accuracy of a served model with labelled recordings through the queue."""
+"""Evaluate a served model's accuracy by submitting recordings with known transmitter positions."""

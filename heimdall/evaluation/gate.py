@@ -1,4 +1,4 @@
-"""`--fail-if "coverage90<0.8"`: a metric, a comparison and a number, without evaluating code."""
+"""Parse and test `--fail-if` conditions such as "coverage90<0.8", without using `eval`."""
 
 import math
 import operator
@@ -29,7 +29,7 @@ class Gate:
     number: float
 
     def fails(self, figures: Mapping[str, float]) -> bool:
-        """Whether the condition holds; a metric that could not be computed (NaN) fails every condition."""
+        """Return whether the evaluation fails, because the condition is true or its metric is NaN."""
         value = figures[self.metric]
         return math.isnan(value) or _COMPARE[self.comparator](value, self.number)
 
@@ -38,10 +38,7 @@ class Gate:
 
 
 def parse_gate(text: str, metrics: tuple[str, ...]) -> Gate:
-    """Parse a condition.
-
-    Args:
-        text: such as `coverage90<0.8`.
+    """Parse a condition such as `coverage90<0.8`.
 
     Raises:
         CaptureError: the condition is invalid, or its metric unknown.

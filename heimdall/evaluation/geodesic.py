@@ -1,4 +1,4 @@
-"""Offsets on the WGS84 ellipsoid."""
+"""Compute east and north offsets between points on the WGS84 ellipsoid."""
 
 import numpy as np
 from geographiclib.geodesic import Geodesic
@@ -10,13 +10,12 @@ Array = NDArray[np.float64]
 def offset_m(
     latitude1_deg: ArrayLike, longitude1_deg: ArrayLike, latitude2_deg: ArrayLike, longitude2_deg: ArrayLike
 ) -> tuple[Array, Array]:
-    """Compute the offsets of second points from first ones, with the convention of the worker's `enu_m`.
+    """Compute the east and north offsets from point 1 to point 2, with the convention of the worker's `enu_m`.
+
+    All four arguments broadcast against each other.
 
     The second point lies on the geodesic that leaves the first at azimuth atan2(east, north), at distance
     hypot(east, north).
-
-    Args:
-        latitude1_deg: degrees north; all four broadcast against each other.
 
     Returns:
         East and north in metres, float64 of the broadcast shape.

@@ -1,4 +1,4 @@
-"""Confidence intervals of metrics, for the choice of scenes."""
+"""Confidence intervals for evaluation metrics, which reflect the limited number of test scenes."""
 
 import math
 from collections.abc import Callable, Hashable, Sequence
@@ -12,14 +12,14 @@ from scipy.stats import binomtest
 LEVEL: Final = 0.95
 RESAMPLES: Final = 1_000
 SEED: Final = 2025
-"""Fixed, so that the same results give the same report."""
+"""Random seed of the bootstrap. It is fixed so that reports are reproducible."""
 
 Rows = NDArray[np.intp]
 
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A metric with its 95 % interval; NaN where it has none."""
+    """A metric with its 95 % confidence interval. The bounds are NaN if there is no interval."""
 
     value: float
     low: float = math.nan
@@ -27,7 +27,7 @@ class Estimate:
 
 
 def wilson(successes: int, n: int) -> tuple[float, float]:
-    """Score interval of a proportion of independent scenes (Wilson, JASA 22, 1927).
+    """Return the Wilson score interval for a proportion of independent trials (Wilson, JASA 22, 1927).
 
     Raises:
         ValueError: n is below 1.
@@ -59,7 +59,7 @@ def resampled_blocks(blocks: Sequence[Hashable]) -> list[Rows]:
 
 
 def bootstrap(figure: Callable[[Rows], float], samples: Sequence[Rows]) -> tuple[float, float]:
-    """Percentile interval of a metric over bootstrap samples."""
+    """Return the percentile confidence interval of a metric over bootstrap samples."""
     tail = (1 - LEVEL) / 2
     low, high = np.quantile([figure(rows) for rows in samples], [tail, 1 - tail])
     return float(low), float(high)

@@ -32,10 +32,10 @@ _WANTED: Final = f"a dataset is a directory of SigMF recordings whose annotation
 
 @dataclass(frozen=True, slots=True)
 class Label:
-    """The true position for one sample.
+    """The ground-truth position for one fix.
 
     Attributes:
-        block: name shared by scenes that are not independent; None = independent.
+        block: name shared by scenes that are not independent, or None for an independent scene.
         sigma_m: the standard deviation of the true position along each axis.
     """
 
@@ -49,11 +49,12 @@ class Labelled:
     """A labelled recording or collection on disk, or an annotated part of a recording.
 
     Attributes:
-        path: the path for `client.load`.
-        name: path within the dataset, without suffix; if several parts are annotated, with the first sample.
-        labels: one per sample to locate, in order; a batch recording has several.
-        options: select the annotated part.
-        within: as its job stated it, if a worker has kept it.
+        path: the file to load.
+        name: the path within the dataset, without suffix. If several parts are annotated, it ends with the index of
+            this part's first sample.
+        labels: the ground truth for each fix, in order. A batch recording has several.
+        options: the read options that select the annotated part.
+        within: the original job's search circle, if a worker saved this recording.
     """
 
     path: Path
@@ -75,7 +76,7 @@ class _Meta(MetadataOnDisk):
 def find_labelled(dataset: Path) -> list[Labelled]:
     """Read the labels of every recording and collection under a directory.
 
-    Recordings that a worker has kept without a truth are left out.
+    Recordings that a worker has saved without ground truth are skipped.
 
     Raises:
         CaptureError: the directory is missing or empty, or a recording has no valid label; the message names it.
@@ -105,24 +106,24 @@ def _name(path: Path, dataset: Path) -> str:
 
 
 def _collection(path: Path, name: str, metas: Sequence[Path]) -> Labelled:
-    annotations = [one for meta in metas for one in _with_truth(read_as(_Meta, meta))]
+    annotations = [annotation for meta in metas for annotation in _with_truth(read_as(_Meta, meta))]
     return Labelled(path, name, (_label(path, annotations, None),), ReadOptions())
 
 
 def _recording(path: Path, name: str) -> Iterator[Labelled]:
-    """Yield a recording with the label of each sample that it lists, or each annotated part of it."""
+    """Yield the labelled scenes of a recording: one for a batch recording, otherwise one per annotated part."""
     document = read_as(_Meta, path)
     annotations = _with_truth(document)
     is_kept = _is_kept(path, document)
     if is_kept and not annotations:
         return
     if samples := document.global_.samples:
-        labels = (_label(path, _exactly(annotations, one) if is_kept else annotations, one) for one in samples)
+        labels = (_label(path, _exactly(annotations, sample) if is_kept else annotations, sample) for sample in samples)
         yield Labelled(path, name, tuple(labels), ReadOptions(), document.global_.within)
         return
     parts: dict[tuple[int, int | None], list[Annotation]] = {}
-    for one in annotations:
-        parts.setdefault((one.sample_start, one.sample_count), []).append(one)
+    for annotation in annotations:
+        parts.setdefault((annotation.sample_start, annotation.sample_count), []).append(annotation)
     if not parts:
         raise _unlabelled(str(path))
     for (start, _), part in parts.items():
@@ -138,21 +139,21 @@ def _is_kept(path: Path, document: _Meta) -> bool:
 
 
 def _exactly(annotations: Sequence[Annotation], sample: SampleRange) -> list[Annotation]:
-    """A worker annotates each sample of a batch, and samples may overlap."""
+    """Return the annotations that match a sample range exactly. Overlap is not enough, as batch ranges may overlap."""
     span = sample.sample_start, sample.sample_count
-    return [one for one in annotations if (one.sample_start, one.sample_count) == span]
+    return [annotation for annotation in annotations if (annotation.sample_start, annotation.sample_count) == span]
 
 
 def _with_truth(document: _Meta) -> list[Annotation]:
-    return [one for one in document.annotations if one.truth is not None]
+    return [annotation for annotation in document.annotations if annotation.truth is not None]
 
 
 def _selected(document: _Meta, annotation: Annotation) -> ReadOptions:
-    """Options that read the annotated samples, of the capture in which they begin."""
+    """Return the read options that select an annotation's samples within the SigMF capture where they begin."""
     rate = document.global_.sample_rate
-    first, *later = [one.sample_start for one in document.captures] or [document.global_.offset]
+    first, *later = [segment.sample_start for segment in document.captures] or [document.global_.offset]
     start = max(first, annotation.sample_start)
-    capture = sum(one <= start for one in later)
+    capture = sum(boundary <= start for boundary in later)
     after_s = (start - [first, *later][capture]) / rate if rate else 0.0
     return ReadOptions(capture=capture, window=Window(after_s, at_most=annotation.sample_count or None))
 

@@ -24,21 +24,21 @@ async def ask_all(
     """Locate every recording; a recording is in memory only while its job is in progress.
 
     Args:
-        client: a connected client, or whatever else locates jobs.
-        done: called after each recording with the notes of `load`.
+        client: a connected client, or another object that locates jobs.
+        done: called after each recording with the notes from loading it.
 
     Returns:
         The scenes, in the order of the recordings and of their samples.
     """
-    places = asyncio.Semaphore(concurrency)
+    slots = asyncio.Semaphore(concurrency)
 
-    async def one(recording: Labelled) -> list[Scene]:
-        async with places:
+    async def locate(recording: Labelled) -> list[Scene]:
+        async with slots:
             scenes, notes = await _ask(client, recording, options)
             done(notes)
             return scenes
 
-    return list(chain.from_iterable(await asyncio.gather(*map(one, labelled))))
+    return list(chain.from_iterable(await asyncio.gather(*map(locate, labelled))))
 
 
 async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:

@@ -21,7 +21,7 @@ _PIT_BINS: Final = 20
 _RING: Final = np.linspace(0.0, 2.0 * np.pi, 73)
 _ELLIPSE: Final = 0.9
 _MAX_DRAWN: Final = 200
-"""Maximum number of ellipses, as more would hide each other; they are taken evenly from all scenes."""
+"""Maximum number of ellipses to draw, since more would hide each other. They are sampled evenly from all scenes."""
 
 
 class PlotsUnavailable(HeimdallError):
@@ -130,14 +130,14 @@ def _draw_lines(axes: "Axes", lines: Array, colour: str, width: float) -> None:
 
 
 def _rings(fix: Array, covariance_m2: Array) -> Array:
-    """Ellipses about fixes, metres (n, points, 2): k·L·[cos t, sin t] with L the Cholesky factor."""
+    """Return the outline of each fix's ellipse in metres, as k·L·[cos t, sin t] with L the Cholesky factor."""
     k = np.sqrt(-2 * np.log1p(-_ELLIPSE))
     circle = np.stack([np.cos(_RING), np.sin(_RING)])
     return np.asarray(fix[:, np.newaxis] + k * np.swapaxes(np.linalg.cholesky(covariance_m2) @ circle, 1, 2))
 
 
 def _places(evaluation: Evaluation) -> tuple[Array, Array]:
-    """True positions and fixes, east and north of the median true position, metres, (n, 2) each."""
+    """Return the true and estimated positions, in metres east and north of the median true position."""
     truth_deg = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in evaluation.located])
     middle = np.median(truth_deg, axis=0)
     truth_m = np.column_stack(offset_m(middle[0], middle[1], truth_deg[:, 0], truth_deg[:, 1]))

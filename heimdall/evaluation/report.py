@@ -1,4 +1,4 @@
-"""The report: metrics with intervals, and all scenes, so that they can be scored again."""
+"""The evaluation report, which holds metrics with confidence intervals, and every scene for later rescoring."""
 
 import math
 from collections import Counter
@@ -21,10 +21,10 @@ from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
 
 FORMAT_VERSION: Final = 1
-"""Of a report; one without the member `format_version` has version 1."""
+"""Version of the report's file format. A report without a `format_version` field has version 1."""
 COVERAGES: Final = {f"coverage{round(100 * level)}": level for level in CONFIDENCES}
 METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll", "pit_ks")
-"""Names of the metrics in the report, in the last line and for `--fail-if`."""
+"""Names of the metrics, as used in the report, the summary line and `--fail-if`."""
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class Evaluation:
 
     @property
     def line(self) -> str:
-        """The last line of `heimdall evaluate`."""
+        """The summary line that `heimdall evaluate` prints last."""
         figures = self.figures
         return (
             f"evaluate: n={len(self.located)} median_m={figures['median_m']:.1f} p90_m={figures['p90_m']:.1f} "
@@ -62,7 +62,7 @@ class Evaluation:
 
 
 def evaluate(scenes: Sequence[Scene]) -> Evaluation:
-    """Score scenes."""
+    """Compute the accuracy and calibration metrics of the scenes."""
     fixes = [scene for scene in scenes if isinstance(scene, LocatedScene)]
     missing = [scene for scene in scenes if isinstance(scene, FailedScene)]
     scores = scores_of(fixes)
@@ -105,10 +105,10 @@ def _bootstrapped(values: np.ndarray[Any, Any], samples: Sequence[Rows], quantil
 
 
 def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -> Estimate:
-    """Share of true positions inside an ellipse.
+    """Return the fraction of true positions inside their ellipses, with a confidence interval.
 
-    Its interval is that of as many independent scenes as there are blocks, or wider: a bootstrap over a few blocks that
-    are all covered would have no width.
+    The interval is at least as wide as the Wilson interval with one trial per block of related scenes. A bootstrap
+    alone would give zero width if every scene is covered.
     """
     if not samples:
         return Estimate(float(inside.mean()))
@@ -121,7 +121,7 @@ def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -
 
 
 def as_document(evaluation: Evaluation, datasets: Sequence[str]) -> dict[str, Any]:
-    """The report as JSON."""
+    """Return the report as a dictionary for writing as JSON."""
     models = Counter(scene.model.model_dump_json() for scene in evaluation.located)
     scores = evaluation.scores
     rows = zip(evaluation.located, scores.error_m, scores.squared, scores.nll, scores.pit, strict=True)

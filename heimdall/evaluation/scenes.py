@@ -88,5 +88,5 @@ def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
 
 
 def blocks_of(scenes: Sequence[LocatedScene]) -> list[str]:
-    """The block of each scene; a scene without a block is its own block."""
+    """Return each scene's block name for the block bootstrap. An independent scene gets a block of its own."""
     return [f"scene {index}" if scene.block is None else f"block {scene.block}" for index, scene in enumerate(scenes)]

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 Array = NDArray[np.float64]
 
 CONFIDENCES: Final = (0.39, 0.5, 0.9, 0.95)
-"""Confidence levels of the coverages; 0.39 is the 1-sigma ellipse: 1 - exp(-1/2)."""
+"""Confidence levels at which ellipse coverage is measured. 0.39 = 1 - exp(-1/2) is the one-sigma ellipse."""
 
 
 @dataclass(frozen=True)
@@ -32,32 +32,32 @@ class Scores:
 
     @cached_property
     def error_m(self) -> Array:
-        """Distance of the truth from the fix (n,)."""
+        """The distance from each fix to the true position."""
         return np.asarray(np.hypot(self.offset_m[:, 0], self.offset_m[:, 1]))
 
     @cached_property
     def squared(self) -> Array:
-        """Squared Mahalanobis distance d² (n,)."""
+        """The squared Mahalanobis distance from each fix to the true position."""
         whitened = np.linalg.solve(self.covariance_m2, self.offset_m[..., np.newaxis])[..., 0]
         return np.asarray((self.offset_m * whitened).sum(axis=1))
 
     @cached_property
     def pit(self) -> Array:
-        """Probability integral transform of d² (n,): uniform in 0 … 1 if the ellipses are calibrated."""
+        """The probability integral transform of each error. It is uniform on [0, 1] if the ellipses are calibrated."""
         return np.asarray(-np.expm1(-self.squared / 2))
 
     @cached_property
     def nll(self) -> Array:
-        """Negative log-likelihood of the true position, nats for a density per m² (n,)."""
+        """The negative log-likelihood of each true position, in nats, for a density per m²."""
         return np.asarray(np.log(2 * np.pi) + np.log(np.linalg.det(self.covariance_m2)) / 2 + self.squared / 2)
 
     def covered(self, confidence: float) -> NDArray[np.bool_]:
-        """Whether each ellipse of a confidence contains the true position (n,)."""
+        """Return whether each fix's ellipse at the given confidence level contains the true position."""
         return np.asarray(self.squared <= -2 * np.log1p(-confidence))
 
 
 def pit_distance(pit: Array) -> float:
-    """Kolmogorov-Smirnov distance of PIT values from uniform: 0 none, 1 complete."""
+    """Return the Kolmogorov-Smirnov distance, from 0 to 1, between PIT values and the uniform distribution."""
     ordered, n = np.sort(pit), pit.size
     steps = np.arange(n + 1) / n
     return float(max(np.max(steps[1:] - ordered), np.max(ordered - steps[:-1])))

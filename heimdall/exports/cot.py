@@ -30,12 +30,12 @@ UNKNOWN: Final = "9999999.0"
 
 
 class CotEvents(Export):
-    """A line for each fix, and one for its track."""
+    """Writes Cursor on Target events, one per line: an event for each fix, and another for its track."""
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the next events."""
         events, stale_s = [], self._options.stale_s
-        for found in (one for one in entries if isinstance(one, Found)):
+        for found in (entry for entry in entries if isinstance(entry, Found)):
             events.append(cot_event(found.fix, stale_s=stale_s, source=found.source, marks=found.marks))
             if found.track:
                 events.append(_track_event(found, found.track, stale_s))
@@ -43,7 +43,7 @@ class CotEvents(Export):
 
 
 def cot_event(fix: Located, *, stale_s: float, source: str | None = None, marks: Sequence[Mark] = ()) -> str:
-    """Format a fix as an event: XML on one line. Clients may grey it out after `stale_s` seconds."""
+    """Format a fix as a one-line Cursor on Target event. Clients may grey it out after `stale_s` seconds."""
     source = source or fix.session_id
     event = _event(f"heimdall.{source or fix_id(fix)}", fix.timestamp, fix.capture_time, stale_s)
     _add_point(event, fix)
@@ -54,7 +54,7 @@ def cot_event(fix: Located, *, stale_s: float, source: str | None = None, marks:
 
 
 def _track_event(found: Found, point: TrackPoint, stale_s: float) -> str:
-    """Like `cot_event`, for the track after a fix."""
+    """Format the state of a track after a fix as a Cursor on Target event."""
     fix = found.fix
     uid = f"heimdall-track.{fix.publisher or ''}/{found.track_name}"
     event = _event(uid, fix.timestamp, found.track_time, stale_s)
@@ -107,7 +107,7 @@ def _add_detail(event: ET.Element, callsign: str, ellipse: Ellipse | ErrorEllips
 
 
 def _remarks(fix: Located) -> list[str]:
-    """The flags by name, then their explanations."""
+    """Return the remarks for a fix's event: the names of its flags, followed by its warnings."""
     remarks = [*doubting_flags(fix), *doubts(fix)]
     if fix.second_position:
         remarks.append(f"also fits {format_decimal(fix.second_position.position)}")
@@ -117,5 +117,5 @@ def _remarks(fix: Located) -> list[str]:
 
 
 def _zulu(instant_ns: int) -> str:
-    """Format a time with milliseconds, which all clients accept."""
+    """Format a UTC timestamp with millisecond precision, which all Cursor on Target clients accept."""
     return format_datetime_ns(instant_ns)[:-7] + "Z"

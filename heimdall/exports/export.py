@@ -1,4 +1,4 @@
-"""What the formats have in common."""
+"""The base class and options shared by all export formats."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -13,12 +13,12 @@ DEFAULT_STALE_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class ExportOptions:
-    """What an export must know before the first fix.
+    """The options of an export, which must be known before the first fix is written.
 
     Attributes:
         tracks: whether fixes may come with tracks.
         stale_s: seconds after which clients of Cursor on Target may grey an event out.
-        begins_file: whether the output is the beginning of a file, and not read by another program at once.
+        begins_file: whether the output starts a new file, as opposed to being piped or appended.
     """
 
     tracks: bool = False
@@ -28,7 +28,7 @@ class ExportOptions:
 
 
 class Export(ABC):
-    """Writes entries as they come, so that a stream needs neither an end nor growing memory.
+    """Base class for exports. Entries are written as they arrive, so that endless streams can be exported.
 
     Args:
         write: takes each piece of the output, in UTF-8.
@@ -43,4 +43,4 @@ class Export(ABC):
         """Write the next entries."""
 
     def end(self) -> None:  # noqa: B027 - most formats have no end
-        """Complete the output."""
+        """Finish the output, for example by writing closing tags."""

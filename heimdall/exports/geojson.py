@@ -1,6 +1,6 @@
 """Fixes and tracks as GeoJSON: one collection (RFC 7946), or a text sequence (RFC 8142).
 
-A result brings its own features. They gain its doubts here, so that those of older workers get them too.
+Results already contain GeoJSON features. Warnings are added to them here, so that results of older workers get them.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,13 +19,13 @@ from heimdall.wire.text import printable
 Feature = dict[str, Any]
 
 RECORD_SEPARATOR: Final = b"\x1e"
-"""Before each text of a sequence (RFC 8142, section 2)."""
+"""The byte that precedes each record in a GeoJSON text sequence (RFC 8142, section 2)."""
 _OPENING: Final = b'{"type":"FeatureCollection","features":['
 _ALSO_OF_ELLIPSES: Final = ("transmission", "source", "flags", "warnings")
 
 
 class GeojsonSequence(Export):
-    """For each fix its ellipses, largest first, its position, and its track."""
+    """Writes a GeoJSON text sequence with each fix's ellipses (largest first), position and track."""
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Write a line for each feature."""
@@ -33,7 +33,7 @@ class GeojsonSequence(Export):
 
 
 class GeojsonCollection(Export):
-    """The features of a sequence, as one FeatureCollection. If there were only errors, nothing is written."""
+    """Writes all fixes as a single GeoJSON FeatureCollection. If every job failed, nothing is written."""
 
     def __init__(self, write: Callable[[bytes], object], options: ExportOptions) -> None:
         super().__init__(write, options)
@@ -44,23 +44,23 @@ class GeojsonCollection(Export):
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the next features."""
         self._has_entries |= bool(entries)
-        for one in entries:
-            if isinstance(one, Found):
+        for entry in entries:
+            if isinstance(entry, Found):
                 self._fixes += 1
-                self._box = one.fix.geojson.get("bbox")
+                self._box = entry.fix.geojson.get("bbox")
         if texts := _texts(entries):
             self._write((b"," if self._is_open else _OPENING) + b",".join(texts))
             self._is_open = True
 
     def end(self) -> None:
-        """Close the collection. That of a single fix keeps its bounding box."""
+        """Close the FeatureCollection. If it holds a single fix, it gets that fix's bounding box."""
         box = b',"bbox":' + orjson.dumps(self._box) if self._fixes == 1 and self._box else b""
         if self._is_open or not self._has_entries:
             self._write((b"" if self._is_open else _OPENING) + b"]" + box + b"}\n")
 
 
 def track_members(found: Found) -> dict[str, Any]:
-    """The track after a fix, as JSON shows it."""
+    """Return the JSON fields that describe the state of the track after a fix."""
     track = found.track
     assert track is not None
     local = found.fix.local_position and local_xy_m(found.fix, (track.latitude, track.longitude))
@@ -83,7 +83,7 @@ def track_members(found: Found) -> dict[str, Any]:
 
 
 def _texts(entries: Sequence[Entry]) -> list[bytes]:
-    return [orjson.dumps(feature) for one in entries if isinstance(one, Found) for feature in _features(one)]
+    return [orjson.dumps(feature) for entry in entries if isinstance(entry, Found) for feature in _features(entry)]
 
 
 def _features(found: Found) -> list[Feature]:
@@ -93,8 +93,9 @@ def _features(found: Found) -> list[Feature]:
     # A compact answer has no features.
     own = found.fix.geojson.get("features") or [_point(*found.at, {"kind": "fix"})]
     features = [
-        one | {"properties": one["properties"] | (of_point if one["geometry"]["type"] == "Point" else of_ellipse)}
-        for one in own
+        feature
+        | {"properties": feature["properties"] | (of_point if feature["geometry"]["type"] == "Point" else of_ellipse)}
+        for feature in own
     ]
     if found.track:
         # It has no `job_id`, so that no reader takes it for a fix.

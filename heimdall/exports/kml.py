@@ -25,7 +25,7 @@ _COLOURS: Final = {
     "track": "b4771f",
     "mark": "3ca02c",
 }
-"""By style. KML writes blue, green, red."""
+"""The colour of each style, in KML's blue-green-red order."""
 _STYLE: Final = (
     '<Style id="{0}"><IconStyle><color>ff{1}</color></IconStyle><LineStyle><color>ff{1}</color><width>2</width>'
     "</LineStyle><PolyStyle><color>33{1}</color></PolyStyle></Style>\n"
@@ -39,7 +39,7 @@ _IN_MEMORY_BYTES: Final = 1 << 22
 
 
 class Kml(Export):
-    """Fixes are written at once. Their ellipses wait in a temporary file, because they belong in the next folder."""
+    """Writes KML. Fixes are written immediately, and their ellipses are buffered in a file for a later folder."""
 
     def __init__(self, write: Callable[[bytes], object], options: ExportOptions) -> None:
         super().__init__(write, options)
@@ -50,9 +50,9 @@ class Kml(Export):
         self._motions: dict[tuple[str | None, str], str] = {}
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Write the next fixes. An error is a placemark without a place."""
-        self._text(_fix(one) if isinstance(one, Found) else _error(row(one)) for one in entries)
-        for found in (one for one in entries if isinstance(one, Found)):
+        """Write the next fixes. A failed job becomes a placemark without coordinates."""
+        self._text(_fix(entry) if isinstance(entry, Found) else _error(row(entry)) for entry in entries)
+        for found in (entry for entry in entries if isinstance(entry, Found)):
             self._ellipses.write(_ellipses(found).encode())
             self._receivers |= receivers_of(found.fix)
             if track := found.track:
@@ -61,7 +61,7 @@ class Kml(Export):
                 self._motions[key] = format_motion(track)
 
     def end(self) -> None:
-        """Write the other folders."""
+        """Write the folders of ellipses, receivers, tracks and marks, and close the document."""
         self._text(["</Folder>\n<Folder><name>Ellipses</name>\n"])
         with self._ellipses as ellipses:
             ellipses.seek(0)
@@ -115,7 +115,7 @@ def _placemark(name: str, style: str, content: str, about: str = "") -> str:
 
 
 def _description(lines: Sequence[str]) -> str:
-    """Viewers read a description as HTML, so its text is escaped twice."""
+    """Return a description element. Its text is escaped twice, because viewers interpret it as HTML."""
     return f"<description>{escape('<br>'.join(map(_escaped, lines)), quote=False)}</description>" if lines else ""
 
 
@@ -135,7 +135,7 @@ def _point(at: Position) -> str:
 
 
 def _line(positions: list[Position]) -> str:
-    """A line needs two points, also if its track has one."""
+    """Return a LineString element. A single position is repeated, because KML needs at least two points."""
     drawn = positions if len(positions) > 1 else positions * 2
     return f"<LineString><tessellate>1</tessellate>{_coordinates(drawn)}</LineString>"
 

@@ -13,13 +13,13 @@ from heimdall.wire.text import printable
 
 _FORMULA_STARTS: Final = ("=", "+", "-", "@")
 _LAST: Final = ("speed_sigma_m_s", "first_heard", "last_heard", "distance_to_")
-"""Beginnings of the columns that 0.4.0 lacks. They follow all others, which spreadsheets refer to by position."""
+"""Prefixes of the columns added after version 0.4.0. They come last, so that older columns keep their positions."""
 _MOST_HELD: Final = 1000
-"""Errors that may wait for the first fix, whose kind decides the columns."""
+"""Maximum number of error rows to buffer while waiting for the first fix, which determines the columns."""
 
 
 class CsvTable(Export):
-    """A header, and a row for each entry."""
+    """Writes a CSV table with a header, and one row per fix or error."""
 
     _columns: Sequence[str] = ()
     _held: Sequence[Row] = ()
@@ -27,11 +27,11 @@ class CsvTable(Export):
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the next rows."""
         self._held = [*self._held, *map(row, entries)]
-        if self._columns or len(self._held) > _MOST_HELD or any(isinstance(one, Found) for one in entries):
+        if self._columns or len(self._held) > _MOST_HELD or any(isinstance(entry, Found) for entry in entries):
             self.end()
 
     def end(self) -> None:
-        """Write the rows that are held, after the header if that is still missing."""
+        """Write the buffered rows, preceded by the header if it has not been written yet."""
         text = io.StringIO()
         writer = csv.writer(text)
         if not self._columns:
@@ -39,12 +39,12 @@ class CsvTable(Export):
             if self._options.begins_file:  # Without the mark, Excel reads UTF-8 as the system's code page.
                 text.write("\N{BYTE ORDER MARK}")
             writer.writerow(self._columns)
-        writer.writerows([_cell(one.get(column)) for column in self._columns] for one in self._held)
+        writer.writerows([_cell(cells.get(column)) for column in self._columns] for cells in self._held)
         self._held = ()
         self._write(text.getvalue().encode())
 
     def _header(self) -> list[str]:
-        columns = dict.fromkeys([*COLUMNS, *(column for one in self._held for column in one)])
+        columns = dict.fromkeys([*COLUMNS, *(column for cells in self._held for column in cells)])
         if LOCAL_COLUMNS[0] in columns:
             columns |= dict.fromkeys(("second_x_m", "second_y_m"))
         if self._options.tracks:
@@ -53,7 +53,7 @@ class CsvTable(Export):
 
 
 def _cell(value: Cell) -> Cell:
-    """An apostrophe keeps spreadsheets from running a user's text as a formula."""
+    """Sanitise a cell, prefixing an apostrophe to text that a spreadsheet would run as a formula."""
     if not (value and isinstance(value, str)):
         return value
     text = printable(value)

@@ -1,1 +1,1 @@
-"""Recordings at rest: formats, windows, watched folders."""
+"""Read recordings from disk: file formats, time windows and watched folders."""

@@ -32,33 +32,33 @@ from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
-"""A stated clock error from this size on changes which samples the receivers share."""
+"""Known clock error above which a recording's start time is corrected before the recordings are aligned."""
 _ABSENT: Final = "it has no recording of this time and band"
 _LISTED: Final = 12
 _ZONE_S: Final = 900
-"""Time zones differ from UTC by multiples of a quarter of an hour, and by up to 14 hours."""
+"""Granularity of time-zone offsets from UTC: a quarter of an hour."""
 _FARTHEST_ZONE_S: Final = 14 * 3600
 _TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
-"""Seconds by which other time scales have been ahead of UTC since 2017."""
+"""Names of time scales, keyed by the number of seconds that they have been ahead of UTC since 2017."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Aligned:
-    """One stream per receiver over a shared time span. Reading aligns and resamples the streams.
+    """The recordings of several receivers over a common time span. Reading them aligns and resamples them.
 
     Attributes:
-        name: for display and session ids; includes the span's number if there are several.
-        title: the file name, for messages.
-        files: all files that it is read from.
-        streams: R recordings, each with one channel, its receiver and a start time.
-        start_ns: Unix nanoseconds.
-        end_ns: Unix nanoseconds, exclusive.
-        sample_rate: hertz; the width of the band that all streams recorded, so that none is upsampled.
-        center_frequency: hertz; the middle of that band, or None if unknown.
-        transmitter: what the files or the user state about it.
-        ignored: receivers that were left out.
-        is_further: whether it lacks receivers that the scene's best spans have.
-        notes: messages for the user about how it was read.
+        name: the name used for display and session ids. It includes the span's number if there are several spans.
+        title: the file name to use in messages.
+        files: all files that the samples come from.
+        streams: one single-channel recording per receiver, each with a start time.
+        start_ns: start of the span, in Unix nanoseconds.
+        end_ns: exclusive end of the span, in Unix nanoseconds.
+        sample_rate: width in hertz of the band that all receivers recorded, so that no stream is upsampled.
+        center_frequency: centre of that band in hertz, or None if unknown.
+        transmitter: information about the transmitter, from the files or the user.
+        ignored: the receivers that were excluded.
+        is_further: whether this is an additional span, with fewer receivers than the best spans have.
+        notes: messages for the user about how the files were read.
     """
 
     name: str
@@ -77,12 +77,12 @@ class Aligned:
 
     @property
     def receivers(self) -> tuple[Receiver, ...]:
-        """One per stream, with the uncertainty of its clock."""
+        """The receiver of each stream, including its clock uncertainty."""
         return tuple(stream.receivers[0].with_time_sigma(stream.time_sigma_ns) for stream in self.streams)
 
     @property
     def channels(self) -> int:
-        """R, number of streams."""
+        """The number of streams, which is one per receiver."""
         return len(self.streams)
 
     @property
@@ -91,13 +91,13 @@ class Aligned:
         return (self.end_ns - self.start_ns) / NANOSECONDS
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
-        """Read the same stretch of every stream.
+        """Read the same time range from every stream.
 
         Args:
-            stretch: within the span.
-            rate: hertz; None = `sample_rate`.
-            shift_hz: raises the centre frequency.
-            streamed: leave the samples in the files until they are needed.
+            stretch: the time range, relative to the start of the common span.
+            rate: the output sample rate in hertz, or None for `sample_rate`.
+            shift_hz: amount by which to raise the centre frequency.
+            streamed: whether to leave the samples in the files until they are needed.
 
         Raises:
             CaptureError: a file is unreadable or real-valued, or the rate is out of range.
@@ -119,12 +119,12 @@ class Aligned:
         return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored, first / rate)
 
     def length_at(self, rate: float) -> int:
-        """Samples per channel at a sample rate."""
+        """Return the number of samples per channel at the given sample rate."""
         # Times are whole nanoseconds; without the extra one, rounding could lose the last sample.
         return int((self.end_ns - self.start_ns + 1) * rate / NANOSECONDS)
 
     def notes_at(self, rate: float) -> tuple[str, ...]:
-        """Messages for the user about reading at a sample rate."""
+        """Return the notes to show to the user when the streams are read at the given sample rate."""
         shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s"
         if any(stream.sample_rate != rate for stream in self.streams):
             shared += f"; brought to {rate:.6f} S/s"
@@ -146,23 +146,23 @@ class Aligned:
 def align(
     name: str, title: str, files: tuple[Path, ...], streams: Sequence[Stream], notes: Sequence[str]
 ) -> list[Aligned]:
-    """Find the spans in which enough streams record a common band, in order of time.
+    """Find the time spans in which enough receivers record a common band, in chronological order.
 
-    Those of the most streams are numbered first, and named as if they were alone: journals and `--capture` refer to
-    them so. Whatever no span uses is named in the notes.
+    The spans with the most receivers are numbered first, and their names do not depend on any other spans, because
+    journals and `--capture` refer to them. Recordings that no span uses are reported in the notes.
 
     Args:
-        name: of the scene, for display and session ids.
-        title: of the scene, for messages.
-        files: all files that it is read from.
-        streams: one per receiver.
-        notes: about the files; the first span carries them.
+        name: the scene's name for display and session ids.
+        title: the scene's name in messages.
+        files: all files of the scene.
+        streams: the recordings of each receiver.
+        notes: messages about the files, which are attached to the first span.
 
     Raises:
-        CaptureError: too few streams have a time, or they never overlap in time and frequency.
+        CaptureError: too few streams have a start time, or they never overlap in time and frequency.
     """
     timed, unclocked = _with_a_clock(streams)
-    usable = [[_corrected(one) for one in stream if one.start_ns is not None] for stream in timed]
+    usable = [[_corrected(capture) for capture in stream if capture.start_ns is not None] for stream in timed]
     overlaps, apart = spans_of_all(usable), list[IgnoredReceiver]()
     if not any(common_band(span.streams) for span in overlaps):
         most, apart = _largest_group(title, usable, overlaps)
@@ -200,47 +200,47 @@ def align(
     ]
 
 
-def overlap(one: StoredCapture, other: StoredCapture) -> bool:
-    """Whether two recordings are known to share more than a sample's time."""
-    if one.start_ns is None or other.start_ns is None:
+def overlap(first: StoredCapture, other: StoredCapture) -> bool:
+    """Return whether two recordings have known start times and overlap by more than one sample."""
+    if first.start_ns is None or other.start_ns is None:
         return False
-    return min(end_of(one), end_of(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
+    return min(end_of(first), end_of(other)) - max(first.start_ns, other.start_ns) > NANOSECONDS / first.sample_rate
 
 
 def has_exact_time(recording: StoredCapture) -> bool:
-    """Whether the start time looks measured. One from a file's name has whole seconds or milliseconds."""
+    """Return whether a start time appears to be precisely measured. Times from file names are whole milliseconds."""
     finer = (recording.start_ns or 0) % MILLISECOND_NS != 0
     return recording.clock_fault is None and (finer or recording.time_sigma_ns is not None)
 
 
-def other_time_scale(one: StoredCapture, other: StoredCapture) -> str | None:
-    """A question, if two recordings would begin together but for a time zone or leap seconds."""
-    apart_s = abs(start_of(one) - start_of(other)) / NANOSECONDS
+def other_time_scale(first: StoredCapture, other: StoredCapture) -> str | None:
+    """Return a hint for the user if two start times seem to differ by a time zone or leap seconds, else None."""
+    apart_s = abs(start_of(first) - start_of(other)) / NANOSECONDS
     zone_s = round(apart_s / _ZONE_S) * _ZONE_S
-    if 0 < zone_s <= _FARTHEST_ZONE_S and abs(apart_s - zone_s) < max(one.duration_s, other.duration_s):
-        return f"{one.title} and {other.title} begin {zone_s / 3600:g} h apart: is one in local time, not UTC?"
+    if 0 < zone_s <= _FARTHEST_ZONE_S and abs(apart_s - zone_s) < max(first.duration_s, other.duration_s):
+        return f"{first.title} and {other.title} begin {zone_s / 3600:g} h apart: is one in local time, not UTC?"
     if scale := _TIME_SCALES.get(round(apart_s)):
-        return f"{one.title} and {other.title} begin {round(apart_s)} s apart: is one in {scale}, not UTC?"
+        return f"{first.title} and {other.title} begin {round(apart_s)} s apart: is one in {scale}, not UTC?"
     return None
 
 
 def no_common_time(title: str, streams: Sequence[Stream]) -> CaptureError:
-    """The error for streams of which too few overlap, with their times and the likely cause."""
+    """Build the error for recordings that do not overlap in time, listing their times and the likely cause."""
     questions = (other_time_scale(streams[0][0], stream[0]) for stream in streams[1:])
-    cause = next((f". {one}" for one in questions if one), "")
+    cause = next((f". {question}" for question in questions if question), "")
     return CaptureError(f"{title}: the streams do not overlap in time: {_all_spans(streams)}{cause}")
 
 
 def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[IgnoredReceiver]]:
-    """Separate the streams that can be aligned from the others."""
+    """Return the streams that have a usable start time, and the receivers excluded for lacking one."""
     # If no receiver has GNSS time, the user relies on other clocks: on levels, or on a reference transmitter.
-    some_exact = any(has_exact_time(one) for stream in streams for one in stream)
+    some_exact = any(has_exact_time(capture) for stream in streams for capture in stream)
     faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
     if faulty and len(streams) - len(faulty) < ENOUGH_RECEIVERS:
         raise CaptureError(f"{faulty[0][0].title}: {faulty[0][1]}; without it the streams cannot be aligned")
     kept: list[Stream] = [
-        [one for one in stream if one.clock_fault is None] or stream
+        [capture for capture in stream if capture.clock_fault is None] or stream
         for stream, fault in zip(streams, faults, strict=True)
         if not fault
     ]
@@ -248,7 +248,7 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
 
 
 def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
-    if all(one.start_ns is None for one in stream):
+    if all(capture.start_ns is None for capture in stream):
         is_sigmf = stream[0].files[0].suffix.lower().startswith(".sigmf")
         return stream[0].clock_fault or (
             "core:datetime is missing"
@@ -256,11 +256,15 @@ def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
             else "its start time is unknown (give it as in --time 2026-01-01T12:00:00Z)"
         )
     calibrated = stream[0].receivers[0].time_error_ns
-    return stream[0].clock_fault if some_exact and not calibrated and all(one.clock_fault for one in stream) else None
+    return (
+        stream[0].clock_fault
+        if some_exact and not calibrated and all(capture.clock_fault for capture in stream)
+        else None
+    )
 
 
 def _corrected(recording: StoredCapture) -> StoredCapture:
-    """Move the whole milliseconds of a large stated clock error into the start time."""
+    """Correct the start time for a large known clock error, leaving the sub-millisecond rest with the receiver."""
     (receiver,) = recording.receivers
     error_ns = receiver.time_error_ns or 0.0
     if abs(error_ns) < _LARGE_ERROR_NS:
@@ -273,15 +277,15 @@ def _corrected(recording: StoredCapture) -> StoredCapture:
 def _largest_group(
     title: str, streams: Sequence[Stream], overlaps: Sequence[Span]
 ) -> tuple[list[list[StoredCapture]], list[IgnoredReceiver]]:
-    """The most streams that share a time and a band, where not all do; and the receivers of the others."""
+    """Return the largest group of streams that overlap in time and frequency, and the excluded receivers."""
     best: dict[int, StoredCapture] = {}
-    for anchor in (one for stream in streams for one in stream):
+    for anchor in (capture for stream in streams for capture in stream):
         group: dict[int, StoredCapture] = {}
         for index, stream in enumerate(streams):
-            for one in stream:
-                running = start_of(one) <= start_of(anchor) and overlap(one, anchor)
-                if running and common_band([anchor, one, *group.values()]):
-                    group[index] = one
+            for capture in stream:
+                running = start_of(capture) <= start_of(anchor) and overlap(capture, anchor)
+                if running and common_band([anchor, capture, *group.values()]):
+                    group[index] = capture
         best = max(best, group, key=len)
     kept = [list(streams[index]) for index in best]
     if len(best) < ENOUGH_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
@@ -291,11 +295,13 @@ def _largest_group(
             )
         raise no_common_time(title, streams)
     others = [stream for index, stream in enumerate(streams) if index not in best]
-    return kept, [IgnoredReceiver(id=one[0].receivers[0].id, reason=_apart(one, [*best.values()])) for one in others]
+    return kept, [
+        IgnoredReceiver(id=stream[0].receivers[0].id, reason=_apart(stream, [*best.values()])) for stream in others
+    ]
 
 
 def _apart(stream: Stream, group: Sequence[StoredCapture]) -> str:
-    if any(all(overlap(one, other) for other in group) for one in stream):
+    if any(all(overlap(capture, other) for other in group) for capture in stream):
         return f"it is tuned to {stream[0].center_frequency} Hz, and shares no band with the others"
     reason = f"it shares no time with the others: it begins at {write_instant(start_of(stream[0]), stream[0].title)}"
     return "; ".join(filter(None, [reason, other_time_scale(stream[0], group[0])]))
@@ -311,7 +317,7 @@ def _absent(ids: Iterable[str], span: Span) -> list[IgnoredReceiver]:
 
 
 def _untimed_notes(streams: Sequence[Stream]) -> Iterator[LeftOut]:
-    """A note for each capture that lacks the time, or the good clock, which others of its receiver have."""
+    """Yield a note for each capture that is skipped because it has no start time or a faulty clock."""
     for stream in streams:
         has_good_clock = any(capture.clock_fault is None for capture in stream)
         for capture in stream:
@@ -330,7 +336,7 @@ def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span]) -> Iterator[Le
 
 
 def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
-    differing = [span for span in overlaps if len({one.center_frequency for one in span.streams}) > 1]
+    differing = [span for span in overlaps if len({stream.center_frequency for stream in span.streams}) > 1]
     for span in differing[:_LISTED]:
         band = common_band(span.streams)
         what = "ignored" if band is None else f"shifted to {band[0]:.12g} Hz"
@@ -339,10 +345,10 @@ def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
 
 
 def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | None) -> Transmitter | None:
-    """What the streams state; a band covers all that they name."""
-    shifted = (retuned(one.transmitter, (centre_hz or 0.0) - (one.center_frequency or 0.0)) for one in streams)
-    stated = [one for one in shifted if one is not None]
-    bands = [one.band_hz for one in stated if one.band_hz is not None]
+    """Merge the streams' information about the transmitter. The merged band covers all bands that they specify."""
+    shifted = (retuned(stream.transmitter, (centre_hz or 0.0) - (stream.center_frequency or 0.0)) for stream in streams)
+    stated = [transmitter for transmitter in shifted if transmitter is not None]
+    bands = [transmitter.band_hz for transmitter in stated if transmitter.band_hz is not None]
     if not bands:
         return stated[0] if stated else None
     return stated[0].model_copy(update={"band_hz": (min(low for low, _ in bands), max(high for _, high in bands))})
@@ -351,10 +357,12 @@ def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | Non
 def _from_instant(
     streams: Sequence[StoredCapture], start_ns: int, rate: float, count: int, centre_hz: float | None
 ) -> tuple[StreamedSamples, list[float]]:
-    """The samples (R, count) from one instant on. If all streams have this rate, they are cut at whole samples.
+    """Select `count` samples from every stream, starting at the time `start_ns`.
+
+    If no stream needs resampling, each starts at its nearest whole sample.
 
     Returns:
-        The samples, still unread; and for each stream, the nanoseconds from its first sample to `start_ns`.
+        The lazily read samples, and for each stream the nanoseconds from its first sample to `start_ns`.
     """
     whole = all(stream.sample_rate == rate and stream.length >= count for stream in streams)
     rows, late_ns = [], []
@@ -369,18 +377,19 @@ def _from_instant(
 
 
 def _late_by(receiver: Receiver, late_ns: float) -> Receiver:
-    """Add `late_ns` to the receiver's clock error: its samples are stamped that much later than they were taken."""
+    """Return the receiver with `late_ns` added to its clock error, because its timestamps are that much too late."""
     error_ns = (receiver.time_error_ns or 0.0) + late_ns
     return receiver.model_copy(update={"time_error_ns": error_ns}) if error_ns else receiver
 
 
 def _all_spans(streams: Sequence[Sequence[StoredCapture]]) -> str:
     return "; ".join(
-        f"{one.name} {write_instant(start_of(one), one.title)} to {write_instant(end_of(one), one.title)}"
+        f"{capture.name} {write_instant(start_of(capture), capture.title)} to "
+        f"{write_instant(end_of(capture), capture.title)}"
         for captures in streams
-        for one in captures[:_LISTED]
+        for capture in captures[:_LISTED]
     )
 
 
 def _frequencies(span: Span) -> str:
-    return ", ".join(f"{one.title} {one.center_frequency}" for one in span.streams)
+    return ", ".join(f"{stream.title} {stream.center_frequency}" for stream in span.streams)

@@ -40,7 +40,7 @@ POLL_S: Final = 0.5
 SETTLED_S: Final = 2.0
 _UNREADABLE: Final = "unreadable"
 _PATIENCE_S: Final = 30.0
-"""How long an invalid file may stay invalid before it is reported; its other half may still be written."""
+"""How long to wait before reporting an invalid file, since the recording may still be being written."""
 
 _States = dict[Path, tuple[int, int]]
 
@@ -58,7 +58,7 @@ class FolderListing:
     others: list[Path]
 
     def note(self, folder: Path) -> str | None:
-        """A message about the other files; None if there are none."""
+        """Return a message that lists the ignored files, or None if there are none."""
         if not self.others:
             return None
         names = ", ".join(file.name for file in self.others[:_NAMED])
@@ -68,7 +68,7 @@ class FolderListing:
         )
 
     def report_others(self, folder: Path) -> None:
-        """Log the other files as left out."""
+        """Log the files that were skipped because they are not recordings."""
         if note := self.note(folder):
             log_omissions(logger, note, [Omission(_OTHER_FILES, str(self.others[0]), len(self.others))], logging.INFO)
 
@@ -117,7 +117,7 @@ def identity(files: Iterable[Path]) -> str:
 
 
 def _states(files: Iterable[Path]) -> _States:
-    """Size and time of change of each file; none if one is missing."""
+    """Return each file's size and modification time. The result is empty if any file is missing."""
     try:
         return {file: ((found := file.stat()).st_size, found.st_mtime_ns) for file in files}
     except OSError:
@@ -138,7 +138,7 @@ def _dataset_of(meta: Path, files: Iterable[Path]) -> Iterable[Path]:
 
 def _streams_of(collection: Path, unreadable: Collection[Path]) -> Iterable[Path]:
     try:
-        return [stream_path(collection, one) for one in read_as(CollectionOnDisk, collection).collection.streams]
+        return [stream_path(collection, stream) for stream in read_as(CollectionOnDisk, collection).collection.streams]
     except CaptureError:
         if collection in unreadable:
             return []
@@ -146,13 +146,13 @@ def _streams_of(collection: Path, unreadable: Collection[Path]) -> Iterable[Path
 
 
 class WatchedFolder:
-    """The state of one watched folder.
+    """Watches one folder for newly completed recordings.
 
     Args:
-        options: how to read its files.
-        settled_s: seconds without a change until a file counts as complete.
-        is_expected: tells the other files that need not be mentioned.
-        by_file: take each file of a channel of Digital RF as a recording of its own.
+        options: how to read the folder's files.
+        settled_s: how long a file must be unchanged to count as complete.
+        is_expected: returns True for files that are not recordings but should be skipped silently.
+        by_file: whether to treat each file of a Digital RF channel as a separate recording.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class WatchedFolder:
         by_file: bool = False,
     ) -> None:
         self._is_expected, self._by_file = is_expected, by_file
-        self._said: set[str] = set()
+        self._reported_notes: set[str] = set()
         self._folder = folder
         self._options = options
         self._settled_s = settled_s
@@ -190,7 +190,7 @@ class WatchedFolder:
         return {file: sources for file, sources in looked if sources}
 
     def _forget_gone(self) -> None:
-        """Keep memory in step with a folder from which old files are removed. Looks whenever their number doubles."""
+        """Forget files that have been deleted. The check runs whenever the number of tracked files has doubled."""
         if len(self._changed) < self._sweep_at:
             return
         for file in [path for path in self._changed if not path.exists()]:
@@ -199,7 +199,7 @@ class WatchedFolder:
         self._sweep_at = max(_FIRST_SWEEP, 2 * len(self._changed))
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
-        """List the recordings; log each other file once."""
+        """List the folder's recordings, and log any other file the first time it is seen."""
         found = files_in(self._folder, unreadable=given_up)
         new = [file for file in found.others if file not in self._others and not self._is_expected(file)]
         if gone := self._others.difference(found.others):  # Renamed when complete, or joined by their metadata.
@@ -209,22 +209,30 @@ class WatchedFolder:
         return found.recordings
 
     def _grown(self, channel: Path) -> list[Source]:
-        """All captures of a channel if it has changed, under the channel's name, each note only once."""
+        """Return all captures of a Digital RF channel if it has changed, omitting notes that were already reported."""
         files = files_of(self._folder)
         try:
             state = f"{len(files)} {identity(files[-1:])}"
             if not files or self._finished.get(channel) == state:
                 return []
-            captures = [one for one in open_sources(channel, self._options) if isinstance(one, StoredCapture)]
+            captures = [source for source in open_sources(channel, self._options) if isinstance(source, StoredCapture)]
             check(captures[0])
         except (CaptureError, OSError) as error:
             self._unreadable(channel, error, time.monotonic())
             return []
         self._finished[channel] = state
-        said, self._said = self._said, self._said.union(*(one.notes for one in captures))
+        reported, self._reported_notes = (
+            self._reported_notes,
+            self._reported_notes.union(*(capture.notes for capture in captures)),
+        )
         return [
-            replace(one, name=one.title, growing=True, notes=tuple(note for note in one.notes if note not in said))
-            for one in captures
+            replace(
+                capture,
+                name=capture.title,
+                growing=True,
+                notes=tuple(note for note in capture.notes if note not in reported),
+            )
+            for capture in captures
         ]
 
     def _look_at(self, file: Path) -> list[Source]:

@@ -31,16 +31,18 @@ __all__ = ["JOB_BYTES", "fit", "load", "load_scenes", "load_together"]
 logger = logging.getLogger(__name__)
 
 JOB_BYTES: Final = 4 * 1024 * 1024
-"""The largest body that a worker accepts by default."""
+"""The largest message body that a worker accepts by default."""
 
 
 def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = True) -> Loaded:
-    """Read IQ from a file: `options.window`, or else as much as a worker accepts by default.
+    """Read IQ from a file.
+
+    This reads the time window in `options.window`, or otherwise as much as a worker accepts by default.
 
     Args:
-        file: in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
-        options: what the file itself does not say.
-        warn: log a warning if the recording is reduced or a part left out; the result's notes always say so.
+        file: a file in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
+        options: information that the file lacks, such as its sample rate.
+        warn: whether to log a warning if the recording is reduced or partly skipped. The result's notes always say so.
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
@@ -58,12 +60,12 @@ def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = T
 def load_together(
     files: Iterable[str | Path] | str, options: ReadOptions | None = None, *, warn: bool = True
 ) -> Loaded:
-    """Like `load`, for the files that several receivers recorded at the same time, each with one channel.
+    """Read simultaneous recordings, one single-channel file per receiver, into one capture.
 
     Args:
-        files: names, or patterns such as `*.wav`; matched to `options.receivers` by their names, or else by order.
-        options: what the files themselves do not say.
-        warn: as for `load`.
+        files: paths, or patterns such as `*.wav`. They are matched to `options.receivers` by name, or else by order.
+        options: information that the files lack, such as the receivers' positions.
+        warn: whether to log a warning if the recordings are reduced or partly skipped.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files do not form one scene.
@@ -87,15 +89,15 @@ def load_scenes(
     as_one: bool = False,
     each_capture: bool = False,
 ) -> Iterator[Loaded]:
-    """Read files as one capture per scene: the files of several receivers together, any other file for itself.
+    """Read files as captures, combining simultaneous recordings by several receivers into one capture (a scene).
 
     Args:
-        files: as for `load`, or patterns such as `*.wav`.
-        options: what the files themselves do not say.
-        limit_bytes: maximum size of a capture's body; None = the whole recording, which stays in its files if it is
-            long. A window whose length the user gives is never shortened.
-        as_one: whether the caller can take only one scene; see `recordings_of`.
-        each_capture: whether to read every capture of an interrupted or retuned recording, and not only the longest.
+        files: paths, patterns such as `*.wav`, or `-` for standard input.
+        options: information that the files lack, such as their sample rate.
+        limit_bytes: maximum size of a capture's samples. With None, the whole recording is used, and is streamed if it
+            is long. A window whose length the user specifies is never shortened.
+        as_one: whether the caller accepts only one scene. See `recordings_of`.
+        each_capture: whether to read every capture of an interrupted or retuned recording, instead of only the longest.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
@@ -112,7 +114,7 @@ def load_scenes(
     for recording in recordings:
         for sources in _each_alone(recording, options.window) if each_capture else [recording]:
             loaded = load_sources(sources, options, limit_bytes)
-            if options.receivers[1:] and not isinstance(sources[0], Aligned):
+            if len(options.receivers) > 1 and not isinstance(sources[0], Aligned):
                 ids = ", ".join(receiver.id for receiver in options.receivers)
                 note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
                 loaded = replace(loaded, notes=(*loaded.notes, note))
@@ -120,12 +122,15 @@ def load_scenes(
 
 
 def load_sources(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
-    """Read one of the captures of an open file or scene; arguments and errors are those of `load_scenes`."""
+    """Choose one of the already opened captures, and read it. See `load_scenes` for arguments and errors."""
     return _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
 
 
 def _each_alone(captures: Sequence[Source], window: Window) -> list[Sequence[Source]]:
-    """A recording for each capture that holds the window. The first carries the notes of those that do not."""
+    """Split a recording into its captures, skipping any that are too short for the time window.
+
+    Notes about the skipped captures are attached to the first one that is kept.
+    """
     kept: list[Source] = []
     notes: list[str] = []
     for capture in captures:
@@ -176,7 +181,7 @@ def _load(
     capture = with_time_sigma(loaded.capture, options.time_sigma_ns)
     notes = [*loaded.notes]
     if len(sources) > 1:
-        others_s = sum(one.duration_s for one in sources) - source.duration_s
+        others_s = sum(other.duration_s for other in sources) - source.duration_s
         choice = (
             f"{source.title}: capture {source.index} of {_numbers(sources)} (retuned or "
             f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
@@ -190,7 +195,7 @@ def _load(
 
 
 def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
-    """The window with its samples left in the files; None if it is short enough to be held, or is not IQ."""
+    """Open the selected time window for streaming. Return None if it fits into memory or is not IQ."""
     if not isinstance(source, Aligned) and source.samples.datatype.startswith("r"):
         return None
     rate, window = options.resample or source.sample_rate, options.window
@@ -209,7 +214,11 @@ def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
 
 
 def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
-    """The capture that the user chose, the first if it holds their window, or else the longest like the first."""
+    """Choose which capture of a recording to read.
+
+    An explicit `--capture` takes priority. Next comes the first capture, if it contains the user's time window.
+    Otherwise, among the captures at the first one's frequency, more receivers and then a longer duration win.
+    """
     first, window = min(sources, key=lambda source: source.index), options.window
     if options.capture is not None:
         for source in sources:
@@ -218,7 +227,9 @@ def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
         raise CaptureError(f"{first.title}: --capture {options.capture}: it has captures {_numbers(sources)}")
     if (window.start_s or not window.is_open) and window.fits(first.duration_s, first.sample_rate):
         return first
-    alike = [one for one in sources if (one.title, one.center_frequency) == (first.title, first.center_frequency)]
+    alike = [
+        source for source in sources if (source.title, source.center_frequency) == (first.title, first.center_frequency)
+    ]
     # A further receiver is worth more than a longer time, unless it has left only a stub.
     shortest_s = STUB_SHARE * max(source.duration_s for source in alike)
     whole = [source for source in alike if source.duration_s >= shortest_s]

@@ -1,6 +1,6 @@
-"""Kinds of notes about how files were read.
+"""Categories of the notes that tell the user how files were read.
 
-A note is text. A plain one states an assumption that could make the fix wrong, and is always shown.
+A note is a string. A plain `str` describes an assumption that could make the fix wrong, and is always shown.
 """
 
 import logging
@@ -11,7 +11,7 @@ from heimdall.omissions import Omission, log_omissions
 
 
 class Routine(str):
-    """A note that casts no doubt on the fix."""
+    """A purely informational note, which does not affect the reliability of the fix."""
 
     __slots__ = ()
 
@@ -23,19 +23,19 @@ class Reduced(str):
 
 
 class Implausible(str):
-    """A note that samples have a level that no receiver gives."""
+    """A note that the sample values are implausible for a real receiver."""
 
     __slots__ = ()
 
 
 class LeftOut(str):
-    """A note that so many of a kind of input, such as "files", are not used."""
+    """A note that some input was skipped. It records the kind of input, such as "files", and the count."""
 
     __slots__ = ("omission",)
     omission: Omission
 
     def __new__(cls, text: str, kind: str = "captures", number: int = 1) -> Self:
-        """Make the note, with its text as the example of its kind."""
+        """Create the note. Its text also serves as the example when skipped input is summarised."""
         note = super().__new__(cls, text)
         note.omission = Omission(kind, text, number)
         return note
@@ -48,7 +48,7 @@ class NotChosen(LeftOut):
 
 
 def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
-    """Log routine notes at the level DEBUG and the others at INFO, those that say the same of several files as one."""
+    """Log routine notes at DEBUG level and all others at INFO, merging identical notes about different files."""
     notes = list(dict.fromkeys(notes))
     for level, routine in ((logging.DEBUG, True), (logging.INFO, False)):
         chosen = [note for note in notes if isinstance(note, Routine) is routine]
@@ -59,7 +59,7 @@ def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
 
 
 def merged_notes(notes: Iterable[str]) -> list[str]:
-    """Join notes that say the same of several files, in the place of the first: `a: x` and `b: x` give `a, b: x`."""
+    """Merge identical notes about different files, keeping their order: `a: x` and `b: x` become `a, b: x`."""
     files_of: dict[tuple[bool, str], list[str]] = {}
     for note in dict.fromkeys(notes):
         file, colon, text = note.partition(": ")

@@ -1,4 +1,4 @@
-"""What all formats share: the options for reading, and the result."""
+"""The read options and result type shared by all file formats."""
 
 import math
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
 DEFAULT_BODY_BYTES: Final = 1024 * 1024
-"""Size of a window that `at_most` bounds: 18,000 samples of seven receivers as cf32."""
+"""Size limit of a window without an explicit length. It holds 18,000 cf32 samples of seven receivers."""
 MILLISECOND_NS: Final = NANOSECONDS // 1000
 
 
@@ -22,10 +22,10 @@ class Window:
     """The part of a recording to locate.
 
     Attributes:
-        start_s: seconds from the start of the recording.
-        duration_s: seconds; None = as much as fits a job.
-        samples: samples per channel, instead of `duration_s`.
-        at_most: upper limit of samples per channel; the window then also ends at `DEFAULT_BODY_BYTES`.
+        start_s: the start, in seconds from the beginning of the recording.
+        duration_s: the length in seconds. By default, as much is read as fits into a job.
+        samples: the length in samples per channel, as an alternative to `duration_s`.
+        at_most: maximum number of samples per channel. The window is then also limited to `DEFAULT_BODY_BYTES`.
     """
 
     start_s: float = 0.0
@@ -35,11 +35,11 @@ class Window:
 
     @property
     def is_open(self) -> bool:
-        """Whether the window's length is left to the reader."""
+        """Whether the window's length is unspecified, so that the reader chooses it."""
         return self.duration_s is None and self.samples is None and self.at_most is None
 
     def fits(self, duration_s: float, rate: float) -> bool:
-        """Whether the window ends within a recording of this length and sample rate."""
+        """Return whether the window fits into a recording of the given duration and sample rate."""
         end_s = self.start_s + (self.duration_s or ((self.samples or 1) - 0.5) / rate)
         return end_s <= duration_s + 0.5 / rate
 
@@ -47,10 +47,10 @@ class Window:
         """Choose the samples to read.
 
         Args:
-            length: samples per channel in the recording.
-            rate: hertz.
-            frame_bytes: bytes of one sample of all channels, as published.
-            name: of the recording, for messages.
+            length: number of samples per channel in the recording.
+            rate: the sample rate, in hertz.
+            frame_bytes: published size of one sample of all channels.
+            name: the recording's name, for messages.
 
         Returns:
             The first sample, the number of samples, and a note if the default size cut the recording.
@@ -97,7 +97,7 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class ReadOptions:
-    """What the user says about a file; None = use the file's own value, or the default.
+    """Options for reading a recording. Where an option is None, the file's own value or a default is used.
 
     Attributes:
         sample_rate: the sample rate, hertz.
@@ -112,9 +112,10 @@ class ReadOptions:
         unpacked_bytes: maximum size of arrays in compressed files, which have to be read into memory.
         verify: check hashes of data of any size, and raise an error if one differs.
         window: the part to read.
-        transmitter: what is known of it; replaces what the file states.
-        band_hz: the signal's edges as radio frequencies; as offsets from the centre if they were not recorded.
-        time_sigma_ns: standard deviation of the clocks of receivers that state none.
+        transmitter: information about the transmitter, which overrides the file's.
+        band_hz: the signal's band edges as radio frequencies. If that band lies outside the recording, the edges are
+            taken as offsets from the centre frequency.
+        time_sigma_ns: the clock standard deviation to assume for receivers that do not specify one.
     """
 
     sample_rate: float | None = None
@@ -144,7 +145,7 @@ class Loaded:
     Attributes:
         name: the name of the recording, for messages.
         capture: the samples with their metadata.
-        notes: for the user, about how it was read.
+        notes: messages for the user about how the files were read.
         ignored: receivers that were left out.
         start_s: seconds of the recording before the capture's first sample.
     """
@@ -160,7 +161,7 @@ Value = TypeVar("Value", str, int, float)
 
 
 def file_or_option(where: str, field: str, own: Value | None, option: str, given: Value | None) -> Value | None:
-    """The value from the file or from the user; None if neither gives one.
+    """Return a parameter that either the file or the user specifies, or None if neither does.
 
     Args:
         where: the file, for the message.
@@ -178,21 +179,21 @@ def file_or_option(where: str, field: str, own: Value | None, option: str, given
 
 
 def given_datatype(options: ReadOptions) -> str | None:
-    """The user's datatype as SigMF writes it; None if there is none."""
+    """Return the user's datatype in SigMF notation, or None if the user gave none."""
     return None if options.datatype is None else normal_datatype(options.datatype, "--datatype")[0]
 
 
 def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:
-    """Raise `CaptureError` if the user contradicts a header that gives these values."""
+    """Raise CaptureError if the options contradict a header's datatype, sample rate or number of channels."""
     file_or_option(title, "its header's datatype", datatype, "--datatype", given_datatype(options))
     file_or_option(title, "its header's sample rate", rate, "--rate", options.sample_rate)
     file_or_option(title, "its header's number of IQ channels", channels, "--channels", options.channels)
 
 
 def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: float) -> tuple[float, float] | None:
-    """The recorded part of a band, in hertz from the centre; None if none of it was recorded.
+    """Return the recorded part of a band in hertz from the centre, or None if none of it was recorded.
 
-    The edges are radio frequencies, or else offsets from the centre.
+    The edges are first interpreted as radio frequencies and, failing that, as offsets from the centre.
     """
     for origin_hz in (centre_hz or 0.0, 0.0):
         low, high = max(edges_hz[0] - origin_hz, -rate / 2), min(edges_hz[1] - origin_hz, rate / 2)
@@ -202,7 +203,7 @@ def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: f
 
 
 def retuned(transmitter: Transmitter | None, shift_hz: float) -> Transmitter | None:
-    """The transmitter as seen from a centre frequency that is higher by `shift_hz`."""
+    """Return the transmitter with its band adjusted for a centre frequency that is higher by `shift_hz`."""
     if transmitter is None or transmitter.band_hz is None:
         return transmitter
     low, high = transmitter.band_hz

@@ -24,33 +24,33 @@ from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
 _SAME_INSTANT_NS: Final = 1000.0
-"""Many recorders write times in microseconds."""
+"""Tolerance for two timestamps to count as equal. Many recorders round times to microseconds."""
 _SAME_RATE: Final = 1e-5
-"""Relative difference between two measurements of one crystal's rate."""
+"""Relative tolerance for two measured sample rates to count as equal."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredCapture:
-    """One capture of a stored recording.
+    """One contiguous capture in a recording file. Its samples are read on demand.
 
     Attributes:
-        name: for display and session ids; includes the capture's number if there are several.
-        title: the file name, for messages.
-        files: all files that it is read from.
+        name: the name used for display and session ids. It includes the capture's number if there are several.
+        title: the file name to use in messages.
+        files: all files that the capture is read from.
         samples: gives access to the samples.
-        sample_rate: hertz.
-        center_frequency: hertz; None if unknown.
-        start_ns: Unix time of the first sample, nanoseconds; None if unknown.
-        time_sigma_ns: standard deviation of the receiver's clock, nanoseconds; None if unknown.
-        clock_fault: why the receiver's time cannot be trusted; None if nothing says so.
-        receivers: one per channel, or empty.
-        transmitter: what the file or the user states about it.
-        ignored: always empty; only a scene of several files leaves receivers out.
-        windows: sample ranges to locate, as the recording's metadata name them.
+        sample_rate: the sample rate, in hertz.
+        center_frequency: the centre frequency in hertz, if known.
+        start_ns: the Unix time of the first sample, if known.
+        time_sigma_ns: the standard deviation of the receiver's clock, if known.
+        clock_fault: the reason why the receiver's time is unreliable, if it is.
+        receivers: one receiver per channel, or empty if they are unknown.
+        transmitter: information about the transmitter, from the file or the user.
+        ignored: always empty, because receivers are excluded only when several files are combined.
+        windows: the sample ranges to locate, from the recording's metadata.
         description: other fields of the SigMF global object.
-        index: of the capture within the file.
-        growing: whether it may come again with more samples at its end, or fewer at its start.
-        notes: messages for the user about how it was read.
+        index: the capture's index within the file.
+        growing: whether the recording is live, so that it may gain samples at its end or lose some at its start.
+        notes: messages for the user about how the file was read.
     """
 
     name: str
@@ -73,12 +73,12 @@ class StoredCapture:
 
     @property
     def length(self) -> int:
-        """N, samples per channel."""
+        """The number of samples per channel."""
         return self.samples.length
 
     @property
     def channels(self) -> int:
-        """R, number of channels."""
+        """The number of channels."""
         return self.samples.channels
 
     @property
@@ -87,13 +87,13 @@ class StoredCapture:
         return self.length / self.sample_rate
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
-        """Read a stretch. Without resampling, the samples are exactly those in the file.
+        """Read a time range of the recording. Without resampling, the samples are exactly those in the file.
 
         Args:
-            stretch: within the recording.
-            rate: hertz; None = the recording's rate.
-            shift_hz: raises the centre frequency.
-            streamed: leave the samples in the file until they are needed.
+            stretch: the time range, relative to the start of the recording.
+            rate: the output sample rate in hertz, or None for the recording's rate.
+            shift_hz: amount by which to raise the centre frequency.
+            streamed: whether to leave the samples in the file until they are needed.
 
         Raises:
             CaptureError: the file is unreadable or real-valued, or the rate is out of range.
@@ -115,7 +115,7 @@ class StoredCapture:
         )
 
     def streams(self, first: float, shift_hz: float) -> tuple[Stream, ...]:
-        """Each channel from a fractional sample position on, with the centre frequency raised by `shift_hz`."""
+        """Return a stream per channel that starts at sample `first`, with the centre frequency raised by `shift_hz`."""
         return tuple(Stream(self.samples, index, self.sample_rate, first, shift_hz) for index in range(self.channels))
 
     def load(self, options: ReadOptions) -> Loaded:
@@ -133,11 +133,11 @@ class StoredCapture:
         return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), (), first / self.sample_rate)
 
     def length_at(self, rate: float) -> int:
-        """Samples per channel at a sample rate."""
+        """Return the number of samples per channel at the given sample rate."""
         return self.length if rate == self.sample_rate else int((self.length - 1) * rate / self.sample_rate) + 1
 
     def notes_at(self, rate: float) -> tuple[str, ...]:
-        """Messages for the user about reading at a sample rate."""
+        """Return the notes to show to the user when the recording is read at the given sample rate."""
         if rate == self.sample_rate:
             return self.notes
         return (*self.notes, Routine(f"{self.title}: resampled from {self.sample_rate:.12g} to {rate:.12g} S/s"))
@@ -150,11 +150,11 @@ class StoredCapture:
         return window.select(self.length, self.sample_rate, frame, self.title)
 
     def _capture(self, samples: CaptureSamples, rate: float, first: float, windows: Sequence[SampleRange]) -> Capture:
-        as_it_lies = isinstance(samples, bytes)
+        is_raw = isinstance(samples, bytes)
         capture = Capture(
             samples=samples,
-            datatype=self.samples.datatype if as_it_lies else "cf32_le",
-            channels=self.channels if as_it_lies else None,
+            datatype=self.samples.datatype if is_raw else "cf32_le",
+            channels=self.channels if is_raw else None,
             sample_rate=rate,
             center_frequency=self.center_frequency,
             receivers=self.receivers,
@@ -171,12 +171,12 @@ class StoredCapture:
         return write_instant(self.start_ns + round(sample * NANOSECONDS / self.sample_rate), self.title)
 
     def _windows(self, rate: float) -> Sequence[SampleRange]:
-        """The recording's own sample ranges, converted to another rate."""
+        """Return the sample ranges from the recording's metadata, converted to the given sample rate."""
         if rate == self.sample_rate:
             return self.windows
         ratio = rate / self.sample_rate
         length = max(1, round(self.length * ratio))
-        return [scaled(one, ratio, length) for one in self.windows]
+        return [scaled(window, ratio, length) for window in self.windows]
 
 
 def with_notes(recordings: Sequence[StoredCapture], notes: Iterable[str]) -> list[StoredCapture]:
@@ -186,58 +186,61 @@ def with_notes(recordings: Sequence[StoredCapture], notes: Iterable[str]) -> lis
 
 
 def is_same_instant(difference_ns: float, rate: float) -> bool:
-    """Whether two stated times differ by no more than their rounding."""
+    """Return whether a difference between two timestamps is small enough to be due to rounding."""
     return abs(difference_ns) < min(_SAME_INSTANT_NS, NANOSECONDS / rate / 2)
 
 
 def joined(recordings: Sequence[StoredCapture]) -> list[StoredCapture]:
-    """Sort one receiver's recordings, which all have a start time, and join those that continue each other."""
+    """Sort one receiver's recordings by start time, which all must have, and join those that are contiguous."""
     runs: list[list[StoredCapture]] = []
-    for one in sorted(recordings, key=lambda one: one.start_ns or 0):
-        if runs and _continues(runs[-1][-1], one):
-            runs[-1].append(one)
+    for recording in sorted(recordings, key=lambda recording: recording.start_ns or 0):
+        if runs and _continues(runs[-1][-1], recording):
+            runs[-1].append(recording)
         else:
-            runs.append([one])
-    return [_as_one(run) if run[1:] else run[0] for run in runs]
+            runs.append([recording])
+    return [_as_one(run) if len(run) > 1 else run[0] for run in runs]
 
 
-def _continues(one: StoredCapture, later: StoredCapture) -> bool:
-    if one.files == later.files or (one.center_frequency, one.receivers) != (later.center_frequency, later.receivers):
+def _continues(earlier: StoredCapture, later: StoredCapture) -> bool:
+    if earlier.files == later.files or (earlier.center_frequency, earlier.receivers) != (
+        later.center_frequency,
+        later.receivers,
+    ):
         return False
-    gap_ns = (later.start_ns or 0) - (one.start_ns or 0) - one.duration_s * NANOSECONDS
-    if one.time_sigma_ns is None or later.time_sigma_ns is None:
-        return one.sample_rate == later.sample_rate and is_same_instant(gap_ns, one.sample_rate)
+    gap_ns = (later.start_ns or 0) - (earlier.start_ns or 0) - earlier.duration_s * NANOSECONDS
+    if earlier.time_sigma_ns is None or later.time_sigma_ns is None:
+        return earlier.sample_rate == later.sample_rate and is_same_instant(gap_ns, earlier.sample_rate)
     # Rates and times are measured, and a gap would be whole samples.
-    same_rate = math.isclose(one.sample_rate, later.sample_rate, rel_tol=_SAME_RATE)
-    return same_rate and abs(gap_ns) < NANOSECONDS / one.sample_rate / 4
+    same_rate = math.isclose(earlier.sample_rate, later.sample_rate, rel_tol=_SAME_RATE)
+    return same_rate and abs(gap_ns) < NANOSECONDS / earlier.sample_rate / 4
 
 
 def _as_one(run: Sequence[StoredCapture]) -> StoredCapture:
     first = run[0]
     whole = replace(
         first,
-        samples=JoinedSamples(tuple(one.samples for one in run)),
-        files=tuple(file for one in run for file in one.files),
+        samples=JoinedSamples(tuple(part.samples for part in run)),
+        files=tuple(file for part in run for file in part.files),
     )
     if first.time_sigma_ns is None or first.start_ns is None:
         return whole
     # Each part has its own measured start and rate: fit one line to the times of their quarters.
-    lengths, shares = np.array([one.length for one in run]), np.array([[0.25], [0.75]])
+    lengths, shares = np.array([part.length for part in run]), np.array([[0.25], [0.75]])
     positions = (np.cumsum(lengths) - lengths + shares * lengths).ravel()
-    starts_ns = np.array([(one.start_ns or 0) - first.start_ns for one in run])
-    times_ns = (starts_ns + shares * [one.duration_s * NANOSECONDS for one in run]).ravel()
+    starts_ns = np.array([(part.start_ns or 0) - first.start_ns for part in run])
+    times_ns = (starts_ns + shares * [part.duration_s * NANOSECONDS for part in run]).ravel()
     slope, offset = np.polyfit(positions, times_ns, 1, w=np.sqrt(np.tile(lengths, 2)))
     scatter_ns = float(np.std(times_ns - offset - slope * positions))
     return replace(
         whole,
         start_ns=first.start_ns + round(float(offset)),
         sample_rate=NANOSECONDS / float(slope),
-        time_sigma_ns=math.hypot(max(one.time_sigma_ns or 0.0 for one in run), scatter_ns),
+        time_sigma_ns=math.hypot(max(part.time_sigma_ns or 0.0 for part in run), scatter_ns),
     )
 
 
 def _whole(first: float, stretch: Stretch, rate: float, length: int) -> tuple[int, int]:
-    """The first sample and the number of samples of a stretch, at the recording's own rate."""
+    """Convert a time range to a whole first sample and a sample count, both within the recording."""
     begin = round(first)
     if stretch.duration_s is None:
         return begin, length - begin

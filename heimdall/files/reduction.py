@@ -1,11 +1,11 @@
-"""Choose what to read of a recording, so that a job of limited size gives the best fix.
+"""Reduce a recording to fit a job's size limit, while losing as little accuracy as possible.
 
-A recording that fits is sent as it is. A longer one is sent with 16-bit samples, then reduced to the signal's band, and
-only then cut to the part in which the signal is strongest.
+A recording that fits is sent unchanged. A larger one is first converted to 16-bit samples, then filtered to the
+signal's band, and only then cut to the part in which the signal is strongest.
 
-The client does not know the model, and one that locates by level or spectrogram would be misled by another level or
-band. So these are changed only in jobs that are evidently meant for times of arrival: at least three receivers, each
-with a stated clock uncertainty. A band that the user states is used in any case.
+The client does not know which model will run, and rescaling or filtering would mislead models that use power or
+spectra. These two steps are therefore limited to jobs that are clearly meant for TDOA: those with at least three
+receivers, each with a clock uncertainty. A band that the user specifies is always used.
 """
 
 import math
@@ -32,40 +32,40 @@ from heimdall.wire.time import NANOSECONDS
 _CI16_BYTES: Final = 4
 _LARGEST: Final = 32767 / 32768
 _WEAKEST_RMS: Final = 16 / 32768
-"""At this level, rounding to 16 bits adds noise 32 dB below the recording's power."""
+"""Lowest amplitude that is converted to 16 bits without rescaling. Quantisation noise is then 32 dB down."""
 _CLIPPED_SHARE: Final = 1e-3
-"""Interpolation lifts a few samples of a loud recording above full scale."""
+"""Fraction of samples that may clip on conversion to 16 bits. Interpolation can push a few above full scale."""
 _NEARLY_ALL: Final = 0.9
-"""If this share of a recording fits, its rest is dropped without a search."""
+"""If at least this fraction of a recording fits into a job, the recording is simply truncated."""
 _MAX_DECIMATION: Final = 500
 _OFFSET_HZ: Final = 250.0
-"""Room for a receiver's frequency error on either side of the band."""
+"""Margin on each side of the signal's band for the receivers' frequency errors."""
 _STATED_MARGIN: Final = 1.25
 _FOUND_MARGIN: Final = 2.0
 _SLOWEST_FOUND_HZ: Final = 48_000.0
-"""A band that was found is kept at least this wide: weak sidebands carry much of the timing."""
+"""Minimum sample rate when filtering to an automatically detected band. Weak sidebands matter for timing."""
 _PROBES: Final = 256
 _FEWEST_PROBES: Final = 8
 _MOST_SPECTRA: Final = 2048
 _BINS: Final = 8192
 _KAISER_BETA: Final = 12.0
-"""A tone covers 8 bins, and its side lobes are 90 dB lower."""
+"""Shape parameter of the Kaiser window, which gives a main lobe of 8 bins and side lobes of -90 dB."""
 _TONE_BINS: Final = 17
-"""A running median of this width removes tones, such as spurs and the peak at the centre."""
+"""Width of the median filter that removes tones, such as spurs and the DC peak."""
 _EVIDENT: Final = 10.0
-"""Power above the noise floor from which a signal is evident."""
+"""Peak power, relative to the noise floor, above which a recording clearly contains a signal."""
 _OCCUPIED: Final = 2.0
-"""Power above the noise floor from which a frequency or a time holds a signal."""
+"""Power, relative to the noise floor, above which a frequency or time counts as occupied by the signal."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Survey:
-    """Short spectra of a recording at regular intervals.
+    """Short spectra taken at regular intervals throughout a recording.
 
     Attributes:
-        times_s: (P,) from the recording's start.
-        frequencies_hz: (F,) from the centre.
-        power: (P, R, F) relative to each receiver's noise floor.
+        times_s: the time of each spectrum, from the start of the recording.
+        frequencies_hz: the frequency of each bin, relative to the centre.
+        power: power relative to each receiver's noise floor, of shape (times, receivers, frequencies).
     """
 
     times_s: NDArray[np.float64]
@@ -73,7 +73,7 @@ class _Survey:
     power: NDArray[np.float32]
 
     def band_hz(self) -> tuple[float, float] | None:
-        """The band that holds every signal that several receivers hear; None if none is evident."""
+        """Return the band that covers all signals seen by at least two receivers, or None if no signal is clear."""
         spectra = self.power.mean(axis=0)
         padded = np.pad(spectra, ((0, 0), (_TONE_BINS // 2,) * 2), mode="edge")
         common = _second_largest(np.median(sliding_window_view(padded, _TONE_BINS, axis=1), axis=2), axis=0)
@@ -83,7 +83,7 @@ class _Survey:
         return float(occupied[0]), float(occupied[-1])
 
     def best_start_s(self, duration_s: float, band_hz: tuple[float, float] | None) -> float | None:
-        """The start of the strongest part; None if it is not clearly stronger than the first."""
+        """Return the start of the strongest interval of `duration_s`, or None if the beginning is about as strong."""
         low, high = band_hz or (-math.inf, math.inf)
         inside = (self.frequencies_hz >= low) & (self.frequencies_hz <= high)
         if not inside.any():
@@ -100,11 +100,11 @@ class _Survey:
 
 
 def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> Loaded:
-    """Read from `options.window.start_s` to the end, or what gives the best fix within a size.
+    """Read a recording from `options.window.start_s` on, reducing it if it exceeds the size limit.
 
     Args:
-        options: with a window that has no length.
-        limit_bytes: maximum size of the body; None = `options.unpacked_bytes`, with the samples unchanged.
+        options: the read options. Their window must not have a length.
+        limit_bytes: maximum size of the samples. If None, they are only truncated, at `options.unpacked_bytes`.
 
     Raises:
         CaptureError: the start is outside the recording, or a file is unreadable.
@@ -131,7 +131,7 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
 
 
 def fit(capture: Capture, limit_bytes: int) -> Capture:
-    """Reduce a capture to a size: to 16-bit samples if they lose nothing, then to its beginning.
+    """Shrink a capture to `limit_bytes`, first by converting it to 16 bits if that is harmless, then by truncating.
 
     A batch job is never cut, and may therefore remain too large.
     """
@@ -147,7 +147,7 @@ def fit(capture: Capture, limit_bytes: int) -> Capture:
 
 @dataclass(frozen=True)
 class _Reduction:
-    """A part of a recording that is too large for a job."""
+    """Shrinks a part of a recording that is too large for a job."""
 
     source: Source
     options: ReadOptions
@@ -156,7 +156,10 @@ class _Reduction:
     limit_bytes: int
 
     def read(self, stored_bytes: int) -> tuple[Capture, float, list[str]]:
-        """The best of it, its start in seconds, and what was changed. Unchanged, a sample has `stored_bytes`."""
+        """Return the reduced capture, its start in seconds, and descriptions of the changes made.
+
+        `stored_bytes` is the size of one sample before any conversion.
+        """
         capture, start_s, changes = self._best(min(stored_bytes, _CI16_BYTES), _CI16_BYTES)
         if sample_bytes(capture.datatype) <= _CI16_BYTES:
             return capture, start_s, changes
@@ -166,10 +169,10 @@ class _Reduction:
         return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), start_s, changes
 
     def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, float, list[str]]:
-        """Choose band and time, given the size of a sample without and with filtering."""
+        """Choose and read the best band and time span, given the bytes per sample without and with filtering."""
         rate, shift_hz, start_s, changes = self.options.resample or self.source.sample_rate, 0.0, self.start_s, []
         count, filtered = (
-            max(1, self.limit_bytes // (one * self.source.channels)) for one in (plain_bytes, filtered_bytes)
+            max(1, self.limit_bytes // (size * self.source.channels)) for size in (plain_bytes, filtered_bytes)
         )
         if count / rate < _NEARLY_ALL * self.duration_s:
             if self._may_filter and self._band_hz is not None:
@@ -206,7 +209,7 @@ def _read(source: Source, start_s: float, rate: float, count: int, shift_hz: flo
 
 
 def _is_timed(receivers: Sequence[Receiver], default_sigma_ns: float | None = None) -> bool:
-    stated = default_sigma_ns is not None or all(one.time_sigma_ns is not None for one in receivers)
+    stated = default_sigma_ns is not None or all(receiver.time_sigma_ns is not None for receiver in receivers)
     return stated and len(receivers) >= ENOUGH_RECEIVERS
 
 
@@ -215,7 +218,7 @@ def _stated_band(source: Source) -> tuple[float, float] | None:
 
 
 def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tuple[float, float]:
-    """The rate nearest to `wanted` that holds the band, and the shift of the centre."""
+    """Return the decimated sample rate nearest to `wanted` that still covers the band, and the centre's shift."""
     low, high = band_hz
     if source.center_frequency is None:  # Nothing could record the shift.
         low, high = -max(-low, high), max(-low, high)
@@ -228,7 +231,7 @@ def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tu
 
 
 def _survey(source: Source, start_s: float, duration_s: float) -> _Survey | None:
-    """Look at a part of a recording; None if it is too short or not finite."""
+    """Sample spectra across a part of a recording. Return None if it is too short or has non-finite samples."""
     rate = source.sample_rate
     probes = min(int(duration_s * rate) // _BINS, _PROBES, _MOST_SPECTRA // source.channels)
     if probes < _FEWEST_PROBES:
@@ -246,12 +249,12 @@ def _survey(source: Source, start_s: float, duration_s: float) -> _Survey | None
 
 
 def _second_largest(values: NDArray[np.float32], axis: int) -> NDArray[np.float32]:
-    """Along the receivers' axis, so that interference at one receiver does not count."""
+    """Return the second largest value along the receiver axis, which ignores interference at a single receiver."""
     return np.asarray(np.sort(values, axis=axis).take(-min(2, values.shape[axis]), axis=axis))
 
 
 def _beginning(capture: Capture, samples: int) -> Capture:
-    """At most so many samples, of all channels together."""
+    """Truncate a capture to at most `samples` samples, summed over all channels. Batch jobs are not truncated."""
     count = max(1, samples // capture.num_channels)
     if capture.windows or count >= capture.length:
         return capture
@@ -259,7 +262,7 @@ def _beginning(capture: Capture, samples: int) -> Capture:
 
 
 def _as_16_bits(capture: Capture) -> tuple[Capture, str] | None:
-    """The capture with 16-bit samples, and words for that; None if they would lose something."""
+    """Convert a capture to 16-bit samples, and describe the change. Return None if that would degrade it."""
     values = np.ascontiguousarray(capture.array()).view(np.float32)
     peaks = np.abs(values).max(axis=1)
     if not np.isfinite(peaks).all():

@@ -27,21 +27,21 @@ _PACKED_BYTES: Final = 3
 """Size of a 24-bit component. SigMF has no datatype for it."""
 _READ_BYTES: Final = 1 << 22
 _HELD_BYTES: Final = 8 * 1024**2
-"""Of a spool in memory; chosen so that what fits a job never touches the disk."""
+"""Size up to which spooled data stays in memory, chosen so that data that fits a job never touches the disk."""
 _LOUD: Final = 10.0
-"""20 dB above full scale."""
+"""Amplitude above which floating-point samples are implausible: 20 dB above full scale."""
 _NO_CONVERTER: Final = 2.0**32
 
 
 @dataclass(frozen=True, kw_only=True)
 class _Extents:
-    """Parts of something larger; each has its first byte and its length."""
+    """A sequence of byte ranges within a file, each given by its offset and length."""
 
     extents: tuple[tuple[int, int], ...]
 
     @property
     def size(self) -> int:
-        """Bytes in all parts."""
+        """The total number of bytes in all ranges."""
         return self._starts[-1]
 
     @cached_property
@@ -49,12 +49,12 @@ class _Extents:
         return list(accumulate((length for _, length in self.extents), initial=0))
 
     def part(self, first: int, count: int) -> Self:
-        """A part of these bytes, still unread."""
+        """Return a lazy view of `count` bytes, starting at offset `first`."""
         return self.select([(first, count)])
 
     def select(self, extents: Iterable[tuple[int, int]]) -> Self:
-        """Parts of these bytes, each given by its offset and length."""
-        return replace(self, extents=tuple(one for first, count in extents for one in self._within(first, count)))
+        """Return a lazy view that concatenates the given (offset, length) ranges."""
+        return replace(self, extents=tuple(extent for first, count in extents for extent in self._within(first, count)))
 
     def _within(self, first: int, count: int) -> Iterator[tuple[int, int]]:
         for index, offset, length in _pieces(self._starts, first, count):
@@ -68,7 +68,7 @@ class FileBytes(_Extents):
     path: Path
 
     def changed_ns(self) -> int:
-        """When the file was last changed, Unix nanoseconds.
+        """Return the file's modification time, in Unix nanoseconds.
 
         Raises:
             CaptureError: the file is unreadable.
@@ -99,7 +99,7 @@ class FileBytes(_Extents):
 
 
 def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int, int, int]]:
-    """Divide a range among parts that begin at `starts`: each part's index, the offset in it, and the length."""
+    """Split a range across consecutive parts that begin at `starts`, yielding (part index, offset, length)."""
     for index in range(max(0, bisect_right(starts, first) - 1), len(starts) - 1):
         if starts[index] >= first + count:
             return
@@ -109,7 +109,7 @@ def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int
 
 
 class Spool:
-    """Holds what can be read only once, or had to be unpacked: in memory if it is small, else in a temporary file."""
+    """Temporary storage for piped or decompressed data, kept in memory if small and in a file otherwise."""
 
     def __init__(self) -> None:
         self.file = tempfile.SpooledTemporaryFile(_HELD_BYTES)  # noqa: SIM115 - closed with this object
@@ -117,7 +117,7 @@ class Spool:
         weakref.finalize(self, self.file.close)
 
     def append(self, pieces: Iterable[bytes], title: str) -> "HeldBytes":
-        """Store more bytes.
+        """Append data to the spool, and return a view of the appended bytes.
 
         Raises:
             CaptureError: the folder for temporary files is full.
@@ -132,7 +132,7 @@ class Spool:
         return HeldBytes(self, extents=((first, self.file.tell() - first),))
 
     def read(self, first: int, count: int) -> bytes:
-        """`count` bytes from offset `first`."""
+        """Read `count` bytes, starting at offset `first`."""
         with self._lock:
             self.file.seek(first)
             return self.file.read(count)
@@ -145,12 +145,12 @@ class HeldBytes(_Extents):
     spool: Spool
 
     def read(self, first: int, count: int) -> bytes:
-        """`count` bytes from offset `first`."""
+        """Read `count` bytes, starting at offset `first`."""
         return b"".join(self.spool.read(at, length) for at, length in self._within(first, count))
 
 
 def pieces_of(file: IO[bytes] | io.BufferedIOBase) -> Iterator[bytes]:
-    """Read a file to its end."""
+    """Iterate over the rest of a file in chunks."""
     return iter(lambda: file.read(_READ_BYTES), b"")
 
 
@@ -159,7 +159,7 @@ Bytes = FileBytes | HeldBytes
 
 
 def whole_file(path: Path) -> FileBytes:
-    """All bytes of a file, still unread.
+    """Return a lazy view of all bytes of a file.
 
     Raises:
         CaptureError: the file is unreadable.
@@ -177,7 +177,7 @@ class Interleaved:
     Attributes:
         data: gives access to the bytes.
         datatype: SigMF datatype.
-        channels: R.
+        channels: the number of channels.
         shift_bits: left shift that brings integers to full scale if they do not use their upper bits.
         packed: components are 24 bits wide; `read` widens them to `ci32_le`.
     """
@@ -190,13 +190,13 @@ class Interleaved:
 
     @property
     def frame_bytes(self) -> int:
-        """Size in the file of one sample of all channels, bytes."""
+        """The stored size in bytes of one sample of all channels."""
         sample = 2 * _PACKED_BYTES if self.packed else sample_bytes(self.datatype)
         return sample * self.channels
 
     @property
     def length(self) -> int:
-        """N, whole samples per channel."""
+        """The number of complete samples per channel."""
         return self.data.size // self.frame_bytes
 
     @property
@@ -212,44 +212,44 @@ class Interleaved:
         return _raised(body, self.datatype, self.shift_bits) if self.shift_bits else body
 
     def decoded(self, first: int, count: int) -> NDArray[np.complex64]:
-        """Read samples as an array (R, count), full scale = 1."""
+        """Read samples as an array of shape (channels, count), scaled so that full scale is 1."""
         return decode(self.read(first, count), self.datatype, self.channels)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some channels, full scale = 1."""
+        """Decode the given channels into the rows of `out`, starting at sample `first`. Full scale becomes 1."""
         decode_into(out, self.read(first, out.shape[1]), complex_datatype(self.datatype), self.channels, channels)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ArraySamples:
-    """An array of shape (R, N), in memory."""
+    """Samples held in an array of shape (channels, samples)."""
 
     array: NDArray[np.complexfloating[Any, Any]]
     datatype: str = "cf32_le"
 
     @property
     def length(self) -> int:
-        """N, samples per channel."""
+        """The number of samples per channel."""
         return int(self.array.shape[1])
 
     @property
     def channels(self) -> int:
-        """R, number of channels."""
+        """The number of channels."""
         return int(self.array.shape[0])
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
-        """Read samples as an array (R, count)."""
+        """Read samples as an array of shape (channels, count)."""
         return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some channels."""
+        """Copy the given channels into the rows of `out`, starting at sample `first`."""
         with np.errstate(over="ignore"):  # Values beyond single precision become infinite, which is refused later.
             out[:] = self.array[list(channels), first : first + out.shape[1]]
 
 
 @dataclass(frozen=True, eq=False)
 class JoinedSamples:
-    """The samples of one file, or of files that continue each other, decoded piecewise into one array."""
+    """The samples of one or more consecutive files, presented as a single recording."""
 
     parts: tuple[StoredSamples, ...]
     datatype: str = "cf32_le"
@@ -260,20 +260,20 @@ class JoinedSamples:
 
     @property
     def length(self) -> int:
-        """N, samples per channel."""
+        """The number of samples per channel."""
         return self._starts[-1]
 
     @property
     def channels(self) -> int:
-        """R, number of channels."""
+        """The number of channels."""
         return self.parts[0].channels
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
-        """Read samples as an array (R, count)."""
+        """Read samples as an array of shape (channels, count)."""
         return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some channels."""
+        """Decode the given channels into the rows of `out`, starting at sample `first`."""
         for index, at, length in _pieces(self._starts, first, out.shape[1]):
             done = self._starts[index] + at - first
             self.parts[index].decode_into(out[:, done : done + length], at, channels)
@@ -281,37 +281,37 @@ class JoinedSamples:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class StackedSamples:
-    """Channels that lie one after the other, not interleaved."""
+    """Samples that are stored one whole channel after another, rather than interleaved."""
 
     rows: tuple[Interleaved, ...]
     datatype: str = "cf32_le"
 
     @property
     def length(self) -> int:
-        """N, samples per channel."""
+        """The number of samples per channel."""
         return self.rows[0].length
 
     @property
     def channels(self) -> int:
-        """R, number of channels."""
+        """The number of channels."""
         return len(self.rows)
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
-        """Read samples as an array (R, count)."""
+        """Read samples as an array of shape (channels, count)."""
         return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some channels."""
+        """Decode the given channels into the rows of `out`, starting at sample `first`."""
         for row, channel in enumerate(channels):
             self.rows[channel].decode_into(out[row : row + 1], first, [0])
 
 
 Samples = StoredSamples
-"""Samples that are read on demand, as they are published: interleaved bytes, or an array of shape (R, N)."""
+"""Samples that are read on demand, either as interleaved bytes or as an array with one row per channel."""
 
 
 def as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
-    """Decode piece by piece, so that the memory needed is little more than the result's."""
+    """Decode samples into an array with one row per channel, in chunks to limit temporary memory."""
     out = np.empty((samples.channels, min(count, samples.length - first)), np.complex64)
     step = max(1, _READ_BYTES // (out.itemsize * samples.channels))
     for done in range(0, out.shape[1], step):
@@ -320,7 +320,7 @@ def as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
 
 
 def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: str) -> str | None:
-    """A message if floating-point samples are not finite or far above full scale, with the likely cause."""
+    """Return a warning with the likely cause if floating-point samples are not finite or far above full scale."""
     if not isinstance(samples, bytes):
         values = samples.view(np.float32) if samples.flags.c_contiguous else np.abs(samples)
     elif datatype.startswith("cf"):

@@ -1,4 +1,4 @@
-"""Divide the spans of many files into the recordings that each give a fix. Pure."""
+"""Group the common time spans of many files into separate recordings, each of which gives one fix."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -11,20 +11,22 @@ from heimdall.files.spans import STUB_SHARE
 from heimdall.wire.time import NANOSECONDS
 
 _PAUSE_S: Final = 60.0
-"""Files that follow others after a longer pause belong to another session."""
+"""Minimum pause between files that starts a new recording session."""
 
 Recording = list[Aligned]
-"""Spans in order of time, of which one is located."""
+"""The time spans of one recording, in chronological order. Only one of them is located."""
 
 
 def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> list[Recording]:
-    """Each set of files that were recorded together. The first carries the notes, also of what is left out.
+    """Group time spans into recordings, each made of files that were recorded together.
+
+    The first recording carries all notes, including the notes about skipped spans.
 
     Args:
-        spans: all that the files share, in order of time.
+        spans: all time spans that the files have in common, in chronological order.
         window: the part of each recording that will be located.
-        as_one: whether the caller can take only one recording. A session then counts as one, and sessions that
-            some receivers have missed are left out.
+        as_one: whether the caller accepts only one recording. A session then counts as one recording, and sessions that
+            some receivers missed are skipped.
     """
     recordings: list[Recording] = []
     for session in _divided(spans, _is_new_session):
@@ -47,7 +49,10 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
 
 
 def _separate_recordings(session: Recording, window: Window) -> list[Recording]:
-    """A session's sets of files, if a receiver has missed one. Otherwise none: it is one interrupted recording."""
+    """Split a session into separate recordings if a receiver is missing from one of them.
+
+    Otherwise return an empty list, meaning that the session is a single recording with interruptions.
+    """
     recordings = _long_enough(_divided(session, _is_new_recording), window)
     return recordings if any(all(span.is_further for span in recording) for recording in recordings) else []
 
@@ -57,12 +62,15 @@ def _is_new_session(last: Aligned, span: Aligned) -> bool:
 
 
 def _is_new_recording(last: Aligned, span: Aligned) -> bool:
-    """A short gap at the same receivers is only a dropout, as when recorders are slow to open their next files."""
+    """Return whether `span` starts a new recording, because the receivers change or the gap before it is long.
+
+    A short gap is only a dropout, as when recorders are slow to open their next files.
+    """
     return span.ignored != last.ignored or span.start_ns - last.end_ns >= STUB_SHARE * last.duration_s * NANOSECONDS
 
 
 def _divided(spans: Sequence[Aligned], is_new: Callable[[Aligned, Aligned], bool]) -> list[Recording]:
-    """Divide spans wherever all files change, and a span is new after the one before."""
+    """Split spans into groups. A new group starts where all files change and `is_new(previous, span)` is true."""
     parts, files = [[spans[0]]], set(spans[0].files)
     for span in spans[1:]:
         if files.isdisjoint(span.files) and is_new(parts[-1][-1], span):
@@ -74,7 +82,7 @@ def _divided(spans: Sequence[Aligned], is_new: Callable[[Aligned, Aligned], bool
 
 
 def _long_enough(recordings: Sequence[Recording], window: Window) -> list[Recording]:
-    """Those of a session that hold the window, and are no stubs beside the typical one."""
+    """Return the recordings that contain the window and are not much shorter than the median recording."""
     longest = [max(recording, key=lambda span: span.duration_s) for recording in recordings]
     typical_s = sorted(span.duration_s for span in longest)[len(longest) // 2]
     return [

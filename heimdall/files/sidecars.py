@@ -1,4 +1,4 @@
-"""Find the files that a user names, and those that belong to a file: next to it or in a subfolder, never elsewhere."""
+"""Expand file-name patterns, and find a file's companion files, which must be in or below its folder."""
 
 import glob
 import os
@@ -9,42 +9,42 @@ from heimdall.errors import CaptureError
 
 
 def is_file(path: Path) -> bool:
-    """Whether the file exists; False for a name that the file system does not allow."""
+    """Return whether the file exists. A name that the file system rejects gives False rather than an error."""
     return os.path.isfile(path)  # noqa: PTH113 - Path.is_file raises for a name that is too long
 
 
 def is_apple_double(path: PurePath) -> bool:
-    """Whether macOS made a file to hold the attributes of another, as it does in archives and on memory cards."""
+    """Return whether a file is one of the `._` metadata files that macOS adds to archives and memory cards."""
     return path.name.startswith("._")
 
 
 def is_pattern(name: str | os.PathLike[str]) -> bool:
-    """Whether a name has wildcards, and is not the name of a file."""
+    """Return whether a name contains wildcards and is not the literal name of an existing file."""
     return glob.has_magic(os.fspath(name)) and not os.path.lexists(name)
 
 
 def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
-    """Replace patterns such as `*.wav`, which Windows and Python leave as they are, by the sorted names that match.
+    """Expand patterns such as `*.wav` into sorted file names, as a Unix shell would.
 
     Raises:
         CaptureError: a pattern matches nothing.
     """
-    found = []
-    for name in (os.fspath(one) for one in names):
+    paths = []
+    for name in (os.fspath(path) for path in names):
         matches = sorted(glob.glob(name)) if is_pattern(name) else [name]  # noqa: PTH207 - it may be absolute
         if not matches:
             raise CaptureError(f"{name}: no such file or folder, and no name matches it as a pattern")
-        found += matches
-    return found
+        paths += matches
+    return paths
 
 
 def missing(path: Path) -> str:
-    """The error text for a path that is not a file."""
+    """Return the error message for a path that is not a file."""
     return "a folder, not a file" if os.path.isdir(path) else "no such file or folder"  # noqa: PTH112 - see `is_file`
 
 
 def sibling(path: Path, suffix: str) -> Path:
-    """The file with the same name and another suffix, in upper or lower case, whichever exists."""
+    """Return the path with another suffix, in whichever of lower or upper case exists on disk."""
     for spelt in (suffix, suffix.upper()):
         if is_file(path.with_suffix(spelt)):
             return path.with_suffix(spelt)

@@ -1,4 +1,4 @@
-"""The supported formats, and opening a file of any of them. A source is opened once, then read in stretches."""
+"""The table of supported file formats, and functions that open a recording in any of them."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -40,7 +40,7 @@ AnySource = TypeVar("AnySource", bound=Source)
 _LOOKED_AT: Final = 4096
 _PREFIXES: Final = {"k": 1e3, "M": 1e6, "G": 1e9}
 _NARROWEST_BAND_HZ: Final = 45.0
-"""Just below the 50 Hz of FT8. Narrower signals hold hardly any timing."""
+"""Bandwidth below which `--band` gets a warning, as such signals carry hardly any timing. FT8's 50 Hz passes."""
 
 
 def _open_raw(path: Path, options: ReadOptions) -> list[StoredCapture]:
@@ -107,29 +107,29 @@ FORMATS: Final = (
 )
 _OPENERS: Final[dict[str, Opener]] = {
     DATA_SUFFIX: open_sigmf,
-    **{suffix: one.open for one in FORMATS for suffix in one.suffixes},
+    **{suffix: file_format.open for file_format in FORMATS for suffix in file_format.suffixes},
 }
 
 
 def is_growing(source: Source) -> bool:
-    """Whether a watched recording may come again with more samples."""
+    """Return whether a watched recording is still being written, so that it may gain more samples."""
     return isinstance(source, StoredCapture) and source.growing
 
 
 def is_known(path: Path) -> bool:
-    """Whether a file's name is that of a recording."""
+    """Return whether a file's name identifies it as a recording."""
     return _suffix(path) in _OPENERS.keys() - {DATA_SUFFIX} or hints_in_name(path.name).datatype is not None
 
 
 def opener(path: Path) -> Opener:
-    """The function that opens a file. A header is recognised before a file is taken for raw IQ.
+    """Return the function that opens a file. Known headers are checked before falling back to raw IQ.
 
     Raises:
         CaptureError: the file is unreadable.
     """
-    found = _OPENERS.get(_suffix(path), _open_raw)
-    if found is not _open_raw:
-        return found
+    by_suffix = _OPENERS.get(_suffix(path), _open_raw)
+    if by_suffix is not _open_raw:
+        return by_suffix
     if head(path).startswith(WAVE):
         return open_wav
     if is_sdriq(path):
@@ -138,11 +138,11 @@ def opener(path: Path) -> Opener:
 
 
 def _suffix(path: Path) -> str:
-    return next((one for one in COMPRESSED_SUFFIXES if path.name.lower().endswith(one)), path.suffix.lower())
+    return next((suffix for suffix in COMPRESSED_SUFFIXES if path.name.lower().endswith(suffix)), path.suffix.lower())
 
 
 def open_sources(path: Path, options: ReadOptions) -> list[Source]:
-    """Open a file. One with several captures gives a source for each.
+    """Open a file in any supported format, and return one source for each capture in it.
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
@@ -155,7 +155,10 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
 
 
 def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:
-    """As `with_options`, but what only some receivers have recorded of another band is left out, with a note."""
+    """Apply the user's transmitter options to each source.
+
+    An additional time span with only some of the receivers is skipped, with a note, if it lacks the requested band.
+    """
     kept, notes = [], list[str]()
     for source in sources:
         try:
@@ -170,7 +173,7 @@ def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list
 
 
 def with_options(source: AnySource, options: ReadOptions) -> AnySource:
-    """Apply what the user states about the transmitter.
+    """Apply the user's information about the transmitter, such as its band, to a source.
 
     Raises:
         CaptureError: the band was not recorded.
@@ -199,7 +202,7 @@ def with_options(source: AnySource, options: ReadOptions) -> AnySource:
 
 
 def _refuse_missing_unit(title: str, edges: tuple[float, float], recorded_hz: tuple[float, float]) -> None:
-    """Raise CaptureError if a band's edges were recorded only when read as kilohertz, megahertz or gigahertz."""
+    """Raise CaptureError if a band's edges make sense only in kHz, MHz or GHz, which suggests a forgotten unit."""
     low, high = edges
     lowest_hz, highest_hz = recorded_hz
     if lowest_hz <= 0 or low >= lowest_hz:
@@ -214,7 +217,7 @@ def _refuse_missing_unit(title: str, edges: tuple[float, float], recorded_hz: tu
 
 
 def _with_level_note(source: Source) -> Source:
-    """Look at the first samples; `load` looks at all that it reads."""
+    """Add a warning to the source if its first few floating-point samples have implausible values."""
     if not isinstance(source, StoredCapture) or not source.samples.datatype.startswith("cf"):
         return source
     first = source.samples.read(0, min(_LOOKED_AT, source.length))

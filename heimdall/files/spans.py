@@ -1,4 +1,4 @@
-"""The intervals in which receivers record the same band together. Pure."""
+"""Find the time intervals in which several receivers record the same band."""
 
 import math
 from collections import defaultdict, deque
@@ -10,16 +10,16 @@ from heimdall.files.recording import StoredCapture
 from heimdall.wire.time import NANOSECONDS
 
 ENOUGH_RECEIVERS: Final = 3
-"""For a position from times of arrival."""
+"""Minimum number of receivers needed to compute a position from times of arrival."""
 STUB_SHARE: Final = 0.25
-"""A smaller share of a recording is only its edge, or the stub of a dropped connection."""
+"""Fraction of a recording below which a part is a negligible fragment, such as an end or a dropped connection."""
 _LONGEST_EDGE_NS: Final = 10 * NANOSECONDS
-"""Recorders that are started together begin and end within this time."""
+"""Largest expected difference between the start or end times of recorders that are run together."""
 _NARROWEST: Final = 0.01
-"""Share of the lowest sample rate that receivers with different centre frequencies must have in common."""
+"""Minimum common bandwidth of differently tuned receivers, as a fraction of the lowest sample rate."""
 
 Stream = Sequence[StoredCapture]
-"""The captures of one receiver: each has one channel, and names the receiver."""
+"""The single-channel captures of one receiver, each labelled with that receiver."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +27,8 @@ class Span:
     """A time interval that several streams cover.
 
     Attributes:
-        start_ns: Unix nanoseconds.
-        end_ns: Unix nanoseconds, exclusive.
+        start_ns: the start, in Unix nanoseconds.
+        end_ns: the exclusive end, in Unix nanoseconds.
         streams: the capture of each stream that covers the interval.
     """
 
@@ -38,7 +38,7 @@ class Span:
 
 
 class Rest(NamedTuple):
-    """A part of a capture that no span uses, in Unix nanoseconds."""
+    """An interval of a capture, in Unix nanoseconds, that is not yet used together with other receivers."""
 
     start_ns: int
     end_ns: int
@@ -50,7 +50,7 @@ class Rest(NamedTuple):
         return self.end_ns - self.start_ns
 
     def without(self, spans: Iterable[Span]) -> list["Rest"]:
-        """What remains around some spans, in order of time, unless it is only an edge of the capture."""
+        """Remove the given spans from this interval, and return the remaining parts, except for short fragments."""
         cuts_ns = sorted(edge_ns for span in spans for edge_ns in (span.start_ns, span.end_ns))
         edges_ns = [self.start_ns, *cuts_ns, self.end_ns]
         shortest_ns = min(STUB_SHARE * self.capture.duration_s * NANOSECONDS, _LONGEST_EDGE_NS)
@@ -59,7 +59,10 @@ class Rest(NamedTuple):
 
 
 def spans_of_all(streams: Sequence[Stream]) -> list[Span]:
-    """The spans of at least one sample that every stream covers, in order of time, whatever their bands."""
+    """Return the time spans that all streams cover, in chronological order and regardless of frequency.
+
+    Spans shorter than one sample are omitted.
+    """
     queues = [sorted(captures, key=start_of) for captures in streams]
     at, spans = [0] * len(queues), []
     while all(index < len(queue) for index, queue in zip(at, queues, strict=True)):
@@ -73,7 +76,7 @@ def spans_of_all(streams: Sequence[Stream]) -> list[Span]:
 
 
 def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[Span]:
-    """The spans outside those taken in which enough of the streams record a common band."""
+    """Yield additional time spans, outside those in `taken`, in which at least three streams record a common band."""
     queues = [deque(own) for own in rests_of(streams, taken)]
     while len(queues := [queue for queue in queues if queue]) >= ENOUGH_RECEIVERS:
         # The part that ends first can only overlap the first part of each other stream.
@@ -94,7 +97,7 @@ def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[
 
 
 def rests_of(streams: Sequence[Stream], spans: Sequence[Span]) -> list[list[Rest]]:
-    """The parts of each stream that the spans leave unused, in order of time."""
+    """Return the parts of each stream that the spans do not cover, in chronological order."""
     used: dict[int, list[Span]] = defaultdict(list)
     for span in spans:
         for capture in span.streams:
@@ -110,7 +113,7 @@ def rests_of(streams: Sequence[Stream], spans: Sequence[Span]) -> list[list[Rest
 
 
 def common_band(captures: Sequence[StoredCapture]) -> tuple[float | None, float] | None:
-    """Centre and width of the band that all captures recorded, hertz; None if there is none."""
+    """Return the centre and width in hertz of the band that all captures recorded, or None if there is none."""
     lowest_rate = min(capture.sample_rate for capture in captures)
     if len({capture.center_frequency for capture in captures}) == 1:
         return captures[0].center_frequency, lowest_rate
@@ -122,13 +125,13 @@ def common_band(captures: Sequence[StoredCapture]) -> tuple[float | None, float]
 
 
 def start_of(capture: StoredCapture) -> int:
-    """The Unix nanoseconds of a capture's first sample, which must be known."""
+    """Return a capture's start time in Unix nanoseconds. The start time must be known."""
     assert capture.start_ns is not None
     return capture.start_ns
 
 
 def end_of(capture: StoredCapture) -> int:
-    """The Unix nanoseconds after its last sample."""
+    """Return a capture's exclusive end time, in Unix nanoseconds."""
     return start_of(capture) + math.floor(capture.length * NANOSECONDS / capture.sample_rate)
 
 

@@ -16,12 +16,12 @@ _ROUNDING_S: Final = 1e-6
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """A part of a recording.
+    """A time range within a recording.
 
     Attributes:
         index: the window's number.
         start_ns: nanoseconds from the start of the recording.
-        duration_s: seconds; None = to the end.
+        duration_s: the length in seconds, or None for the rest of the recording.
     """
 
     index: int
@@ -34,8 +34,8 @@ class Windows:
     """Windows of equal length at a regular interval.
 
     Attributes:
-        window_s: length of a window, seconds; None = the entire recording is one window.
-        hop_s: seconds from the start of one window to the next; None = `window_s`.
+        window_s: length of a window in seconds. If None, the entire recording is one window.
+        hop_s: seconds from the start of one window to the next. The default is `window_s`.
 
     Raises:
         CaptureError: a length is not positive and finite, or there is a hop without a window length.
@@ -53,19 +53,19 @@ class Windows:
             raise CaptureError("windows per second need a window length: give --window-ms, such as --window-ms 200")
 
     def count(self, duration_s: float) -> int:
-        """The number of whole windows in a recording; a remainder at the end is not counted."""
+        """Return the number of complete windows in a recording of the given duration."""
         if self.window_s is None:
             return 1
         left = duration_s + _ROUNDING_S - self.window_s
         return 0 if left < 0 else math.floor(left / self._hop_s) + 1
 
     def stretches(self, duration_s: float) -> Iterator[Stretch]:
-        """The windows of a recording, in order."""
+        """Yield the windows of a recording in chronological order."""
         for index in range(self.count(duration_s)):
             yield Stretch(index, round(index * self._hop_s * NANOSECONDS), self.window_s)
 
     def on_the_clock(self, start_ns: int, duration_s: float) -> Iterator[Stretch]:
-        """Windows that are counted from 1970, so that each keeps its number however the recording grows or shrinks.
+        """Yield windows numbered from the Unix epoch, so that their numbers stay fixed as the recording changes.
 
         Args:
             start_ns: Unix time of the recording's first sample.
@@ -77,7 +77,7 @@ class Windows:
             yield Stretch(index, max(0, index * hop_ns - start_ns), self.window_s)
 
     def left_s(self, duration_s: float) -> float:
-        """Seconds at the end of the recording that no window covers."""
+        """Return the number of seconds at the end of the recording that no window covers."""
         if self.window_s is None:
             return 0.0
         count = self.count(duration_s)
@@ -90,7 +90,7 @@ class Windows:
 
 
 def covered_s(capture: Capture) -> float:
-    """The time that a capture's windows may fill. Its length was rounded to whole samples, perhaps downwards."""
+    """Return the duration available for a capture's windows, including half a sample to allow for rounding."""
     return (capture.length + 0.5) / capture.sample_rate
 
 
@@ -98,7 +98,7 @@ def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Ite
     """Cut a capture into windows, each with its own capture time.
 
     Args:
-        capture: of any length; arrays are not copied, and streamed samples are not read.
+        capture: the capture to cut, of any length. Arrays are not copied, and streamed samples are not read.
         window_s: length of a window, seconds.
         hop_s: seconds from the start of one window to the next; default: `window_s`.
 

@@ -1,8 +1,9 @@
-"""Choose between the compiled kernels and their numpy twins.
+"""Choose between the compiled C kernels and their numpy implementations.
 
-A function marked `@kernel` is the twin of the C function with the same name in `src/`. The twin defines the result, and
-runs wherever the C is not built. Kernels compute arrays and test statistics, and leave decisions to their callers. The
-C reads every tuning constant from the module of its twin. See "Compiled kernels" in docs/architecture.md.
+A function decorated with `@kernel` is the numpy version (the "twin") of the C function of the same name in `src/`. The
+numpy version defines the correct result, and runs if the C code is not built. Kernels compute arrays and test
+statistics, and leave decisions to their callers. The C code reads its tuning constants from the numpy version's module.
+See "Compiled kernels" in docs/architecture.md.
 """
 
 import os
@@ -31,7 +32,7 @@ class Kernels(NamedTuple):
     Attributes:
         name: `avx2`, `portable` or `numpy`.
         library: the compiled module, or None for numpy.
-        fallback_reason: why numpy runs although nobody asked for it.
+        fallback_reason: why the C kernels are unavailable, if numpy is used as a fallback.
     """
 
     name: str
@@ -41,7 +42,7 @@ class Kernels(NamedTuple):
 
 @cache
 def chosen_kernels() -> Kernels:
-    """The fastest kernels that work here, unless `HEIMDALL_KERNELS` says otherwise.
+    """Return the fastest available kernel implementation, unless `HEIMDALL_KERNELS` selects another.
 
     Raises:
         KernelsUnavailable: the variable has an unknown value, or demands compiled kernels that cannot be loaded.
@@ -71,7 +72,10 @@ def _load(build: str) -> ModuleType:
 
 
 def kernel(twin: Callable[[*_Arguments], _Result]) -> Callable[[*_Arguments], _Result]:
-    """Run the C function of this name if it is available. Several results are returned as a named tuple."""
+    """Decorate a numpy function so that the C function of the same name runs instead, when it is available.
+
+    A kernel with several results must be annotated as returning a named tuple.
+    """
     as_named_tuple = getattr(twin.__annotations__["return"], "_make", None)
 
     @wraps(twin)

@@ -1,11 +1,11 @@
-"""Tell whether compiled kernels match the C sources. The build runs this file too, so it imports no dependency."""
+"""Checksum the C sources, to detect stale builds. The build runs this file too, so it has no dependencies."""
 
 import zlib
 from pathlib import Path
 
 
 def source_checksum() -> str | None:
-    """A checksum of the C sources of a checkout. An installed package has no sources, and gives None."""
+    """Return a checksum of the C sources, or None in an installed package, which does not include them."""
     files = sorted(Path(__file__).parent.glob("src/*.[ch]"))
     if not files:
         return None

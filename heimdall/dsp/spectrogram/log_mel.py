@@ -16,7 +16,7 @@ from heimdall.dsp.spectrogram.mel import Filterbank, mel_filterbank
 from heimdall.dsp.spectrogram.stft import extension, frame_power, frames_of, n_bins, periodic_window, transform_window
 
 _TOGETHER: Final = 1 << 18
-"""Complex numbers transformed at once: 2 MiB. Smaller parts fit a faster cache, but their calls cost more."""
+"""Number of complex values transformed per call (2 MiB), a trade-off between cache use and call overhead."""
 _LONGEST: Final = 1 << 20
 """Maximum number of complex numbers of one receiver that are transformed at once: 8 MiB."""
 _STD_FLOOR: Final = 1e-8
@@ -25,9 +25,9 @@ _DB_PER_NEPER: Final = 10.0 / math.log(10.0)
 _AXES_OF_RECEIVER: Final = 2
 _AXES_OF_SAMPLE: Final = 3
 _LOW: Final = 1e3
-"""Ratio of power to floor above which ln(power + floor) is accurate enough: about two nepers of its range."""
+"""Ratio of peak power to the floor above which ln(power + floor) is accurate enough without `log1p`."""
 _FINE: Final = 0.1
-"""Divisor in nepers below which rounding matters: a logarithm near 20 is rounded to 1e-6."""
+"""Normalisation divisor, in nepers, below which float32 rounding of the logarithm (about 1e-6) matters."""
 
 
 class LogMel:
@@ -92,7 +92,10 @@ class LogMel:
         return out
 
     def _log_mel(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.float32]:
-        """All steps up to fixed normalisation: float32 (…, R, frames, n_mels), the fastest order for the product."""
+        """Compute log-mel values, up to and including fixed normalisation, with shape (…, receivers, frames, n_mels).
+
+        This axis order makes the filterbank product fastest.
+        """
         spec = self.spec
         frames = self._frames(iq.reshape(-1, iq.shape[-1]))
         receivers, length = frames.shape[:2]
@@ -111,7 +114,7 @@ class LogMel:
         return values
 
     def _refer_to_peak(self, values: npt.NDArray[np.float32], peak: PeakSpec) -> None:
-        """Apply the steps in place to (…, R, frames, n_mels), whose fixed normalisation is already done."""
+        """Limit the dynamic range and subtract the peak in place, as `peak` specifies, after fixed normalisation."""
         of_group = _AXES_OF_SAMPLE if peak.of == "sample" else _AXES_OF_RECEIVER
         largest = values.max(axis=tuple(range(-of_group, 0)), keepdims=True)
         if peak.top_db is not None:
@@ -133,7 +136,10 @@ class LogMel:
                 self._take_usual_logarithm(group)
 
     def _far_below_the_floor(self, power: npt.NDArray[np.float32]) -> npt.NDArray[np.bool_] | None:
-        """Whether each jointly normalised group needs the logarithm for low power; None if no group can need it."""
+        """Return, for each jointly normalised group, whether its power is low enough to need `log1p`.
+
+        Return None if the specification never needs it.
+        """
         spec = self.spec
         statistics = spec.normalise in ("per_sample", "per_receiver")
         if spec.floor == "clamp" or spec.peak is not None or not (statistics or abs(self._scale) > 1.0 / _FINE):
@@ -151,14 +157,17 @@ class LogMel:
         power += self._offset
 
     def _take_low_logarithm(self, power: npt.NDArray[np.float32]) -> None:
-        """Compute ln(1 + power/floor) in place. Statistics remove the constant ln(floor), so only fixed ones add it."""
+        """Compute ln(1 + power/floor) in place, which stays accurate for very low power.
+
+        The constant ln(floor) is added only for fixed normalisation, because subtracting a mean would remove it.
+        """
         power *= np.float32(1.0 / self.spec.floor_value)
         np.log1p(power, out=power)
         power *= self._scale
         power += self._low_offset
 
     def _frames(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[Any]:
-        """Frames (R, frames, n_fft) to transform. Without statistics over all frames, these are only the ones kept."""
+        """Split the signal into frames. Frames that will be cropped are skipped, unless statistics need them."""
         spec = self.spec
         signal = np.abs(iq) if spec.signal == "envelope" else iq.real if spec.signal == "real" else iq
         if spec.boundary != "none" and signal.shape[-1] >= spec.n_fft:
@@ -171,7 +180,7 @@ class LogMel:
 
 
 def scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
-    """The filterbank multiplied by the power scale; float32 (n_mels, bins)."""
+    """Return the mel filterbank multiplied by the power scale, with shape (n_mels, bins)."""
     filters = mel_filterbank(
         sample_rate_hz=spec.sample_rate_hz,
         n_fft=spec.n_fft,
@@ -188,7 +197,7 @@ def scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
 
 
 def empty_filters(spec: LogMelSpec) -> list[int]:
-    """Numbers of the filters that lie between two bins. Their bands are always at the floor, as in librosa."""
+    """Return the indices of the mel filters that cover no DFT bin. As in librosa, they always output the floor."""
     return [int(number) for number in np.flatnonzero(~scaled_filters(spec).any(axis=1))]
 
 

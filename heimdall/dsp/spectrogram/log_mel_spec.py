@@ -19,12 +19,12 @@ Normalise = Literal["none", "fixed", "per_sample", "per_receiver"]
 
 @dataclass(frozen=True, slots=True)
 class PeakSpec:
-    """Steps that depend on the largest value of a spectrogram, like those of librosa.power_to_db.
+    """Settings for scaling a spectrogram relative to its peak, as `librosa.power_to_db` does.
 
     Attributes:
-        of: whose largest value: each `receiver`'s, or that of the whole `sample`.
-        top_db: values farther below it are raised to this distance; None = none are.
-        subtract: whether it becomes 0.
+        of: whether the peak is taken per `receiver`, or over all receivers of a `sample`.
+        top_db: optional dynamic range. Values further below the peak are raised to this limit.
+        subtract: whether to subtract the peak, so that it becomes 0.
     """
 
     of: Literal["receiver", "sample"]
@@ -50,13 +50,13 @@ class LogMelSpec:
         filter_norm: `slaney` for unit area, `none` for unit peak.
         power_scale: factor on |X|².
         floor: `add` floor_value before the log, or `clamp` to it.
-        floor_value: in units of the scaled power; above 0.
+        floor_value: the positive floor, in units of the scaled power.
         log: natural logarithm, or decibel (10·lg).
-        peak: steps after the logarithm; None = none.
+        peak: optional scaling relative to the peak, applied after the logarithm.
         normalise: (x - mean)/std with `fixed` mean and std, or with those of the whole sample or of each receiver
             (population std, at least 1e-8); or `none`.
-        mean: for `fixed`.
-        std: for `fixed`; above 0.
+        mean: the mean that `fixed` normalisation subtracts.
+        std: the positive standard deviation that `fixed` normalisation divides by.
         n_frames: length of the last axis; None keeps every frame.
         place: where to crop and pad.
         pad_mode: what to pad with, after normalisation.
@@ -103,7 +103,7 @@ class LogMelSpec:
             raise ValueError("complex IQ has negative frequencies of its own: take sides 'two', or signal 'envelope'")
 
     def frames_in(self, n_samples: int) -> int:
-        """Number of output frames for `n_samples`, which must be at least n_fft."""
+        """Return the number of output frames for `n_samples`, which must be at least n_fft."""
         if self.n_frames is not None:
             return self.n_frames
         n_samples += sum(extension(n_samples, self.n_fft, self.hop, self.boundary))

@@ -23,11 +23,11 @@ _SLANEY_LOG_STEP: Final = np.log(6.4) / 27.0
 _HTK_MEL: Final = 2595.0
 _HTK_HZ: Final = 700.0
 _TOGETHER: Final = 16
-"""Filters per product. With 8, the calls cost more than they save; with 32, the products contain more zeros."""
+"""Number of filters per matrix product. With 8, call overhead dominates, and with 32, zero weights waste time."""
 
 
 def hz_to_mel(frequency_hz: npt.ArrayLike, scale: MelScale) -> npt.NDArray[np.float64]:
-    """Convert frequencies to a mel scale; float64 of the same shape, odd about zero."""
+    """Convert frequencies to a mel scale, as float64. Negative frequencies give negative values."""
     signed = np.asarray(frequency_hz, np.float64)
     hz = np.abs(signed)
     if scale == "linear":
@@ -41,7 +41,7 @@ def hz_to_mel(frequency_hz: npt.ArrayLike, scale: MelScale) -> npt.NDArray[np.fl
 
 
 def mel_to_hz(mel: npt.ArrayLike, scale: MelScale) -> npt.NDArray[np.float64]:
-    """The inverse of `hz_to_mel`."""
+    """Convert mel values to frequencies. This is the inverse of `hz_to_mel`."""
     signed = np.asarray(mel, np.float64)
     magnitude = np.abs(signed)
     if scale == "linear":
@@ -94,7 +94,7 @@ def mel_filterbank(  # noqa: PLR0913 - all describe one filterbank
 
 
 def bin_frequencies_hz(sample_rate_hz: float, n_fft: int, sides: Sides) -> npt.NDArray[np.float64]:
-    """Centre frequency of each bin, ascending, float64 (bins,). For two sides, bin n_fft//2 is 0 Hz."""
+    """Return each bin's centre frequency, in ascending order. In a two-sided spectrum, bin n_fft//2 is 0 Hz."""
     if sides == "one":
         return np.arange(n_fft // 2 + 1, dtype=np.float64) * (sample_rate_hz / n_fft)
     return (np.arange(n_fft, dtype=np.float64) - n_fft // 2) * (sample_rate_hz / n_fft)
@@ -145,6 +145,6 @@ class Filterbank:
 
 
 def _span(weights: npt.NDArray[np.float32]) -> slice:
-    """The bins covered by any of the filters. Empty if all their weights are zero."""
+    """Return the range of bins that the filters cover. It is empty if all their weights are zero."""
     bins = np.flatnonzero(weights.any(axis=0))
     return slice(int(bins[0]), int(bins[-1]) + 1) if bins.size else slice(0)

@@ -23,11 +23,11 @@ _COSINE_SUM: Final[dict[Window, tuple[float, ...]]] = {
     "boxcar": (1.0,),
 }
 _UNBUFFERED: Final = 16
-"""The smallest size of numpy's buffer, in elements."""
+"""The smallest ufunc buffer size that numpy allows, which effectively disables buffering."""
 
 
 def periodic_window(window: Window, n_fft: int) -> npt.NDArray[np.float64]:
-    """A periodic (DFT-even) window, float64 (n_fft,): N + 1 symmetric points without the last one."""
+    """Return a periodic (DFT-even) window: a symmetric window of n_fft + 1 points without the last point."""
     phase = 2 * np.pi * np.arange(n_fft) / n_fft
     terms = [(-1) ** k * a * np.cos(k * phase) for k, a in enumerate(_COSINE_SUM[window])]
     samples: npt.NDArray[np.float64] = np.sum(terms, axis=0, dtype=np.float64)
@@ -35,7 +35,7 @@ def periodic_window(window: Window, n_fft: int) -> npt.NDArray[np.float64]:
 
 
 def transform_window(window: Window, n_fft: int, sides: Sides) -> npt.NDArray[Any]:
-    """A periodic window that also makes the DFT return its bins in ascending order of frequency, (n_fft,).
+    """Return a periodic window that also makes the DFT return its bins in ascending order of frequency.
 
     For two sides, the window is multiplied by e^(2πi·n·h/N) with h = N//2, which shifts the spectrum by h bins. For
     even N, this is an alternating sign. Without it, the bins below and above 0 Hz would lie at opposite ends.
@@ -51,15 +51,15 @@ def transform_window(window: Window, n_fft: int, sides: Sides) -> npt.NDArray[An
 
 
 def n_bins(n_fft: int, sides: Sides) -> int:
-    """Frequency bins per frame: those of 0 … fs/2, or all n_fft."""
+    """Return the number of frequency bins in a one-sided or two-sided spectrum."""
     return n_fft if sides == "two" else n_fft // 2 + 1
 
 
 def extension(n_samples: int, n_fft: int, hop: int, boundary: Boundary = "zeros") -> tuple[int, int]:
-    """Samples to add before and after a signal, so that frame k is centred on sample k·hop.
+    """Return how many samples to add before and after a signal, so that frame k is centred on sample k·hop.
 
-    Half a frame on either side, like `center` of librosa and PyTorch. `zeros` also adds the rest of the last hop, so
-    that no samples are dropped, like `boundary` and `padded` of scipy.signal.stft.
+    Half a frame is added on either side, like `center` in librosa and PyTorch. `zeros` also completes the last hop, so
+    that no samples are dropped, like `boundary` and `padded` in scipy.signal.stft.
     """
     half = 0 if boundary == "none" else n_fft // 2
     rest = -(n_samples + 2 * half - n_fft) % hop if boundary == "zeros" else 0
@@ -116,7 +116,7 @@ def frame_power(
 
 
 def _windowed(frames: npt.NDArray[Any], window: npt.NDArray[Any]) -> npt.NDArray[Any]:
-    """The product of each frame with the window, as a new contiguous array."""
+    """Multiply each frame by the window, and return the result as a new contiguous array."""
     common = np.promote_types(frames.dtype, window.dtype)
     frames, window = frames.astype(common, copy=False), window.astype(common, copy=False)
     with np.errstate():  # Restores the size of the buffer.

@@ -1,1 +1,1 @@
-"""One reader for each format of recordings, and what they share."""
+"""Readers for the supported recording formats, and their shared helpers."""

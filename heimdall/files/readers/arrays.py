@@ -52,7 +52,7 @@ class Contents:
 
     Attributes:
         name: the name of the complex array.
-        array: (N,) or (R, N).
+        array: the samples, of shape (samples,) or (receivers, samples).
         numbers: scalars by name.
     """
 
@@ -97,10 +97,10 @@ def _in_file(data: FileBytes, datatype: str, channels: int, *, stacked: bool) ->
 
 
 def open_npz(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open a `.npz` file with one complex array; raises what `open_npy` raises."""
+    """Open a `.npz` file that contains one complex array. Errors are the same as for `open_npy`."""
     try:
         with zipfile.ZipFile(path) as archive:
-            size = sum(one.file_size for one in archive.infolist())
+            size = sum(member.file_size for member in archive.infolist())
         named = _load_npz(path) if size <= options.unpacked_bytes else {}
     except Exception as error:  # See `open_npy`.
         raise _no(path, "archive of numpy arrays", error) from None
@@ -110,7 +110,7 @@ def open_npz(path: Path, options: ReadOptions) -> list[StoredCapture]:
 
 
 def open_mat(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
+    """Open a `.mat` file that contains one complex array. Errors are the same as for `open_npy`."""
     if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
         return open_hdf5(path, options)
     with read_in_child(path, "mat", options.unpacked_bytes) as folder:
@@ -118,7 +118,7 @@ def open_mat(path: Path, options: ReadOptions) -> list[StoredCapture]:
 
 
 def open_hdf5(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open Digital RF, or an HDF5 file with one complex dataset; raises what `open_npy` raises."""
+    """Open Digital RF, or an HDF5 file with one complex dataset. Errors are the same as for `open_npy`."""
     if find_spec("h5py") is None:
         raise CaptureError(f'{path}: HDF5 needs h5py: in Heimdall\'s folder, run pip install ".[hdf5]"')
     if path.name != CHANNEL and not path.name.startswith("rf@"):
@@ -173,7 +173,7 @@ def _no(path: Path, what: str, error: Exception) -> CaptureError:
 
 
 def _contents(path: Path, folder: Path) -> Contents:
-    """What `variables` has written to a folder.
+    """Load the array and scalars that the reader subprocess has written to `folder`.
 
     Raises:
         CaptureError: there is not exactly one complex array.

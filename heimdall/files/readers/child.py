@@ -1,4 +1,4 @@
-"""Run `variables` in a separate process, so that a damaged file can only crash that."""
+"""Parse MATLAB and HDF5 files in a subprocess, so that a damaged file cannot crash the main program."""
 
 import json
 import subprocess
@@ -14,13 +14,13 @@ from heimdall.files.readers import variables
 
 _TIMEOUT_S: Final = 600.0
 _EXIT_CODES: Final = range(256)
-"""A process that crashed has a negative exit code, or on Windows a large one."""
+"""The range of normal exit codes. A crash gives a negative code, or a large one on Windows."""
 _SHOWN_CHARACTERS: Final = 200
 
 
 @contextmanager
 def read_in_child(path: Path, kind: str, unpacked_bytes: int, given: bytes = b"") -> Iterator[Path]:
-    """Read a file, and give the folder with the results.
+    """Parse a file in a subprocess, and yield the temporary folder that holds the results.
 
     Args:
         kind: `mat`, `hdf5` or `digital_rf`.
@@ -37,7 +37,7 @@ def read_in_child(path: Path, kind: str, unpacked_bytes: int, given: bytes = b""
 
 
 def describe_in_child(paths: Sequence[Path], unpacked_bytes: int) -> list[dict[str, Any]]:
-    """Describe each of some files of Digital RF; raises what `read_in_child` raises."""
+    """Read the layout of each Digital RF file in a subprocess. Errors are the same as for `read_in_child`."""
     with read_in_child(paths[0], "digital_rf", unpacked_bytes, json.dumps(list(map(str, paths))).encode()) as folder:
         described: list[dict[str, Any]] = json.loads((folder / "files.json").read_bytes())
     return described

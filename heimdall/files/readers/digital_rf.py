@@ -1,4 +1,4 @@
-"""Digital RF: a channel is a folder of HDF5 files `DATE/rf@TIME.h5`, for which its `drf_properties.h5` stands.
+"""Read Digital RF. A channel is a folder of HDF5 files `DATE/rf@TIME.h5`, opened via its `drf_properties.h5`.
 
 | in a file                         | content                                                                     |
 |-----------------------------------|-----------------------------------------------------------------------------|
@@ -33,27 +33,27 @@ from heimdall.wire.time import NANOSECONDS
 
 CHANNEL: Final = "drf_properties.h5"
 _DEFLATE, _SHUFFLE, _CHECKSUM = 1, 2, 3
-"""HDF5's numbers of its filters."""
+"""The HDF5 identifiers of the supported chunk filters."""
 _CHECKSUM_BYTES: Final = 4
 _SHORTEST_GAP: Final = 8
-"""Fewer fill values in a row may be clipped samples."""
+"""Minimum number of consecutive fill values that count as a gap. A shorter run may be clipped samples."""
 _SCANNED_BYTES: Final = 64 * 1024**2
-"""Up to this size, which takes a fraction of a second, every sample is looked at to find gaps."""
+"""Largest channel size for which every sample is checked for gaps. The scan takes a fraction of a second."""
 _PROBED_EVERY: Final = 1 << 14
-"""In larger channels, one sample of so many. A shorter gap may go unnoticed; it is then read as silence."""
+"""Spacing of the samples checked for gaps in large channels. A shorter gap may be missed, and read as silence."""
 _SCAN_ROWS: Final = 1 << 18
 _KEPT_CHUNKS: Final = 8
-"""Unpacked chunks that are kept: one for each of a few receivers, which are read in turn."""
+"""Number of decompressed chunks to cache, enough for a few receivers that are read alternately."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Rows:
-    """Rows of a file's `rf_data`.
+    """A range of rows in one file's `rf_data` dataset.
 
     Attributes:
-        chunks: by first row and column: offset in the file, size, and the filters that were applied. A dataset without
-            chunks is one.
-        fill: the sample that stands for those that were never written.
+        chunks: each chunk's file offset, size and filters, keyed by its first row and column. A contiguous dataset is
+            treated as a single chunk.
+        fill: the value of samples that were never written.
     """
 
     file: FileBytes
@@ -72,7 +72,7 @@ class _Rows:
         return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
-        """Fill an array with a row for each of some subchannels, full scale = 1."""
+        """Decode the given subchannels into the rows of `out`, starting at sample `first`. Full scale becomes 1."""
         components = self.components(first, out.shape[1])
         values = out.view(np.float32).reshape(*out.shape, 2)
         with np.errstate(over="ignore"):  # Values beyond single precision become infinite, which is refused later.
@@ -87,17 +87,17 @@ class _Rows:
             out[:, begin:end] = 0
 
     def components(self, first: int, count: int) -> NDArray[Any]:
-        """I and Q as they are stored, (count, subchannels, 2)."""
+        """Return the raw I and Q values, with shape (count, subchannels, 2)."""
         start, (height, width) = self.first + first, self.chunk_shape
-        found = np.empty((count, self.channels, 2), self.dtype)
+        values = np.empty((count, self.channels, 2), self.dtype)
         for top, left in product(range(start - start % height, start + count, height), range(0, self.channels, width)):
             begin, end = max(start, top), min(start + count, top + height)
-            target = found[begin - start : end - start, left : left + width]
+            target = values[begin - start : end - start, left : left + width]
             if (top, left) in self.chunks:
                 target[:] = self._in_chunk((top, left), begin - top, end - begin)[:, : target.shape[1]]
             else:
                 target[:] = np.frombuffer(self.fill, self.dtype)
-        return found
+        return values
 
     def _in_chunk(self, corner: tuple[int, int], first: int, count: int) -> NDArray[Any]:
         (offset, size, filters), (height, width) = self.chunks[corner], self.chunk_shape
@@ -112,7 +112,7 @@ class _Rows:
 
 @dataclass(frozen=True, slots=True)
 class _Block:
-    """Samples without a gap, from one file; `since` counts the samples from 1970 to the first, if the file says."""
+    """A gap-free run of samples from one file. `since` is its start, in samples since 1970, if known."""
 
     since: int | None
     rate: Fraction | None
@@ -121,7 +121,7 @@ class _Block:
 
 @dataclass(frozen=True, slots=True)
 class _Tuning:
-    """The subchannels' centre frequencies from a sample since 1970 on."""
+    """The subchannels' centre frequencies from the time `since`, which is counted in samples since 1970."""
 
     since: int
     frequencies_hz: tuple[float, ...]
@@ -129,17 +129,17 @@ class _Tuning:
 
 _Content = list[_Block] | list[_Tuning] | CaptureError
 _known: dict[tuple[Path, int], dict[Path, tuple[tuple[int, int], _Content]]] = {}
-"""By channel, what its files hold, with their size and time of change. A watched channel is opened again and again."""
+"""Cache of each channel's parsed files, with their sizes and modification times. It speeds up watching."""
 _KNOWN_CHANNELS: Final = 64
 
 
 def files_of(channel: Path) -> list[Path]:
-    """The complete files of the channel in a folder; one that is being written has another name."""
+    """Return the completed data files of a channel. Files that are still being written have different names."""
     return sorted(channel.glob("*/rf@*.h5"))
 
 
 def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open a channel, or one of its files; a gap or a retune begins another capture.
+    """Open a Digital RF channel, or one of its files. Each gap or retune starts a new capture.
 
     Raises:
         CaptureError: no file is readable, the samples are not IQ, or the rate is unknown or contradicted.
@@ -150,31 +150,32 @@ def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
     in_channel = is_channel or (path.name.startswith("rf@") and is_file(channel / CHANNEL))
     metadata = sorted(channel.glob("metadata/*/metadata@*.h5")) if in_channel else []
     contents = _contents(channel, [*(files_of(channel) if is_channel else [path.absolute()]), *metadata], options)
-    errors = [str(one) for one in contents if isinstance(one, CaptureError)]
-    found = [item for one in contents if not isinstance(one, CaptureError) for item in one]
-    blocks = sorted((one for one in found if isinstance(one, _Block)), key=lambda one: one.since or 0)
-    tunings = sorted((one for one in found if isinstance(one, _Tuning)), key=lambda one: one.since)
+    errors = [str(content) for content in contents if isinstance(content, CaptureError)]
+    items = [item for content in contents if not isinstance(content, CaptureError) for item in content]
+    blocks = sorted((item for item in items if isinstance(item, _Block)), key=lambda block: block.since or 0)
+    tunings = sorted((item for item in items if isinstance(item, _Tuning)), key=lambda tuning: tuning.since)
     if not blocks:
         raise CaptureError(errors[0] if errors else f"{path}: Digital RF without samples")
     runs = _runs(blocks, tunings)
     # The user's time replaces that of the first block.
     given_ns = None if options.capture_time is None else read_instant(options.capture_time, "--time")
     shift_ns = 0 if given_ns is None else given_ns - (_start_ns(blocks[0]) or 0)
-    captures, notes = [], [f"{one}: skipped" for one in errors]
+    captures, notes = [], [f"{error}: skipped" for error in errors]
     for index, (run, frequencies_hz) in enumerate(runs):
         own_rate = None if run[0].rate is None else float(run[0].rate)
         rate = file_or_option(str(path), "its sample rate", own_rate, "--rate", options.sample_rate)
         if rate is None:
             raise CaptureError(f"{title}: its sample rate is unknown: give --rate, such as 2.4M")
-        frequency_hz, doubt = _frequency(frequencies_hz, options.center_frequency)
-        notes += [f"{title}: {doubt}"] if doubt else []
+        frequency_hz, warning = _frequency(frequencies_hz, options.center_frequency)
+        if warning:
+            notes.append(f"{title}: {warning}")
         start_ns = _start_ns(run[0])
         captures.append(
             StoredCapture(
-                name=f"{name}.{index}" if runs[1:] else name,
+                name=f"{name}.{index}" if len(runs) > 1 else name,
                 title=title,
                 files=(path,),
-                samples=JoinedSamples(tuple(one.rows for one in run)),
+                samples=JoinedSamples(tuple(block.rows for block in run)),
                 sample_rate=rate,
                 center_frequency=frequency_hz,
                 start_ns=(None if index else given_ns) if start_ns is None else start_ns + shift_ns,
@@ -190,20 +191,20 @@ def _start_ns(block: _Block) -> int | None:
 
 
 def _frequency(stated_hz: Sequence[float], given_hz: float | None) -> tuple[float | None, str | None]:
-    """The centre frequency of all subchannels, and what is doubtful about it."""
+    """Return the centre frequency common to all subchannels, and a warning if the frequencies conflict."""
     distinct = list(dict.fromkeys(stated_hz))
-    states = f"its Digital Metadata states {', '.join(f'{one:.12g}' for one in distinct)} Hz"
+    states = f"its Digital Metadata states {', '.join(f'{hz:.12g}' for hz in distinct)} Hz"
     if given_hz is not None:
         return given_hz, f"{states}; --freq replaces that" if distinct not in ([], [given_hz]) else None
-    if distinct[1:]:
+    if len(distinct) > 1:
         return None, f"{states} for its subchannels, but the receivers of a fix share one frequency"
     return next(iter(distinct), None), None
 
 
 def _runs(blocks: Sequence[_Block], tunings: Sequence[_Tuning]) -> list[tuple[list[_Block], tuple[float, ...]]]:
-    """Divide the blocks at retunes, and group those that continue each other, with their frequencies."""
+    """Group blocks into contiguous runs, splitting at retunes. Return each run with its centre frequencies."""
     runs: list[tuple[list[_Block], tuple[float, ...]]] = []
-    changes = [one.since for one in tunings]
+    changes = [tuning.since for tuning in tunings]
     for block in blocks:
         if block.since is None:
             runs.append(([block], ()))
@@ -221,9 +222,9 @@ def _runs(blocks: Sequence[_Block], tunings: Sequence[_Tuning]) -> list[tuple[li
     return runs
 
 
-def _continues(one: _Block, later: _Block) -> bool:
-    alike = (one.rate, one.rows.channels) == (later.rate, later.rows.channels)
-    return alike and one.since is not None and one.since + one.rows.length == later.since
+def _continues(earlier: _Block, later: _Block) -> bool:
+    alike = (earlier.rate, earlier.rows.channels) == (later.rate, later.rows.channels)
+    return alike and earlier.since is not None and earlier.since + earlier.rows.length == later.since
 
 
 def _part(block: _Block, first: int, length: int) -> _Block:
@@ -234,7 +235,7 @@ def _part(block: _Block, first: int, length: int) -> _Block:
 
 
 def _contents(channel: Path, paths: Sequence[Path], options: ReadOptions) -> list[_Content]:
-    """What each file holds. Those that are unchanged since the last call are not read again."""
+    """Return the parsed content of each file, using the cache for files that have not changed."""
     known = _known.pop((channel, options.unpacked_bytes), {})
     states = {}
     for path in paths:
@@ -245,7 +246,7 @@ def _contents(channel: Path, paths: Sequence[Path], options: ReadOptions) -> lis
         states[path] = (status.st_size, status.st_mtime_ns)
     new = [path for path, state in states.items() if path not in known or known[path][0] != state]
     described = describe_in_child(new, options.unpacked_bytes) if new else []
-    is_small = sum(one.get("bytes", 0) for one in described) <= _SCANNED_BYTES
+    is_small = sum(layout.get("bytes", 0) for layout in described) <= _SCANNED_BYTES
     for path, description in zip(new, described, strict=True):
         try:
             known[path] = (states[path], _content(path, description, scan=is_small))
@@ -260,7 +261,7 @@ def _contents(channel: Path, paths: Sequence[Path], options: ReadOptions) -> lis
 
 
 def _content(path: Path, description: Mapping[str, Any], *, scan: bool) -> _Content:
-    """Interpret what `variables` says of a file."""
+    """Convert the reader subprocess's description of a file into sample blocks or tuning records."""
     if "error" in description:
         raise CaptureError(f"{path}: not a readable HDF5 file: {description['error']}")
     if "tunings" in description:
@@ -287,7 +288,7 @@ def _content(path: Path, description: Mapping[str, Any], *, scan: bool) -> _Cont
 
 
 def _has_fill(rows: _Rows) -> bool:
-    """Probe the rows of a dataset without chunks."""
+    """Return whether a spot check of a contiguous dataset finds any fill values, which mark gaps."""
     if not rows.chunks:
         return bool(_is_fill(rows.components(0, 1)).any())
     (offset, _, _), row_bytes = rows.chunks[0, 0], rows.channels * 2 * rows.dtype.itemsize
@@ -308,16 +309,16 @@ def _without_gaps(block: _Block) -> Iterator[_Block]:
 
 
 def _is_fill(components: NDArray[Any]) -> NDArray[np.bool_]:
-    """Whether each row of (rows, subchannels, 2) is the value that fills gaps."""
+    """Return whether each row holds the fill value that marks gaps. The input shape is (rows, subchannels, 2)."""
     marked = np.isnan(components) if components.dtype.kind == "f" else components == np.iinfo(components.dtype).min
-    found: NDArray[np.bool_] = marked[:, 0, 0]
-    if found.any():
-        found = marked[..., 0].all(axis=1) if components.dtype.kind == "f" else marked.all(axis=(1, 2))
-    return found
+    is_fill: NDArray[np.bool_] = marked[:, 0, 0]
+    if is_fill.any():
+        is_fill = marked[..., 0].all(axis=1) if components.dtype.kind == "f" else marked.all(axis=(1, 2))
+    return is_fill
 
 
 def _gaps(filled: NDArray[np.bool_], *, at_ends: bool = False) -> list[list[int]]:
-    """Start and end of each long run of fill values; with `at_ends`, also of a short one at either end."""
+    """Return the start and end of each long run of fill values. `at_ends` also includes short runs at either end."""
     if not filled.any():
         return []
     edges = np.flatnonzero(np.diff(filled, prepend=False, append=False)).reshape(-1, 2)
@@ -328,7 +329,7 @@ def _gaps(filled: NDArray[np.bool_], *, at_ends: bool = False) -> list[list[int]
 
 @lru_cache(maxsize=_KEPT_CHUNKS)
 def _unpacked(chunk: FileBytes, changed_ns: int, filters: tuple[int, ...], size: int, dtype: np.dtype[Any]) -> bytes:  # noqa: ARG001 - part of the key
-    """Undo the filters of a chunk that has `size` bytes of samples."""
+    """Decompress an HDF5 chunk by reversing its filters. The result must have `size` bytes."""
     body = chunk.read(0, chunk.size)
     try:
         for applied in reversed(filters):

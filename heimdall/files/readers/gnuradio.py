@@ -42,13 +42,13 @@ _PAIRS: Final = (0x07, 0x09)
 _SEQUENCES: Final = (0x08, 0x0C)
 _FIELDS_BYTES: Final = 4096
 _TAGS_BYTES: Final = 1 << 20
-"""Of a header; tags beyond them are ignored."""
+"""Maximum number of bytes to read from a header. Tags beyond this are ignored."""
 _FREQUENCY_TAG: Final = b"\x07\x02\x00\x07rx_freq"
 _DEFAULT_SEGMENT_ITEMS: Final = 1_000_000
 _LONGEST_DELAY_ITEMS: Final = 4096
-"""Of a tag behind filters, which is half their number of taps."""
+"""Largest number of samples by which filters are assumed to delay a stream tag (half their number of taps)."""
 _CALENDAR_NS: Final = 10 * 365 * 86_400 * NANOSECONDS
-"""Later times are dates; earlier ones count from the start of the receiver or of the sink."""
+"""Threshold above which `rx_time` is a Unix time. Smaller values count from the start of the receiver or sink."""
 _LARGEST_DECIMATION: Final = 1000
 _SAME_RATE: Final = 1e-6
 _MAX_SEGMENTS: Final = 1_000_000
@@ -57,7 +57,7 @@ _DAMAGED: Final = (ValueError, TypeError, LookupError, OverflowError, RecursionE
 
 @dataclass(frozen=True, slots=True)
 class _Segment:
-    """A header, and where its samples are."""
+    """One segment of a recording: its header fields, and the byte range of its samples."""
 
     datatype: str
     item_bytes: int
@@ -77,17 +77,17 @@ class _Segment:
 
 
 def header_file(path: Path) -> Path:
-    """Where the detached headers of a recording would be."""
+    """Return the path where a recording's detached headers would be."""
     return path.with_name(path.name + ".hdr")
 
 
 def has_headers(path: Path) -> bool:
-    """Whether a file has GNU Radio's headers, inline or detached."""
+    """Return whether a file has GNU Radio headers, either inline or detached."""
     return is_gnuradio(whole_file(path)) or (is_file(header_file(path)) and is_gnuradio(whole_file(header_file(path))))
 
 
 def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open a recording; a gap or a change of rate or frequency begins another capture.
+    """Open a GNU Radio recording. Each gap, or change of rate or frequency, starts a new capture.
 
     Raises:
         CaptureError: a header is damaged or contradicts the options, or the samples are not IQ.
@@ -96,22 +96,22 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
         path = path.with_suffix("")
     title, data = path.name, whole_file(path)
     headers = data if is_gnuradio(data) else whole_file(header_file(path))
-    segments = [one for one in _segments(headers, data) if one.items]
+    segments = [segment for segment in _segments(headers, data) if segment.items]
     if not segments:
         raise CaptureError(f"{title}: it contains no samples")
-    segments, doubt = _at_counted_rate(segments, options.sample_rate)
+    segments, rate_note = _at_counted_rate(segments, options.sample_rate)
     runs = _runs(_with_late_tags(segments))
     hints, first_ns = hints_of(path), runs[0][0].time_ns
     frequency, start_ns = replace(hints, start_ns=first_ns or hints.start_ns).unless_given(options)
-    made = []
+    captures = []
     for index, run in enumerate(runs):
         head = run[0]
         file_or_option(title, "its header's datatype", head.datatype, "--datatype", given_datatype(options))
-        extents = [(one.first, one.size - one.size % one.item_bytes) for one in run]
+        extents = [(segment.first, segment.size - segment.size % segment.item_bytes) for segment in run]
         samples = Interleaved(data.select(extents), head.datatype, _channels(head, options, title))
-        made.append(
+        captures.append(
             StoredCapture(
-                name=f"{path.stem}.{index}" if runs[1:] else path.stem,
+                name=f"{path.stem}.{index}" if len(runs) > 1 else path.stem,
                 title=title,
                 files=(path,),
                 samples=raised(samples, options, title),
@@ -123,16 +123,19 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
                 notes=tuple(filter(None, [unused_bits(samples, title, options)])),
             )
         )
-    return with_notes(made, [f"{title}: {doubt}"])
+    return with_notes(captures, [f"{title}: {rate_note}"])
 
 
 def _with_late_tags(segments: list[_Segment]) -> list[_Segment]:
-    """Apply the receiver's first tags also to the samples before them: a filter delays the tags."""
-    tuned = next((index for index, one in enumerate(segments) if one.frequency is not None), 0)
-    segments = [*(replace(one, frequency=segments[tuned].frequency) for one in segments[:tuned]), *segments[tuned:]]
+    """Extend the first frequency and time tags back to the start of the recording, since filters delay tags."""
+    tuned = next((index for index, segment in enumerate(segments) if segment.frequency is not None), 0)
+    segments = [
+        *(replace(segment, frequency=segments[tuned].frequency) for segment in segments[:tuned]),
+        *segments[tuned:],
+    ]
     if segments[0].time_ns:
         return segments
-    dated = next((index for index, one in enumerate(segments) if one.time_ns > _CALENDAR_NS), None)
+    dated = next((index for index, segment in enumerate(segments) if segment.time_ns > _CALENDAR_NS), None)
     if dated is None:
         # A receiver that counts from its start cannot be told from the sink's own count, except right at the start.
         first, *others = segments
@@ -141,28 +144,33 @@ def _with_late_tags(segments: list[_Segment]) -> list[_Segment]:
         dated = 1
     tagged, time_ns = segments[dated], 0.0
     earlier = []
-    for one in reversed(segments[:dated]):
-        time_ns -= replace(one, rate=tagged.rate).duration_ns
-        earlier.append(replace(one, rate=tagged.rate, time_ns=tagged.time_ns + round(time_ns)))
+    for segment in reversed(segments[:dated]):
+        time_ns -= replace(segment, rate=tagged.rate).duration_ns
+        earlier.append(replace(segment, rate=tagged.rate, time_ns=tagged.time_ns + round(time_ns)))
     return [*reversed(earlier), *segments[dated:]]
 
 
 def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[list[_Segment], str]:
-    """The segments at the rate by which the sink counted their times, and a note about the rate.
+    """Correct the sample rate if the segments' timestamps imply another. Return the segments and a note.
 
-    The sink multiplies its rate by `relative_rate` for the times, but for the header only if a tag states the rate.
+    The sink always applies `relative_rate` to the timestamps, but applies it to the header's rate only if a stream tag
+    specifies the rate.
     """
-    stated, full = segments[0].rate, max(one.items for one in segments)
+    stated, full = segments[0].rate, max(segment.items for segment in segments)
     note = f"GNU Radio's header states {stated:.12g} S/s"
     rates = [
-        full * NANOSECONDS / (later.time_ns - one.time_ns)
-        for one, later in pairwise(segments)
-        if one.items == full and later.time_ns > one.time_ns
+        full * NANOSECONDS / (later.time_ns - earlier.time_ns)
+        for earlier, later in pairwise(segments)
+        if earlier.items == full and later.time_ns > earlier.time_ns
     ]
     # Times are whole nanoseconds.
     tolerance = max(_SAME_RATE, 2 * max(rates, default=0.0) / full / NANOSECONDS)
     steady = rates and all(math.isclose(rate, rates[0], rel_tol=tolerance) for rate in rates)
-    if steady and all(one.rate == stated for one in segments) and not math.isclose(rates[0], stated, rel_tol=tolerance):
+    if (
+        steady
+        and all(segment.rate == stated for segment in segments)
+        and not math.isclose(rates[0], stated, rel_tol=tolerance)
+    ):
         simple = float(Fraction(rates[0] / stated).limit_denominator(_LARGEST_DECIMATION) * Fraction(stated))
         counted = simple if math.isclose(simple, rates[0], rel_tol=tolerance) else rates[0]
         note += f", but the times of its segments give {counted:.9g} S/s, as with relative_rate"
@@ -170,7 +178,7 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
         untagged = not segments[0].time_ns and segments[0].items == full
         evident = untagged or full == _DEFAULT_SEGMENT_ITEMS
         if evident or (given is not None and math.isclose(given, counted, rel_tol=tolerance)):
-            segments = [replace(one, rate=counted) for one in segments]
+            segments = [replace(segment, rate=counted) for segment in segments]
         if given is None:
             note += (
                 ": taking that; if it is wrong, give --rate" if evident else ": if there are no gaps, give that --rate"
@@ -179,7 +187,7 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
 
 
 def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
-    """An item may be a vector, of channels or of consecutive samples."""
+    """Return the number of channels. For vector items, the options must confirm that the elements are channels."""
     width, rest = divmod(segment.item_bytes, sample_bytes(segment.datatype))
     if rest or width != (options.channels or (len(options.receivers) if width > 1 else 1)):
         raise CaptureError(
@@ -230,23 +238,25 @@ def _segment(fields: dict[str, Any], first: int, file_bytes: int) -> _Segment:
 
 
 def _runs(segments: Sequence[_Segment]) -> list[list[_Segment]]:
-    """Group the segments that continue each other.
+    """Group the segments into contiguous runs.
 
-    A segment that a tag began repeats the time of the one before, and later times then count on from that one.
+    A segment that was started by a stream tag repeats the previous segment's timestamp, so later timestamps lag too.
     """
     runs: list[list[_Segment]] = []
     lag_ns = 0.0
-    for index, one in enumerate(segments):
+    for index, segment in enumerate(segments):
         before = segments[max(0, index - 1)]
-        repeated = index > 0 and one.time_ns == before.time_ns
-        counted = index > 0 and is_same_instant(one.time_ns - before.time_ns - before.duration_ns, one.rate)
-        confirmed = index > 0 and is_same_instant(one.time_ns - before.time_ns - before.duration_ns - lag_ns, one.rate)
+        repeated = index > 0 and segment.time_ns == before.time_ns
+        counted = index > 0 and is_same_instant(segment.time_ns - before.time_ns - before.duration_ns, segment.rate)
+        confirmed = index > 0 and is_same_instant(
+            segment.time_ns - before.time_ns - before.duration_ns - lag_ns, segment.rate
+        )
         lag_ns = lag_ns + before.duration_ns if repeated else lag_ns if counted else 0.0
-        alike = replace(one, time_ns=0, first=0, size=0) == replace(before, time_ns=0, first=0, size=0)
+        alike = replace(segment, time_ns=0, first=0, size=0) == replace(before, time_ns=0, first=0, size=0)
         if alike and (repeated or counted or confirmed):
-            runs[-1].append(one)
+            runs[-1].append(segment)
         else:
-            runs.append([replace(one, time_ns=one.time_ns + round(lag_ns))])
+            runs.append([replace(segment, time_ns=segment.time_ns + round(lag_ns))])
     return runs
 
 
@@ -261,7 +271,7 @@ def _header(header: FileBytes) -> dict[str, Any]:
 
 
 def _dictionary(content: bytes, at: int) -> tuple[dict[str, Any], int]:
-    """Parse a list of pairs; returns them, and the offset after them."""
+    """Parse a serialised PMT dictionary at offset `at`. Return the dictionary and the offset of its end."""
     rest, at = _value(content, at)
     fields = {}
     while rest is not None:

@@ -18,7 +18,7 @@ _KIWI: Final = re.compile(r"(\d{8})T(\d{6})Z_(\d{1,12})(?:_.+)?_iq", re.ASCII)
 _RTL_433: Final = re.compile(rf".*_{_NUMBER}([kMG])_{_NUMBER}([kM])", re.ASCII)
 _FREQUENCY: Final = re.compile(rf"{_NUMBER}\s?([kKMG]?)[hH][zZ](?![a-zA-Z])", re.ASCII)
 _TWO_NUMBERS: Final = re.compile(r"(?<![\d-])\d{2,4}_\d{1,3}\s?[kMG][hH][zZ]", re.ASCII)
-"""`433_92MHz` is ambiguous: 433.92 MHz, or 92 MHz after the name `433`."""
+"""Matches ambiguous frequencies such as `433_92MHz`, which may mean 433.92 MHz or 92 MHz."""
 _RATE: Final = re.compile(rf"{_NUMBER}\s?([kKMG]?)(?:[sS][pP][sS]|[sS]/s)(?![a-zA-Z])", re.ASCII)
 _UTC: Final = re.compile(r"(?<!\d)(\d{8})[_T-](\d{6})Z", re.ASCII)
 _SDRANGEL: Final = re.compile(r"_(\d{4}-\d\d-\d\d)T(\d\d_\d\d_\d\d)_(\d{3})", re.ASCII)
@@ -28,13 +28,13 @@ PORTAPACK_SUFFIXES: Final = frozenset({".c16", ".c8"})
 
 @dataclass(frozen=True, slots=True)
 class Hints:
-    """Parameters found outside the samples; None = not found.
+    """Recording parameters taken from a file's name, header or sidecar file. Unknown values are None.
 
     Attributes:
-        where: the source, for the note.
-        sample_rate: hertz.
-        center_frequency: hertz.
-        start_ns: Unix nanoseconds; most file names only give whole seconds.
+        where: a description of the source, for messages.
+        sample_rate: the sample rate in hertz.
+        center_frequency: the centre frequency in hertz.
+        start_ns: the start time in Unix nanoseconds. Most file names give only whole seconds.
     """
 
     where: str
@@ -44,7 +44,7 @@ class Hints:
     datatype: str | None = None
 
     def note(self, title: str, options: ReadOptions) -> str | None:
-        """A note about the values that are used because the user gives none; None if there are none."""
+        """Return a note that lists the inferred values that the user has not overridden, or None if there are none."""
         rate, frequency = self.sample_rate, self.center_frequency
         parts = [
             f"{rate:.12g} S/s" if rate is not None and options.sample_rate is None else "",
@@ -55,7 +55,7 @@ class Hints:
         return Routine(f"{title}: {used} from {self.where}") if used else None
 
     def unless_given(self, options: ReadOptions) -> tuple[float | None, int | None]:
-        """Centre frequency and start: the user's values if there are any, otherwise these.
+        """Return the centre frequency and start time, preferring the user's values to the inferred ones.
 
         Raises:
             CaptureError: the user's time is not valid.
@@ -68,7 +68,7 @@ class Hints:
 
 
 def hints_of(path: Path) -> Hints:
-    """Read a file's name, or the text file that PortaPack writes next to it.
+    """Infer recording parameters from a file's name, or from the text file that PortaPack writes next to it.
 
     Raises:
         CaptureError: the text file is unreadable.

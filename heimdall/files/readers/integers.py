@@ -1,4 +1,4 @@
-"""Scale integer samples that do not use all their bits, such as 12-bit samples in 16 bits, which read 24 dB too low."""
+"""Rescale integer samples that do not use all their bits. 12-bit samples in 16 bits would be 24 dB too low."""
 
 from dataclasses import replace
 from functools import lru_cache
@@ -31,7 +31,7 @@ def raised(samples: Interleaved, options: ReadOptions, where: str) -> Interleave
 
 
 def unused_bits(samples: Interleaved, name: str, options: ReadOptions) -> str | None:
-    """A note if 16-bit samples never exceed the range of 12 bits."""
+    """Return a note that suggests `--bits 12` if 16-bit samples stay within the 12-bit range, otherwise None."""
     data = samples.data
     if options.bits is not None or not samples.datatype.startswith("ci16") or not isinstance(data, FileBytes):
         return None
@@ -43,7 +43,7 @@ def unused_bits(samples: Interleaved, name: str, options: ReadOptions) -> str | 
 
 @lru_cache(maxsize=4096)  # Watched folders are checked twice a second.
 def _largest(data: FileBytes, datatype: str, changed_ns: int) -> int:  # noqa: ARG001 - part of the key
-    """The largest magnitude in the first 16 MiB. Stops at the first block that exceeds 12 bits."""
+    """Return the largest sample magnitude in the first 16 MiB, stopping early once it exceeds 12 bits."""
     order, largest = ">" if datatype.endswith("_be") else "<", 0
     end = min(data.size, _LOOKED_AT_BYTES) // 2 * 2
     for first in range(0, end, _CHUNK):

@@ -38,25 +38,30 @@ _LEAP_SECONDS: Final = (
     (1_435_708_800, 17),
     (1_341_100_800, 16),
 )
-"""GPS time minus UTC in seconds, from a Unix time on (IERS Bulletin C)."""
+"""Leap-second table. Each entry has the Unix time at which it took effect, and GPS time minus UTC in seconds."""
 _TOLERANCE: Final = 1e-3
-"""Relative tolerance of the step between two timestamps. The header's rate is rounded to a hertz, and every crystal is
-more accurate than this."""
+"""Relative tolerance for the interval between timestamps. It covers crystal error and the header's rounded rate."""
 _FEWEST_BLOCKS: Final = 2
 _STALE_BLOCKS: Final = 3
-"""At the start of a healthy recording. One or two were seen in those of three receivers."""
+"""Number of initial blocks with stale timestamps that is considered normal. Three real receivers had one or two."""
 _NO_FIX_S: Final = 252
-"""Ages are counted up to here, by old servers up to 254. 255 = there was no fix since the server started."""
+"""Age of the last GNSS fix at which a timestamp is considered invalid.
+
+The age counter saturates at this value, or at 254 on old servers. 255 means no fix since the server started.
+"""
 NO_FIX: Final = "the receiver had no GNSS fix, so its time is unknown"
 _FIX_SIGMA_NS: Final = 60.0
-"""Standard deviation of one fix, measured with three receivers. Timestamps between two fixes are extrapolated, so those
-of a short recording lie on a line, however wrong the fix was."""
+"""Timing sigma of a single GNSS fix, as measured with three receivers.
+
+It is a lower limit for the clock's sigma. Timestamps between fixes are extrapolated, so their scatter in a short
+recording does not reveal this error.
+"""
 _DRIFT_NS_PER_S: Final = 10.0
-"""Error of the extrapolation, measured with the same receivers."""
+"""Growth of the timing error per second since the last GNSS fix, as measured with three receivers."""
 
 
 class UnknownWeek(CaptureError):
-    """A file has times of the GPS week, but nothing tells the week."""
+    """A file's timestamps count from the start of a GPS week, but the week is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +69,7 @@ class Stamp:
     """The GNSS time of a block of samples.
 
     Attributes:
-        week_ns: nanoseconds of the GPS week; 0 = unknown.
+        week_ns: nanoseconds of the GPS week, or 0 if unknown.
         age_s: seconds since the receiver's last fix.
         length: samples in the block.
     """
@@ -95,7 +100,7 @@ class Line:
 
     Attributes:
         start_ns: time of the first sample, on the timestamps' clock.
-        sample_rate: hertz.
+        sample_rate: the measured sample rate, in hertz.
         sigma_ns: standard deviation of the start time.
     """
 
@@ -105,7 +110,10 @@ class Line:
 
 
 def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: str) -> tuple[list[Stamp], list[str]]:
-    """The timestamp of each block, or an empty list if all are unknown; and a note about those without a GNSS fix."""
+    """Return the timestamp of each block, and notes about blocks that lack a GNSS fix.
+
+    The list of timestamps is empty if none is valid.
+    """
     stamped, week_ns, age_s, without_fix = [], 0, 0, 0
     for chunk in found:
         if chunk.name == b"kiwi" and chunk.size >= _STAMP.size:
@@ -117,7 +125,7 @@ def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: st
             stamped.append(Stamp(week_ns, age_s, chunk.size // frame_bytes))
             week_ns = 0
     notes = [f"{title}: {without_fix} time stamp(s) without a recent GNSS fix: ignored"] if without_fix else []
-    return stamped if any(one.week_ns for one in stamped) else [], notes
+    return stamped if any(stamp.week_ns for stamp in stamped) else [], notes
 
 
 def recordings(
@@ -127,7 +135,7 @@ def recordings(
 
     Raises:
         CaptureError: both the name and `options` give a time.
-        UnknownWeek: neither does.
+        UnknownWeek: neither the name nor `options` gives a time.
     """
     runs = _runs(blocks.stamps, template.sample_rate)
     if not runs:
@@ -140,19 +148,20 @@ def recordings(
             f"{template.title}: its GNSS time stamps count from the start of a week, which its name does not give: "
             "give --time to within three days, such as --time 2020-08-13T12:00:00Z"
         )
-    made = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
+    captures = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
     left = len(blocks.stamps) - sum(last - first for first, last in runs)
-    several = len(made) > 1
+    several = len(captures) > 1
     note = f"{template.title}: {left} block(s) with inconsistent time stamps: skipped"
     skipped = [note if several or left > _STALE_BLOCKS else Routine(note)] if left else []
     named = [
-        replace(one, name=f"{one.name}.{index}" if several else one.name, index=index) for index, one in enumerate(made)
+        replace(capture, name=f"{capture.name}.{index}" if several else capture.name, index=index)
+        for index, capture in enumerate(captures)
     ]
     return with_notes(named, [*notes, *skipped])
 
 
 def _runs(stamped: Sequence[Stamp], rate: float) -> list[tuple[int, int]]:
-    """The first block of each run, and the block after its last."""
+    """Return the (start, stop) block indices of each run of consecutive timestamps."""
     runs, first = [], 0
     for block in range(1, len(stamped) + 1):
         if block < len(stamped) and _follows(stamped[block - 1], stamped[block], rate):
@@ -163,9 +172,9 @@ def _runs(stamped: Sequence[Stamp], rate: float) -> list[tuple[int, int]]:
     return runs
 
 
-def _follows(one: Stamp, other: Stamp, rate: float) -> bool:
-    step_ns, block_ns = (other.week_ns - one.week_ns) % _WEEK_NS, one.length / rate * NANOSECONDS
-    return one.week_ns > 0 and abs(step_ns - block_ns) <= _TOLERANCE * block_ns
+def _follows(earlier: Stamp, later: Stamp, rate: float) -> bool:
+    step_ns, block_ns = (later.week_ns - earlier.week_ns) % _WEEK_NS, earlier.length / rate * NANOSECONDS
+    return earlier.week_ns > 0 and abs(step_ns - block_ns) <= _TOLERANCE * block_ns
 
 
 def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], about_ns: int) -> StoredCapture:
@@ -173,7 +182,9 @@ def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], ab
     line = _line(blocks.stamps[first:last])
     content, frame = blocks.samples.data, blocks.samples.frame_bytes
     assert isinstance(content, FileBytes)
-    before, length = (sum(one.length for one in part) for part in (blocks.stamps[:first], blocks.stamps[first:last]))
+    before, length = (
+        sum(stamp.length for stamp in part) for part in (blocks.stamps[:first], blocks.stamps[first:last])
+    )
     note = f"{template.title}: {line.sample_rate:.6f} S/s by its GNSS stamps, accurate to {line.sigma_ns:.0f} ns"
     return replace(
         template,
@@ -186,15 +197,15 @@ def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], ab
 
 
 def _line(stamped: Sequence[Stamp]) -> Line:
-    """Fit a line by least squares, relative to the first timestamp: float64 would round a week in nanoseconds."""
+    """Fit a line to the timestamps by least squares. Times are relative to the first, to preserve precision."""
     start_ns = stamped[0].week_ns
-    begins = np.cumsum([0, *(one.length for one in stamped[:-1])]).astype(np.float64)
-    since_ns: NDArray[np.float64] = np.array([(one.week_ns - start_ns) % _WEEK_NS for one in stamped], np.float64)
+    begins = np.cumsum([0, *(stamp.length for stamp in stamped[:-1])]).astype(np.float64)
+    since_ns: NDArray[np.float64] = np.array([(stamp.week_ns - start_ns) % _WEEK_NS for stamp in stamped], np.float64)
     centred = begins - begins.mean()
     slope = float((centred * since_ns).sum() / (centred**2).sum())
     offset = float(since_ns.mean() - slope * begins.mean())
     strays = since_ns - offset - slope * begins
-    drift_ns = _DRIFT_NS_PER_S * max(one.age_s for one in stamped)
+    drift_ns = _DRIFT_NS_PER_S * max(stamp.age_s for stamp in stamped)
     sigma_ns = math.hypot(max(float(strays.std()), _FIX_SIGMA_NS), drift_ns)
     return Line(start_ns + round(offset), NANOSECONDS / slope, sigma_ns)
 

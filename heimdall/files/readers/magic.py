@@ -27,13 +27,13 @@ OTHERS: Final = {
     b"\x93NUMPY": "a numpy array",
     **dict.fromkeys(WAVE, "a WAV file"),
 }
-"""First bytes → what to call the file in a message."""
+"""Maps the magic bytes of formats other than raw IQ to their descriptions in error messages."""
 _LONGEST: Final = 16
 _VRT_PACKETS: Final = 8
 _VRT_DATA: Final = range(4)
 _VRT_TYPES: Final = range(8)
 _TEXT_BYTES: Final = 256
-"""If so many bytes are all printable, the file is text, not IQ."""
+"""Number of leading bytes to inspect. If all of them are printable, the file is text rather than IQ."""
 _TEXT: Final = frozenset(b"\t\r\n") | frozenset(range(0x20, 0x7F))
 
 
@@ -52,7 +52,7 @@ def head(path: Path, at: int = 0) -> bytes:
 
 
 def starts_with(data: Bytes, marks: tuple[bytes, ...]) -> bool:
-    """Whether the data starts with one of the marks."""
+    """Return whether the data starts with any of the given byte strings."""
     return data.read(0, min(_LONGEST, data.size)).startswith(marks)
 
 
@@ -72,13 +72,13 @@ def refuse_container(data: Bytes, name: str) -> None:
 
 
 def is_gnuradio(data: Bytes) -> bool:
-    """Whether the data starts with a header of GNU Radio's File Meta Sink: a list of pairs with known keys."""
+    """Return whether the data starts with a header of GNU Radio's File Meta Sink."""
     first = data.read(0, min(_TEXT_BYTES, data.size))
     return first.startswith((b"\x07\x07\x02", b"\x09\x07\x02")) and b"strt" in first and b"rx_rate" in first
 
 
 def _is_vita49(data: Bytes, order: str) -> bool:
-    """Whether the data is a chain of VITA 49 packets, which have no signature.
+    """Return whether the data parses as a sequence of VITA 49 packets, a format without magic bytes.
 
     A packet's first word has its type and flags (12 bits), a counter (4) and its length in words (16).
     """

@@ -17,7 +17,7 @@ from heimdall.iq import normal_datatype
 
 STDIN: Final = "-"
 _SLOWEST: Final = 100.0
-"""Hertz. A lower rate was probably meant in kilohertz."""
+"""Lowest plausible sample rate, in hertz. A lower value was probably meant in kilohertz."""
 BY_SUFFIX: Final = {
     ".cu8": "cu8",
     ".complex16u": "cu8",
@@ -38,7 +38,7 @@ BY_SUFFIX: Final = {
     ".cf64": "cf64_le",
     ".fc64": "cf64_le",
 }
-"""Suffix → datatype, as rtl_sdr, rtl_433, GNU Radio, PortaPack, UHD and Universal Radio Hacker use them."""
+"""The datatype for each file suffix of rtl_sdr, rtl_433, GNU Radio, PortaPack, UHD and Universal Radio Hacker."""
 
 
 def open_raw(path: Path, options: ReadOptions) -> StoredCapture:
@@ -51,7 +51,7 @@ def open_raw(path: Path, options: ReadOptions) -> StoredCapture:
 
 
 def open_stdin(options: ReadOptions) -> StoredCapture:
-    """Read raw IQ from standard input until it ends; raises what `open_raw` raises."""
+    """Read all raw IQ from standard input. Errors are the same as for `open_raw`."""
     title = "standard input"
     return _recording(title, (), Spool().append(pieces_of(sys.stdin.buffer), title), options, Hints(""))
 
@@ -88,7 +88,7 @@ def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOp
 
 
 def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
-    """Messages about the parameters that neither the file's name nor the user gives."""
+    """Yield an error message for each required parameter that is unknown."""
     if rate is None:
         yield "its sample rate is unknown: give --rate, such as --rate 2.4M"
     if datatype is None:
@@ -99,7 +99,7 @@ def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
 
 
 def _datatype(title: str, options: ReadOptions, hints: Hints) -> tuple[str | None, str | None]:
-    """The datatype, or None if unknown, and a note if it was guessed."""
+    """Return the datatype (None if unknown), and a note if it was guessed."""
     if options.datatype is not None:
         return normal_datatype(options.datatype, f"{title}: --datatype")
     guess = hints.datatype or BY_SUFFIX.get(Path(title).suffix.lower())

@@ -31,7 +31,7 @@ class Chunk:
     """The position and size of a chunk.
 
     Attributes:
-        name: four bytes.
+        name: the four-byte chunk id.
         first: offset of its content in the file.
         size: bytes of content in the file.
         stated: size according to its header; None if the recorder never wrote it.
@@ -44,7 +44,7 @@ class Chunk:
 
 
 def byte_order(data: Bytes, title: str) -> str:
-    """The byte order for `struct`: `>` for RIFX, otherwise `<`.
+    """Return the file's byte order as a `struct` prefix: `>` for RIFX, otherwise `<`.
 
     Raises:
         CaptureError: it is not a WAV file.
@@ -79,16 +79,16 @@ def chunks(data: Bytes, order: str, title: str) -> Iterator[Chunk]:
 
 
 def _data_size(data: Bytes, order: str, first: int, stated: int | None) -> int | None:
-    """The size of a chunk `data` that begins at `first`; None if the recorder never wrote it."""
+    """Return the size of the `data` chunk at offset `first`, or None if the recorder never filled in the size."""
     left = data.size - first
-    if stated is None or (stated == 0 and left and not _another(data, order, first)):
+    if stated is None or (stated == 0 and left and not _starts_chunk(data, order, first)):
         return None
     # SDR++ and others also write files of more than 4 GiB, and the size begins again at 0.
     return stated + max(0, left - stated) // _WRAPS_AT * _WRAPS_AT
 
 
-def _another(data: Bytes, order: str, at: int) -> bool:
-    """Whether another chunk starts here: its name is printable ASCII, and it fits into the file."""
+def _starts_chunk(data: Bytes, order: str, at: int) -> bool:
+    """Return whether a plausible chunk starts at offset `at`: it has a printable name and fits into the file."""
     if at + _CHUNK_BYTES > data.size:
         return False
     name = data.read(at, 4)

@@ -4,7 +4,7 @@
 |-------|----------------------------------------------------------|
 | 0-3   | sample rate, hertz                                       |
 | 4-11  | centre frequency, hertz                                  |
-| 12-19 | Unix time of the first sample: milliseconds, once seconds |
+| 12-19 | Unix time of the first sample: milliseconds (formerly seconds) |
 | 20-23 | bits of a component: 16, or 24 in the lower bits of 32   |
 | 24-27 | 0                                                        |
 | 28-31 | CRC-32 of the bytes before                               |
@@ -27,13 +27,13 @@ from heimdall.wire.time import NANOSECONDS
 
 _HEADER: Final = struct.Struct("<IQQIII")
 _TYPES: Final = {16: ("ci16_le", 0), 24: ("ci32_le", 8)}
-"""Bits → datatype in the file, and the shift that brings it to full scale."""
+"""Maps the header's bit depth to the stored datatype and the left shift that brings it to full scale."""
 _SECONDS_BEFORE: Final = 100_000_000_000
-"""Smaller times are seconds: as milliseconds they would be before 1973, as seconds this is the year 5138."""
+"""Threshold below which a header's time is in seconds. As milliseconds, such times would be before 1973."""
 
 
 def is_sdriq(path: Path) -> bool:
-    """Whether a file begins with SDRangel's header."""
+    """Return whether a file begins with an SDRangel header."""
     whole = whole_file(path)
     return _is_header(whole.read(0, min(_HEADER.size, whole.size)))
 

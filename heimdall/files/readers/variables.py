@@ -23,33 +23,33 @@ from typing import Any, Final
 import numpy as np
 
 _OWN_BYTES: Final = 64 * 1024**2
-"""Memory for everything except the arrays, in addition to the loaded libraries."""
+"""Memory allowance of the reader process, in addition to its arrays and loaded libraries."""
 _COPIES: Final = 4
-"""Copies of an array while it is read and converted."""
+"""Number of copies of an array that may exist while it is read and converted."""
 _START_S: Final = 20
 _BYTES_PER_S: Final = 10_000_000
 _MAX_DIMENSIONS: Final = 2
 _MAX_SUBCHANNELS: Final = 1024
 _NUMBERS: Final = "iuf"
-"""Kinds of numpy types that are real numbers."""
+"""The numpy dtype kinds that represent real numbers."""
 _PARTS: Final = ({"real", "imag"}, {"r", "i"})
-"""Fields of a record that is a complex number."""
+"""Field names that identify a compound dtype as a complex number."""
 RF_DATA: Final = "rf_data"
-"""The dataset that marks a file of Digital RF. It is the only name that the kind `hdf5` then reports."""
+"""Name of the dataset that identifies a Digital RF file. For such files, the HDF5 reader reports only this name."""
 
 
 def arrays_of(named: Mapping[str, Any]) -> list[str]:
-    """Names of the complex arrays of one or two dimensions."""
-    return [name for name, one in named.items() if np.iscomplexobj(one) and np.ndim(one) in (1, _MAX_DIMENSIONS)]
+    """Return the names of the one- and two-dimensional complex arrays."""
+    return [name for name, value in named.items() if np.iscomplexobj(value) and np.ndim(value) in (1, _MAX_DIMENSIONS)]
 
 
 def names_of(named: Mapping[str, Any]) -> list[str]:
-    """Names of all variables except those that the format adds."""
+    """Return the names of all variables, except internal ones such as `__header__`."""
     return [name for name in named if not name.startswith("__")]
 
 
 def numbers_of(named: Mapping[str, Any]) -> dict[str, float]:
-    """All finite scalars, by name."""
+    """Return all finite real scalars, keyed by name."""
     values = {name: np.asarray(value) for name, value in named.items()}
     return {
         name: float(value.reshape(()))
@@ -89,7 +89,7 @@ def _read_hdf5(path: str, unpacked_bytes: int) -> dict[str, Any]:
 
 
 def _dataset(group: Any, name: str) -> Any:
-    """A dataset that is stored in this file; None if there is none."""
+    """Return the named dataset, or None if it is missing or its data is stored in another file."""
     import h5py  # noqa: PLC0415 - an extra
 
     item = group[name] if isinstance(group.get(name, getlink=True), h5py.HardLink) else None
@@ -97,7 +97,7 @@ def _dataset(group: Any, name: str) -> Any:
 
 
 def _describe_digital_rf(paths: Sequence[str], unpacked_bytes: int) -> list[dict[str, Any]]:
-    """For each file where its samples lie, or the `tunings` of Digital Metadata, or its `error`."""
+    """Describe each file by its sample layout, its centre frequencies (for metadata files), or a read error."""
     import h5py  # noqa: PLC0415 - an extra
 
     _limit_resources(unpacked_bytes)
@@ -113,7 +113,7 @@ def _describe_digital_rf(paths: Sequence[str], unpacked_bytes: int) -> list[dict
 
 
 def _layout(file: Any, unpacked_bytes: int) -> dict[str, Any]:
-    """How `rf_data` is stored. Each chunk has its first row and column, offset, size and filters."""
+    """Describe how a file's `rf_data` is stored, including each chunk's position, offset, size and filters."""
     data, index = _dataset(file, RF_DATA), _dataset(file, "rf_data_index")
     if data is None or data.ndim not in (1, _MAX_DIMENSIONS) or not data.size:
         raise ValueError("Digital RF without samples")
@@ -151,17 +151,17 @@ def _chunks(data: Any) -> list[list[Any]]:
     data.id.chunk_iter(stored.append)
     return [
         [
-            *[*one.chunk_offset, 0][:2],
-            one.byte_offset,
-            one.size,
-            [number for bit, number in enumerate(filters) if not one.filter_mask >> bit & 1],
+            *[*chunk.chunk_offset, 0][:2],
+            chunk.byte_offset,
+            chunk.size,
+            [number for bit, number in enumerate(filters) if not chunk.filter_mask >> bit & 1],
         ]
-        for one in stored
+        for chunk in stored
     ]
 
 
 def _tunings(file: Any) -> dict[str, Any]:
-    """The centre frequencies of the subchannels, from each sample since 1970 that states them."""
+    """Return the centre frequencies in a Digital Metadata file, each with the sample index from which it applies."""
     import h5py  # noqa: PLC0415 - an extra
 
     tunings = []
@@ -169,7 +169,7 @@ def _tunings(file: Any) -> dict[str, Any]:
         if name.isdecimal() and isinstance(file.get(name, getlink=True), h5py.HardLink):
             stated = _dataset(file[name], "center_frequencies")
             if stated is not None and stated.size <= _MAX_SUBCHANNELS:
-                tunings.append([int(name), [float(one) for one in np.ravel(stated[()]) if np.isfinite(one)]])
+                tunings.append([int(name), [float(hz) for hz in np.ravel(stated[()]) if np.isfinite(hz)]])
     return {"tunings": tunings}
 
 
@@ -181,7 +181,7 @@ def _rate(attributes: Any) -> Fraction | None:
 
 
 def _value(item: Any, unpacked_bytes: int) -> Any:
-    """Read a dataset if it is complex or a number."""
+    """Read a dataset if it is a complex array or a real scalar. Otherwise return None."""
     if item.dtype.kind == "c" or set(item.dtype.names or ()) in _PARTS:
         _check_size([item.nbytes], unpacked_bytes)
         return _complex(item[()])
@@ -222,7 +222,7 @@ def _limit_resources(unpacked_bytes: int) -> None:
 
 
 def main(kind: str, path: str, folder: Path, unpacked_bytes: int) -> int:
-    """Read a file and write its content to `folder`; returns the exit code."""
+    """Read a file, write its content to `folder`, and return the exit code."""
     if kind == "digital_rf":
         (folder / "files.json").write_text(json.dumps(_describe_digital_rf(json.load(sys.stdin), unpacked_bytes)))
         return 0

@@ -44,9 +44,9 @@ _TYPES: Final = {
     (_FLOAT, 64): "cf64",
 }
 _LOOKED_AT: Final = 16_384
-"""Samples compared to tell audio from IQ."""
+"""Number of samples to inspect when checking whether a file is audio rather than IQ."""
 _ZONE_NS: Final = 15 * 60 * 1000 * MILLISECOND_NS
-"""Time zones differ by multiples of this."""
+"""Granularity of time-zone offsets: a quarter of an hour."""
 _XML_BYTES: Final = 16_384
 _WRAPS_AT_HZ: Final = 1 << 32
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -57,7 +57,7 @@ class FmtChunk:
     """The content of the `fmt ` chunk.
 
     Attributes:
-        rate: hertz.
+        rate: the sample rate, in hertz.
         channels: number of IQ channels.
         datatype: SigMF datatype of the samples after reading.
         packed: the file's components are 24 bits wide.
@@ -80,7 +80,7 @@ def open_wav(path: Path, options: ReadOptions) -> list[StoredCapture]:
     found = list(chunks(whole, order, path.name))
     form = _format(whole, found, order, path.name)
     check_header(path.name, form.datatype, float(form.rate), form.channels, options)
-    data = [one for one in found if one.name == b"data" and one.size]
+    data = [chunk for chunk in found if chunk.name == b"data" and chunk.size]
     samples = _samples(whole, data, form)
     if not samples.length:
         raise CaptureError(f"{path.name}: it contains no samples")
@@ -91,7 +91,7 @@ def open_wav(path: Path, options: ReadOptions) -> list[StoredCapture]:
     stamps, without_fix = kiwi.stamps(whole, found, samples.frame_bytes, path.name)
     notes += without_fix
     if not stamps:
-        fault = kiwi.NO_FIX if any(one.name == b"kiwi" for one in found) else None
+        fault = kiwi.NO_FIX if any(chunk.name == b"kiwi" for chunk in found) else None
         return with_notes([replace(template, clock_fault=fault)], notes)
     return kiwi.recordings(template, kiwi.Blocks(full, stamps, template.start_ns), options, notes)
 
@@ -113,7 +113,7 @@ def _recording(path: Path, options: ReadOptions, form: FmtChunk, samples: Interl
 
 
 def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) -> FmtChunk:
-    chunk = next((one for one in found if one.name == b"fmt "), None)
+    chunk = next((candidate for candidate in found if candidate.name == b"fmt "), None)
     size = struct.calcsize(f"{order}{_FMT}")
     if chunk is None or chunk.size < size:
         raise CaptureError(f"{title}: a WAV file without a complete `fmt ` chunk")
@@ -135,20 +135,20 @@ def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) ->
 def _samples(whole: FileBytes, data: Sequence[Chunk], form: FmtChunk) -> Interleaved:
     empty = Interleaved(FileBytes(whole.path, extents=()), form.datatype, form.channels, packed=form.packed)
     # Drop partial samples at the end of a chunk; they would swap I and Q in all later chunks.
-    extents = tuple((one.first, one.size - one.size % empty.frame_bytes) for one in data)
+    extents = tuple((chunk.first, chunk.size - chunk.size % empty.frame_bytes) for chunk in data)
     return replace(empty, data=FileBytes(whole.path, extents=extents))
 
 
 def _refuse_sound(samples: Interleaved, title: str) -> None:
     """Raise CaptureError if left and right are equal: that is mono audio, not IQ."""
     with np.errstate(over="ignore", invalid="ignore"):  # 64-bit floats beyond single precision.
-        heard = samples.decoded(0, min(_LOOKED_AT, samples.length))[0]
-    if np.array_equal(heard.real, heard.imag) and (heard != heard[0]).any():
+        first = samples.decoded(0, min(_LOOKED_AT, samples.length))[0]
+    if np.array_equal(first.real, first.imag) and (first != first[0]).any():
         raise CaptureError(f"{title}: left and right are identical: this is audio, not IQ; record the baseband")
 
 
 def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]:
-    last, left_bytes = data[-1], sum(one.size % samples.frame_bytes for one in data)
+    last, left_bytes = data[-1], sum(chunk.size % samples.frame_bytes for chunk in data)
     notes: list[str] = []
     if left_bytes:
         notes.append(Routine(f"{title}: {left_bytes} bytes at the end are an incomplete sample: skipped"))
@@ -160,7 +160,7 @@ def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]
 
 
 def _hints(path: Path, auxi: Hints | None) -> Hints:
-    """What `auxi` says, in the time zone of the file's name (UTC) and with the upper bits of the name's frequency."""
+    """Combine the `auxi` chunk with the file name, which resolves its time zone and 32-bit frequency overflow."""
     named = hints_of(path)
     if auxi is None or auxi.start_ns is None:
         return named
@@ -174,7 +174,7 @@ def _hints(path: Path, auxi: Hints | None) -> Hints:
 
 
 def _auxi(whole: FileBytes, found: Sequence[Chunk]) -> Hints | None:
-    chunk = next((one for one in found if one.name == b"auxi" and one.size >= _AUXI.size), None)
+    chunk = next((candidate for candidate in found if candidate.name == b"auxi" and candidate.size >= _AUXI.size), None)
     if chunk is None:
         return None
     text = whole.read(chunk.first, min(chunk.size, _XML_BYTES)).replace(b"\0", b"")  # UTF-16 or UTF-8.
@@ -198,7 +198,10 @@ def _console(xml: str) -> Hints:
 
 
 def _system_time(fields: Sequence[int]) -> int | None:
-    """Convert a Windows SYSTEMTIME (year, month, weekday, day, hour, minute, second, millisecond); None if invalid."""
+    """Convert a Windows SYSTEMTIME to Unix nanoseconds, or return None if it is invalid.
+
+    The fields are year, month, weekday, day, hour, minute, second and millisecond.
+    """
     year, month, _, day, hour, minute, second, millisecond = fields
     try:
         whole = datetime(year, month, day, hour, minute, second, tzinfo=UTC)

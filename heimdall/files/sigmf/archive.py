@@ -1,4 +1,4 @@
-"""SigMF archives: recordings in a tar file, which is read in place, or in a compressed one, which is unpacked."""
+"""Read SigMF archives. Plain tar files are read in place, and compressed archives are unpacked first."""
 
 import gzip
 import io
@@ -51,11 +51,11 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredCapture]:
         raise
     except _DAMAGED as error:
         raise CaptureError(f"{path}: not a SigMF archive: {printable(reason_of(error)[:200])}") from None
-    found = [_found(path, name, members) for name in members if name.suffix.lower() == META_SUFFIX]
-    if not found:
+    pairs = [_pair(path, name, members) for name in members if name.suffix.lower() == META_SUFFIX]
+    if not pairs:
         raise CaptureError(f"{path}: a SigMF archive without a recording")
-    recordings = [recording for one in found for recording in captures_of(one, replace(options, capture=None))]
-    numbered = [replace(one, index=index) for index, one in enumerate(recordings)]
+    recordings = [recording for pair in pairs for recording in captures_of(pair, replace(options, capture=None))]
+    numbered = [replace(recording, index=index) for index, recording in enumerate(recordings)]
     collections = [str(name) for name in members if name.suffix.lower() == COLLECTION_SUFFIX]
     note = f"{path.name}: {', '.join(map(printable, collections))}: ignored; unpack the archive to align its streams"
     return with_notes(numbered, [note] if collections else [])
@@ -81,7 +81,10 @@ def _unpacked(path: Path, limit: int) -> HeldBytes:
 
 
 def _within_limit(path: Path, pieces: Iterator[bytes], limit: int) -> Iterator[bytes]:
-    """Pass on a tar file. Most that are too large say so in their first headers, and are refused at once."""
+    """Yield the chunks of a decompressed tar file, raising CaptureError if it exceeds the size limit.
+
+    Most oversized archives are rejected immediately, from the sizes in their first headers.
+    """
     size = 0
     for piece in pieces:
         stated = 0 if size else _stated_size(piece)
@@ -94,7 +97,7 @@ def _within_limit(path: Path, pieces: Iterator[bytes], limit: int) -> Iterator[b
 
 
 def _stated_size(beginning: bytes) -> int | None:
-    """Where the last member ends that the beginning of a tar file names; None if it names none."""
+    """Return the minimum size of a tar file according to its first headers, or None if there are no valid headers."""
     end = None
     with suppress(*_DAMAGED), tarfile.open(mode="r:", fileobj=io.BytesIO(beginning)) as archive:
         for member in archive:
@@ -109,10 +112,10 @@ def _rewound(whole: HeldBytes) -> IO[bytes]:
 
 def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
     with zipfile.ZipFile(path) as archive:
-        members = [one for one in archive.infolist() if not one.filename.startswith("__MACOSX/")]
+        members = [member for member in archive.infolist() if not member.filename.startswith("__MACOSX/")]
         if len(members) > _MAX_MEMBERS:
             raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
-        if (size := sum(one.file_size for one in members)) > limit:
+        if (size := sum(member.file_size for member in members)) > limit:
             raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {limit}")
         spool = Spool()
         for member in members:
@@ -122,7 +125,7 @@ def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
                 yield member.filename, spool.append(pieces_of(file), str(path))
 
 
-def _found(path: Path, name: PurePosixPath, members: Mapping[PurePosixPath, Bytes]) -> SigmfPair:
+def _pair(path: Path, name: PurePosixPath, members: Mapping[PurePosixPath, Bytes]) -> SigmfPair:
     where, meta = f"{path}: {printable(str(name))}", members[name]
     if meta.size > _MAX_META_BYTES:
         raise CaptureError(f"{where}: metadata of {meta.size} bytes")

@@ -32,9 +32,11 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
         CaptureError: a file is missing or not valid, or the streams do not match.
     """
     named = read_as(CollectionOnDisk, path).collection.streams
-    streams = [_open_stream(path, one, replace(options, receivers=(), channels=None, capture=None)) for one in named]
+    streams = [
+        _open_stream(path, stream, replace(options, receivers=(), channels=None, capture=None)) for stream in named
+    ]
     notes = [note for captures, checked in streams for note in (*captures[0].notes, *checked)]
-    metas = tuple(stream_path(path, one) for one in named)
+    metas = tuple(stream_path(path, stream) for stream in named)
     files = (path, *metas, *(captures[0].files[-1] for captures, _ in streams))
     opened = [captures for captures, _ in streams]
     if not options.receivers:
@@ -42,14 +44,14 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
         return align(path.stem, path.stem, files, placed, notes)
     receivers, note = _given_receivers(path, [captures[0].title for captures in opened], options.receivers)
     placed = [
-        [replace(one, receivers=(receiver,)) for one in captures]
+        [replace(capture, receivers=(receiver,)) for capture in captures]
         for captures, receiver in zip(opened, receivers, strict=True)
     ]
     return align(path.stem, path.stem, files, placed, [*notes, note])
 
 
 def stream_path(collection: Path, stream: Stream) -> Path:
-    """The path of a stream's metadata file.
+    """Return the path of a stream's metadata file.
 
     Raises:
         CaptureError: the path leads out of the collection's folder.
@@ -64,25 +66,26 @@ def _with_own_receiver(captures: Sequence[StoredCapture]) -> list[StoredCapture]
         raise CaptureError(f"{first.title}: core:geolocation is missing: give every receiver's position with --rx")
     name = {"id": receiver_id(first.title)}
     return [
-        replace(one, receivers=((one.receivers or first.receivers)[0].model_copy(update=name),)) for one in captures
+        replace(capture, receivers=((capture.receivers or first.receivers)[0].model_copy(update=name),))
+        for capture in captures
     ]
 
 
 def _given_receivers(path: Path, names: Sequence[str], given: Sequence[Receiver]) -> tuple[Sequence[Receiver], str]:
-    """The receiver of each stream, by name or else by order, and a note that says which."""
-    named = [one for one in named_in(names, given) if one is not None]
-    by_name = len({one.id for one in named}) == len(names)
+    """Match receivers to streams by name, or else by order. Return them with a note that describes the matching."""
+    named = [receiver for receiver in named_in(names, given) if receiver is not None]
+    by_name = len({receiver.id for receiver in named}) == len(names)
     if not by_name and len(given) != len(names):
         raise CaptureError(f"{path}: {len(given)} receivers for {len(names)} channels: give one per channel")
     receivers = named if by_name else given
-    pairs = ", ".join(f"{name} is {one.id}" for name, one in zip(names, receivers, strict=True))
+    pairs = ", ".join(f"{name} is {receiver.id}" for name, receiver in zip(names, receivers, strict=True))
     if by_name:
         return receivers, Routine(f"{path.name}: {pairs}")
     return receivers, f"{path.name}: the names do not match, so the order decides: {pairs}"
 
 
 def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredCapture], list[str]]:
-    """Open a stream's captures and check its hash; returns the captures and notes."""
+    """Open a stream and check its hash. Return its captures, and any notes about the hash."""
     meta = stream_path(path, stream)
     captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.
     if captures[0].channels != 1:

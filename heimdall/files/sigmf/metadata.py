@@ -33,7 +33,7 @@ def _extensions(value: Any) -> Any:
     if isinstance(value, dict):
         return [_extension(name, version) for name, version in value.items()]
     if isinstance(value, list):
-        return [_extension(one, _UNKNOWN_VERSION) if isinstance(one, str) else one for one in value]
+        return [_extension(item, _UNKNOWN_VERSION) if isinstance(item, str) else item for item in value]
     return value
 
 
@@ -98,11 +98,11 @@ class MetadataOnDisk(_OnDisk):
     captures: Annotated[list[CaptureOnDisk], BeforeValidator(_none_is_empty)] = Field(default_factory=list)
 
     def bands_hz(self) -> list[tuple[float, float, float, float]]:
-        """First sample, end, lower and upper edge of each annotation that has edges; others are skipped."""
+        """Return (first sample, end sample, lower edge, upper edge) for each annotation that has frequency edges."""
         annotations = (self.model_extra or {}).get("annotations")
         bands = []
-        for one in annotations if isinstance(annotations, list) else ():
-            fields = one if isinstance(one, dict) else {}
+        for annotation in annotations if isinstance(annotations, list) else ():
+            fields = annotation if isinstance(annotation, dict) else {}
             start, count = fields.get("core:sample_start", 0), fields.get("core:sample_count") or math.inf
             low, high = fields.get("core:freq_lower_edge"), fields.get("core:freq_upper_edge")
             numbers = [float(number) for number in (start, count, low, high) if isinstance(number, int | float)]

@@ -1,9 +1,11 @@
 """Read SigMF recordings from disk.
 
-A file may contain bytes that are not samples (`core:header_bytes`, `core:trailing_bytes`), name another dataset, number
-its samples from `core:offset`, and hold several captures. Captures that state no change and no gap are one. A job
-contains the samples of one capture only, unless the file lists samples to locate (`heimdall:samples`): these count from
-the start of the recording, across its captures.
+A recording may contain bytes that are not samples (`core:header_bytes`, `core:trailing_bytes`), refer to another
+dataset file, number its samples from `core:offset`, and hold several captures. Consecutive captures are merged if
+nothing changes and there is no gap between them.
+
+A job normally contains a single capture. The exception is a file that lists sample ranges to locate
+(`heimdall:samples`), since these count from the start of the recording across all captures.
 """
 
 import hashlib
@@ -35,7 +37,7 @@ from heimdall.wire.transmitter import Transmitter
 _LONGEST_ID: Final = 64
 _SDRANGEL_BITS: Final = 24
 ALWAYS_VERIFIED_BYTES: Final = 64 * 1024 * 1024
-"""Files up to this size are always checked, because that takes a fraction of a second; larger ones with `--verify`."""
+"""Largest file whose hash is always checked, which takes a fraction of a second. Larger files need `--verify`."""
 _CHUNK: Final = 1024 * 1024
 
 
@@ -58,7 +60,7 @@ class SigmfPair:
 
 
 def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[StoredCapture]:
-    """Open a recording, given either of its files; arguments and result are those of `captures_of`.
+    """Open a SigMF recording, given its metadata or data file. See `captures_of` for the arguments.
 
     Raises:
         CaptureError: a file is missing or not valid; the message names the file and the field.
@@ -74,7 +76,7 @@ def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> l
 
 
 def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
-    """The dataset's path according to the metadata.
+    """Return the path of the dataset that a metadata file refers to.
 
     Raises:
         CaptureError: the path leads out of the metadata's folder.
@@ -85,11 +87,13 @@ def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
 
 
 def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[StoredCapture]:
-    """Make a recording of each capture that holds samples, or one of all if the file lists samples to locate.
+    """Return the non-empty captures of a SigMF recording.
+
+    If the metadata list sample ranges to locate, all captures are merged into one.
 
     Args:
-        options: what the file itself does not say.
-        separate: make a recording of each capture in any case.
+        options: information that the file lacks.
+        separate: keep the captures separate even if the metadata list sample ranges.
 
     Raises:
         CaptureError: the metadata are not valid, or no capture contains samples.
@@ -103,7 +107,7 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
     rate = file_or_option(where, "core:sample_rate", info.sample_rate, "--rate", options.sample_rate)
     if rate is None:
         raise CaptureError(f"{where}: core:sample_rate is missing: give --rate")
-    if starts_with(found.data, WAVE) and not any(one.header_bytes for one in found.document.captures):
+    if starts_with(found.data, WAVE) and not any(capture.header_bytes for capture in found.document.captures):
         raise CaptureError(f"{where}: its dataset is a WAV file with a header: core:header_bytes is missing")
     whole = Interleaved(found.data, datatype, info.num_channels)
     parts, notes = _extents(found, whole)
@@ -126,10 +130,10 @@ def _dataset(meta: Path, info: GlobalOnDisk) -> Path:
 
 
 def _joined(found: SigmfPair) -> SigmfPair:
-    """Take all captures for one, which has the frequency and time of the first."""
+    """Merge all captures into one, with the frequency and time of the first."""
     first, *others = found.document.captures or [CaptureOnDisk.model_validate({})]
     shared = (first.frequency, first.geolocation, 0)
-    if any((one.frequency, one.geolocation, one.header_bytes) != shared for one in others):
+    if any((other.frequency, other.geolocation, other.header_bytes) != shared for other in others):
         raise CaptureError(
             f"{found.where}: heimdall:samples needs captures with one core:frequency and core:geolocation, and without "
             "core:header_bytes between them: store each capture as a recording of its own"
@@ -144,20 +148,20 @@ class _Part:
     index: int
     capture: CaptureOnDisk
     extent: tuple[int, int]
-    """Offset and size in the dataset, bytes."""
+    """The capture's byte offset and size in the dataset."""
     length: int
     after: int
-    """Samples since the start of the first capture, including those that were lost."""
+    """The capture's start, in samples since the first capture began, including any lost samples."""
     start_ns: int | None = None
 
 
 def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[str]]:
-    """Divide the dataset among the captures; also returns notes about empty captures and unused bytes."""
+    """Divide the dataset among the captures. Also return notes about empty captures and unused bytes."""
     info, captures = found.document.global_, found.document.captures or [CaptureOnDisk.model_validate({})]
     frame = whole.frame_bytes
-    usable = whole.data.size - sum(one.header_bytes for one in captures) - info.trailing_bytes
+    usable = whole.data.size - sum(capture.header_bytes for capture in captures) - info.trailing_bytes
     total = max(0, usable) // frame
-    starts = [one.sample_start - info.offset for one in captures]
+    starts = [capture.sample_start - info.offset for capture in captures]
     ends = [min(total, end) for end in [*starts[1:], total]]
     parts, notes, headers, lost = [], [], 0, 0
     origin = _index_lead(captures[0]) or 0
@@ -178,12 +182,12 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
 
 
 def _index_lead(capture: CaptureOnDisk) -> int | None:
-    """By how many samples the receiver's count is ahead of the file's; None if it is not stated."""
+    """Return how far the receiver's sample counter is ahead of the position in the file, or None if unknown."""
     return None if capture.global_index is None else capture.global_index - capture.sample_start
 
 
 def _timed(parts: Sequence[_Part], options: ReadOptions, rate: float, where: str) -> list[_Part]:
-    """Give each capture its time, and the frequency and position of the one before if it states none."""
+    """Work out each capture's start time, and inherit a missing frequency or position from the previous capture."""
     timed: list[_Part] = []
     dated: _Part | None = None
     for part in parts:
@@ -206,7 +210,7 @@ def _timed(parts: Sequence[_Part], options: ReadOptions, rate: float, where: str
 
 
 def _runs(parts: Sequence[_Part], rate: float, chosen: int | None) -> list[list[_Part]]:
-    """Group the captures that continue each other. One that the user chose by its number begins a group."""
+    """Group captures into contiguous runs. The capture numbered `chosen` always starts a new run."""
     runs: list[list[_Part]] = []
     for part in parts:
         if runs and part.index != chosen and _continues(runs[-1][0], runs[-1][-1], part, rate):
@@ -217,10 +221,10 @@ def _runs(parts: Sequence[_Part], rate: float, chosen: int | None) -> list[list[
 
 
 def _continues(first: _Part, last: _Part, part: _Part, rate: float) -> bool:
-    one, other = first.capture, part.capture
-    if (one.frequency, one.geolocation) != (other.frequency, other.geolocation):
+    earlier, later = first.capture, part.capture
+    if (earlier.frequency, earlier.geolocation) != (later.frequency, later.geolocation):
         return False
-    if any((one.model_extra or {}).get(name) != value for name, value in (other.model_extra or {}).items()):
+    if any((earlier.model_extra or {}).get(name) != value for name, value in (later.model_extra or {}).items()):
         return False
     if part.after != last.after + last.length:
         return False
@@ -235,8 +239,8 @@ def _capture(
     part, stored = run[0], max(1, len(found.document.captures))
     info, capture, where = found.document.global_, part.capture, f"{found.where}: captures/{part.index}"
     receivers, notes = _receivers(found, capture, where)
-    samples = replace(whole, data=whole.data.select(one.extent for one in run))
-    numbers = f"{part.index}-{run[-1].index}" if run[1:] else str(part.index)
+    samples = replace(whole, data=whole.data.select(member.extent for member in run))
+    numbers = f"{part.index}-{run[-1].index}" if len(run) > 1 else str(part.index)
     return StoredCapture(
         name=found.name if len(run) == stored else f"{found.name}.{numbers}",
         title=found.name,
@@ -255,7 +259,7 @@ def _capture(
 
 
 def _with_stated_bits(options: ReadOptions, info: GlobalOnDisk, datatype: str) -> ReadOptions:
-    """SDRangel stores its 24 bits in the lower part of `ci32`."""
+    """Set the bit depth to 24 for SDRangel recordings, which use only the lower bits of `ci32`."""
     stated = info.description.get("sdrangel:rx_bits")
     if options.bits is None and datatype.startswith("ci32") and stated == _SDRANGEL_BITS:
         return replace(options, bits=_SDRANGEL_BITS)
@@ -268,7 +272,11 @@ def _with_band(
     """Take the signal's band from the capture's annotations, if they all mark one signal."""
     first, stated = run[0].capture.sample_start, recording.transmitter or Transmitter()
     edges = {(low, high) for start, end, low, high in bands if start < first + recording.length and first < end}
-    marked = [band for one in edges if (band := band_offsets(one, recording.center_frequency, recording.sample_rate))]
+    marked = [
+        band
+        for edges_hz in edges
+        if (band := band_offsets(edges_hz, recording.center_frequency, recording.sample_rate))
+    ]
     if not marked or stated.band_hz is not None:
         return recording
     lows, highs = zip(*marked, strict=True)

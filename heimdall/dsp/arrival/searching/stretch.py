@@ -102,12 +102,12 @@ def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats,
     drifts = any(largest(part.drift_s2) for part in parts)
     explained = max(1 - slopes.misfit(left) / (slopes.misfit(0.0) + TINY), 0.0) if drifts else 0.0
     moved = []
-    for one in parts:
-        weight = one.blocks.weight[1:].sum(axis=0) + TINY
-        time_s = sum((weight * one.blocks.time_s).tolist()) / sum(weight.tolist())
-        doubt_s2 = chance * (1 - chance) * time_s**2 * stretch * stretch
+    for delays in parts:
+        weight = delays.blocks.weight[1:].sum(axis=0) + TINY
+        time_s = sum((weight * delays.blocks.time_s).tolist()) / sum(weight.tolist())
+        added_s2 = chance * (1 - chance) * time_s**2 * stretch * stretch
         if may_fly:  # Make the ellipse cover the distance travelled since the first sample.
-            doubt_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / NEEDED
-        bias_s2 = one.bias_s2 - explained * one.drift_s2 + doubt_s2
-        moved.append(replace(one, lag_s=one.lag_s - left * time_s, bias_s2=bias_s2))
+            added_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / NEEDED
+        bias_s2 = delays.bias_s2 - explained * delays.drift_s2 + added_s2
+        moved.append(replace(delays, lag_s=delays.lag_s - left * time_s, bias_s2=bias_s2))
     return combined(moved)

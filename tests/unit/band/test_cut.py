@@ -1,4 +1,4 @@
-"""Cutting a band and span out of a recording."""
+"""Tests for extracting a frequency band and time span from a recording."""
 
 import numpy as np
 import pytest
@@ -13,13 +13,13 @@ DELAYS_S = np.array([[0.0], [3.3e-6], [-41e-6]])
 
 
 def tones(time_s, *frequencies_hz):
-    """The sum of tones at three receivers."""
+    """Return a sum of tones as received by three receivers with different delays."""
     return sum(0.1 * np.exp(2j * np.pi * frequency_hz * (time_s - DELAYS_S)) for frequency_hz in frequencies_hz)
 
 
 @pytest.mark.parametrize(("start", "stop"), [(5000, 6000), (5000, 40_000)], ids=["own transform", "shared transform"])
-def test_a_cut_states_the_time_and_frequency_of_its_samples(start, stop):
-    """Tones in the band keep level and delays at the stated times, and a tone beside the band is gone."""
+def test_extracted_band_has_the_correct_start_time_and_centre_frequency(start, stop):
+    """In-band tones keep their level and delay, and an out-of-band tone is removed."""
     samples = tones(np.arange(48_000) / RATE, 67e3, 73e3, 95e3)
     wide = Capture(samples=samples, sample_rate=RATE, center_frequency=145e6, capture_time=TIME)
     cut = Cutter(wide).cut((65e3, 75e3), start, stop)
@@ -36,8 +36,8 @@ def test_a_cut_states_the_time_and_frequency_of_its_samples(start, stop):
     assert 160 <= cut.length < (stop - start) / 5
 
 
-def test_what_is_known_of_the_transmitter_goes_with_the_cut():
-    """Its propagation stays, its band becomes the emission's, and what is unknown stays unknown."""
+def test_extracted_band_keeps_the_transmitter_metadata():
+    """Extraction keeps the propagation mode, updates the band, and leaves an unknown time or frequency unset."""
     stated = Transmitter(propagation="sky", band_hz=(0, 100e3))
     cut = Cutter(Capture(samples=np.ones((3, 9000), complex), sample_rate=RATE, transmitter=stated)).cut(
         (1e3, 9e3), 0, 9000

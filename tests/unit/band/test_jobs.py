@@ -1,4 +1,4 @@
-"""Which emissions are detected, and the jobs that they become."""
+"""Tests for detecting emissions in a wideband recording and turning them into jobs."""
 
 import tracemalloc
 from dataclasses import replace
@@ -14,78 +14,80 @@ from tests.support.bands import ALWAYS, DECOYS, SETTING, busy, scene
 
 
 def emissions(capture, min_snr_db=5.0, **options):
-    """What is detected, in the order of time. The default leaves out IQ images."""
+    """Return the detected emissions in time order. The default SNR threshold excludes IQ images."""
     pieces = EmissionJobs(capture, options, min_snr_db).pieces()
     return [job.emission for piece in pieces for job in piece if job.seen]
 
 
 def middles_khz(found):
-    """The middle of each emission's band."""
-    return [sum(one.band_hz) / 2e3 for one in found]
+    """Return the centre frequency of each emission, in kHz."""
+    return [sum(emission.band_hz) / 2e3 for emission in found]
 
 
 @pytest.mark.parametrize(("receivers", "decoys"), [(3, []), (5, DECOYS), (16, [])])
-def test_spurs_carriers_filter_slopes_and_what_two_hear_are_no_emissions(receivers, decoys):
-    """Whatever the number of receivers, and down to the weakest level."""
+def test_spurs_carriers_and_other_decoys_are_not_detected_as_emissions(receivers, decoys):
+    """Spurs, bare carriers, filter slopes and signals seen by only two receivers are ignored at any SNR."""
     assert emissions(scene(*decoys, setting=replace(SETTING, receivers=receivers)).capture, None) == []
 
 
-def test_a_carrier_with_speech_is_an_emission():
-    """The sidebands of AM lie within the carrier's own bins."""
+def test_am_signal_is_detected_but_an_unmodulated_carrier_is_not():
+    """An AM signal is detected even though its sidebands fall in the same FFT bins as its carrier."""
     found = emissions(scene(Station("", AM, {30e3: ALWAYS}, 20), Station("", CARRIER, {-9e3: ALWAYS}, 20)).capture)
     assert middles_khz(found) == pytest.approx([30], abs=1)
 
 
 def test_a_packet_on_the_centre_frequency_is_one_emission():
-    """The receivers' DC does not divide it, and its span and level are measured."""
+    """The DC spike does not split a packet in two, and the packet's time span and SNR are measured correctly."""
     (found,) = emissions(scene(Station("", GMSK, {0.0: [(0.3, 0.34)]}, 15)).capture)
     assert found.span_s == pytest.approx((0.3, 0.34), abs=0.004)
     assert found.band_hz[0] < -4e3 < 4e3 < found.band_hz[1]
     assert found.snr_db == pytest.approx(15, abs=3)
 
 
-def test_equally_strong_stations_that_follow_each_other_are_separated():
-    """Only the ratios of their levels at the receivers differ."""
+def test_consecutive_stations_of_equal_strength_are_separated():
+    """Two back-to-back stations are told apart by their relative signal levels across the receivers."""
     found = emissions(scene(*(Station("", FOUR_FSK, {30e3: [span]}, 20) for span in [(0, 0.4), (0.4, 1)])).capture)
-    assert np.ravel([one.span_s for one in found]) == pytest.approx([0, 0.4, 0.4, 1], abs=0.008)
+    assert np.ravel([emission.span_s for emission in found]) == pytest.approx([0, 0.4, 0.4, 1], abs=0.008)
 
 
-def test_a_weak_station_beside_a_strong_one_has_its_own_band():
-    """No valley lies between them, only a shelf."""
+def test_weak_station_next_to_a_strong_one_is_detected_separately():
+    """Adjacent signals are separated even if the spectrum shows only a step between them, not a dip."""
     found = emissions(scene(Station("", GMSK, {20e3: ALWAYS}, 30), Station("", QPSK, {36e3: ALWAYS}, 12)).capture)
     assert sorted(middles_khz(found)) == pytest.approx([20, 36], abs=4)
 
 
 def test_a_packet_of_chirps_is_one_emission():
-    """Single chirps would confuse delay with frequency."""
+    """A LoRa packet is kept whole, because a single chirp cannot distinguish delay from frequency offset."""
     setting = replace(SETTING, rate_hz=600e3, duration_s=0.4)
     (found,) = emissions(scene(Station("", LORA, {-150e3: [(0.1, 0.3)]}, 20), setting=setting).capture)
     assert found.span_s == pytest.approx((0.1, 0.3), abs=0.01)
     assert found.band_hz == pytest.approx((-212.5e3, -87.5e3), abs=20e3)
 
 
-def test_a_stated_band_and_a_least_level_limit_the_search():
-    """Only what is asked for becomes a job."""
+def test_search_is_limited_to_the_given_band_and_minimum_snr():
+    """Emissions outside the requested band or below the SNR threshold do not become jobs."""
     capture = busy().capture
     within = emissions(replace(capture, transmitter=Transmitter(band_hz=(8e3, 45e3))))
     assert middles_khz(within) == pytest.approx([16, 34], abs=1.5)
     assert middles_khz(emissions(capture, 30)) == pytest.approx([-27], abs=1)
 
 
-def test_the_borders_of_pieces_lose_and_repeat_nothing(monkeypatch):
-    """A packet on a border stays whole, and a long emission is divided there."""
+def test_chunk_boundaries_neither_lose_nor_duplicate_emissions(monkeypatch):
+    """A packet that straddles a chunk boundary stays whole, while a long emission is split at the boundary."""
     packets = [(start_s, start_s + 0.02) for start_s in (0.24, 0.485, 0.745)]
     capture = scene(Station("", GMSK, {30e3: packets}, 20), Station("", FOUR_FSK, {-15e3: ALWAYS}, 20)).capture
     monkeypatch.setattr(jobs, "_PIECE_SAMPLES", 5 * 31_000)
     found = emissions(capture)
-    assert np.ravel([one.span_s for one in found if one.band_hz[0] > 0]) == pytest.approx(np.ravel(packets), abs=0.004)
-    spans = np.ravel([one.span_s for one in found if one.band_hz[0] < 0])
+    assert np.ravel([emission.span_s for emission in found if emission.band_hz[0] > 0]) == pytest.approx(
+        np.ravel(packets), abs=0.004
+    )
+    spans = np.ravel([emission.span_s for emission in found if emission.band_hz[0] < 0])
     assert spans == pytest.approx([0, 0.25, 0.25, 0.5, 0.5, 0.75, 0.75, 1], abs=0.004)
 
 
 @pytest.mark.slow
-def test_memory_does_not_grow_with_the_length(monkeypatch):
-    """The recording is read a piece at a time."""
+def test_memory_use_does_not_grow_with_recording_length(monkeypatch):
+    """Peak memory stays constant because the recording is read in chunks."""
     monkeypatch.setattr(jobs, "_PIECE_SAMPLES", 5 * 61_000)
     peaks = []
     for times in (2, 8):
@@ -97,8 +99,8 @@ def test_memory_does_not_grow_with_the_length(monkeypatch):
     assert peaks[1] < 1.2 * peaks[0]
 
 
-def test_a_long_emission_fits_into_messages(monkeypatch):
-    """Its jobs are shortened, but its emissions still cover it."""
+def test_jobs_for_a_long_emission_stay_within_the_sample_limit(monkeypatch):
+    """Jobs are truncated to the sample limit, but the reported emissions still cover the full duration."""
     monkeypatch.setattr(jobs, "_JOB_SAMPLES", 20_000)
     capture = scene(Station("", QPSK, {30e3: ALWAYS}, 20)).capture
     (piece,) = EmissionJobs(capture, {}, 5).pieces()
@@ -106,10 +108,10 @@ def test_a_long_emission_fits_into_messages(monkeypatch):
     assert sum(job.emission.duration_s for job in piece) == pytest.approx(1, abs=0.01)
 
 
-def test_a_repeated_search_repeats_its_job_ids():
-    """Other ellipses are other jobs, because the workers' store would answer with the old ones."""
+def test_job_ids_are_deterministic_and_depend_on_the_options():
+    """A different confidence level gives different job ids, so that workers do not return stale stored results."""
     first, again, other, named = (
-        [one.job_id for one in emissions(busy().capture, **options)]
+        [emission.job_id for emission in emissions(busy().capture, **options)]
         for options in ({}, {}, {"confidence": 0.5}, {"job_id": "x"})
     )
     assert first == again
@@ -117,8 +119,8 @@ def test_a_repeated_search_repeats_its_job_ids():
     assert named[:2] == ["x-e1", "x-e2"]
 
 
-def test_the_limit_of_emissions_is_told(monkeypatch):
-    """The strongest are kept."""
+def test_exceeding_the_emission_limit_is_reported(monkeypatch):
+    """When there are too many emissions, the strongest are kept and a note says so."""
     monkeypatch.setattr(jobs, "_MOST_PER_PIECE", 2)
     search = EmissionJobs(busy().capture, {})
     (piece,) = search.pieces()
@@ -127,7 +129,7 @@ def test_the_limit_of_emissions_is_told(monkeypatch):
 
 
 def with_nan(capture):
-    """One bad sample at the second receiver."""
+    """Return a copy of the capture with one NaN sample at the second receiver."""
     samples = capture.array().copy()
     samples[1, 5] = np.nan
     return replace(capture, samples=samples)
@@ -136,14 +138,18 @@ def with_nan(capture):
 @pytest.mark.parametrize(
     ("change", "options", "message"),
     [
-        (lambda one: replace(one, samples=one.array()[:2], receivers=one.receivers[:2]), {}, "at least 3 receivers"),
-        (lambda one: one.part(0, 100), {}, "100 samples are too few"),
+        (
+            lambda capture: replace(capture, samples=capture.array()[:2], receivers=capture.receivers[:2]),
+            {},
+            "at least 3 receivers",
+        ),
+        (lambda capture: capture.part(0, 100), {}, "100 samples are too few"),
         (with_nan, {}, "rx2 contain NaN"),
-        (lambda one: one, {"session_id": "s"}, "a session is one transmitter's"),
-        (lambda one: one, {"min_snr_db": float("nan")}, "number of decibels"),
+        (lambda capture: capture, {"session_id": "s"}, "a session is one transmitter's"),
+        (lambda capture: capture, {"min_snr_db": float("nan")}, "number of decibels"),
     ],
 )
-def test_what_cannot_be_searched_is_refused(change, options, message):
-    """The error names the cause."""
+def test_invalid_capture_or_search_option_is_rejected(change, options, message):
+    """Invalid search input raises a `CaptureError` that explains the cause."""
     with pytest.raises(CaptureError, match=message):
         emissions(change(busy().capture), **options)

@@ -1,4 +1,4 @@
-"""`heimdall.locate_all` and `heimdall locate --all`, from samples to outputs."""
+"""End-to-end tests for `heimdall.locate_all` and `heimdall locate --all`."""
 
 import csv
 import json
@@ -22,47 +22,47 @@ from tests.support.real_data import real_data
 
 
 def assert_found(truth, found):
-    """Every transmitter is found within 300 m, and no other."""
+    """Assert that every true transmitter is located within 300 m and that there are no false detections."""
     matches, false = match(truth, found)
-    assert [one.error_m < 300 for one in matches] == [True] * len(truth.transmitters)
+    assert [matched.error_m < 300 for matched in matches] == [True] * len(truth.transmitters)
     assert false == []
 
 
 def heimdall(folder, capture, *options):
-    """Run the command on a recording."""
+    """Write the capture to a file and run `heimdall locate --local` on it."""
     return CliRunner().invoke(app, ["locate", "--local", str(write(folder, capture)), *map(str, options)])
 
 
 def test_each_transmitter_is_found_once_and_described():
-    """Decoys, spurs and the strong station's image give none."""
+    """Only real transmitters are reported, not decoys, spurs or the IQ image of a strong station."""
     shares = []
     found = locate_all(busy().capture, confidence=0.9, progress=shares.append)
     assert_found(busy(), found)
-    assert [(one.transmitter, one.kind) for one in found] == [(f"t{n}", s.kind) for n, s in enumerate(STATIONS, 1)]
-    assert [one.active_s for one in found] == pytest.approx([1, 0.35, 0.4, 0.12], abs=0.02)
+    assert [(fix.transmitter, fix.kind) for fix in found] == [(f"t{n}", s.kind) for n, s in enumerate(STATIONS, 1)]
+    assert [fix.active_s for fix in found] == pytest.approx([1, 0.35, 0.4, 0.12], abs=0.02)
     hopper = found[-1]
     assert [part.start_s for part in hopper.parts()] == pytest.approx([0.1, 0.2, 0.5, 0.7], abs=0.004)
-    assert [one.confidence for one in hopper.ellipses] == [0.9]
+    assert [ellipse.confidence for ellipse in hopper.ellipses] == [0.9]
     point = hopper.geojson["features"][-1]["geometry"]["coordinates"]
     assert point == pytest.approx([hopper.position.longitude, hopper.position.latitude], abs=1e-6)
     assert (hopper.center_frequency_hz, hopper.capture_time) == (145.4e6, busy().capture.capture_time)
     assert shares[-1] == 1
 
 
-def test_stated_clock_errors_are_taken_out_before_the_search():
-    """They are longer than the hops."""
+def test_known_clock_offsets_are_corrected_before_the_search():
+    """All transmitters are found even if the known clock offsets are longer than a frequency hop."""
     capture, late = busy().capture, [0, 7000, 0, 9001, 300]
     receivers = [
-        one.model_copy(update={"time_error_ns": 1e9 * by / capture.sample_rate})
-        for one, by in zip(capture.receivers, late, strict=True)
+        rx.model_copy(update={"time_error_ns": 1e9 * delay / capture.sample_rate})
+        for rx, delay in zip(capture.receivers, late, strict=True)
     ]
     samples = np.array([np.roll(row, by) for row, by in zip(capture.array(), late, strict=True)])
     assert_found(busy(), locate_all(replace(capture, samples=samples, receivers=receivers)))
 
 
 @pytest.mark.parametrize("rate_hz", [400e3, 200e3], ids=["half of the band", "all of it"])
-def test_a_wide_steady_signal_is_not_taken_for_the_noise_floor(rate_hz):
-    """Its level is found too."""
+def test_continuous_wideband_signal_is_not_mistaken_for_the_noise_floor(rate_hz):
+    """A signal that fills half or all of the band is located, and its SNR is estimated correctly."""
     mode = WIDE_QPSK._replace(rate_hz=min(rate_hz, 300e3))
     truth = scene(Station("", mode, {0.0: [(0, 0.2)]}, 15), setting=replace(SETTING, rate_hz=rate_hz, duration_s=0.2))
     found = locate_all(truth.capture)
@@ -70,31 +70,31 @@ def test_a_wide_steady_signal_is_not_taken_for_the_noise_floor(rate_hz):
     assert found[0].snr_db == pytest.approx(15, abs=5)
 
 
-def test_a_collision_is_left_out_of_a_position():
-    """A station is located from the time before and after another one covers it."""
+def test_interval_with_a_collision_is_excluded_from_the_fix():
+    """A station is located from the samples before and after a second station interferes with it."""
     truth = scene(Station("", QPSK, {30e3: ALWAYS}, 25), Station("", FOUR_FSK, {30e3: [(0.3, 0.45)]}, 23))
     found = locate_all(truth.capture)
     (steady, _), _ = match(truth, found)
     assert (steady.error_m < 100, steady.found.warnings) == (True, [])
 
 
-def test_two_transmitters_at_once_on_one_channel_keep_their_warning():
-    """Trying the emission in parts does not hide it, and its words do not recommend the search again."""
+def test_simultaneous_co_channel_transmitters_produce_a_warning():
+    """The `two_transmitters` warning survives splitting the emission, and does not suggest `--all` again."""
     found = locate_all(simulate(Situation(second_transmitter=True), np.random.default_rng(0)).capture)
-    assert [["two_transmitters" in {warning.code for warning in one.warnings}] for one in found] == [[True]]
+    assert [["two_transmitters" in {warning.code for warning in fix.warnings}] for fix in found] == [[True]]
     assert "--all" not in found[0].model_dump_json()
 
 
 def test_clipping_is_flagged():
-    """The narrow jobs do not show it."""
+    """Clipping in the wideband recording is flagged, although it is not visible in the narrowband jobs."""
     capture = scene(Station("", QPSK, {30e3: ALWAYS}, 25)).capture
     samples = (10 * capture.array()).view(np.float32).clip(-1, 1).view(np.complex64)
     assert "clipped" in locate_all(replace(capture, samples=samples))[0].flags
 
 
-def test_what_the_model_refuses_is_an_error(tmp_path):
-    """It is told once, and not counted as an emission without a fix."""
-    unsure = [one.model_copy(update={"time_sigma_ns": None}) for one in busy().capture.receivers]
+def test_capture_rejected_by_the_model_raises_an_error(tmp_path):
+    """A rejection by the model is reported once as an error, not counted as an emission without a fix."""
+    unsure = [rx.model_copy(update={"time_sigma_ns": None}) for rx in busy().capture.receivers]
     capture = replace(busy().capture, receivers=unsure)
     with pytest.raises(LocalizationError, match="time_sigma_ns"):
         locate_all(capture)
@@ -103,39 +103,39 @@ def test_what_the_model_refuses_is_an_error(tmp_path):
 
 
 def test_the_command_prints_a_line_per_transmitter(tmp_path):
-    """The summary goes to standard error, and the function reads the same file."""
+    """The command's JSON lines match the result of `locate_all`, and the summary goes to standard error."""
     ran = heimdall(tmp_path, busy().capture, "--all", "--json")
     lines, found = list(map(json.loads, ran.stdout.splitlines())), locate_all(write(tmp_path, busy().capture))
     assert (ran.exit_code, len(lines)) == (0, len(STATIONS))
     for key in ("transmitter", "position", "covariance_m2", "ellipses", "flags", "warnings", "emissions"):
-        assert [line[key] for line in lines] == [one.model_dump(mode="json")[key] for one in found]
+        assert [line[key] for line in lines] == [fix.model_dump(mode="json")[key] for fix in found]
     assert "4 transmitters" in ran.stderr
 
 
-def test_tables_and_pages_describe_each_transmitter(tmp_path):
-    """The least level leaves out the hopper."""
+def test_csv_and_html_report_describe_each_transmitter(tmp_path):
+    """The output describes the transmitters above `--min-snr`, which excludes the weak frequency hopper."""
     ran = heimdall(tmp_path, busy().capture, "--all", "--min-snr=19", "--csv", "--map", tmp_path / "band.html")
     rows = list(csv.DictReader(ran.stdout.splitlines()))
-    assert [row["activity"] for row in rows] == [one.kind for one in STATIONS[:3]]
+    assert [row["activity"] for row in rows] == [station.kind for station in STATIONS[:3]]
     assert [float(row["frequency_hz"]) for row in rows] == pytest.approx([145.373e6, 145.385e6, 145.385e6], abs=1e3)
     assert "dB, continuous" in (tmp_path / "band.html").read_text()
 
 
-def test_finding_nothing_is_no_error(tmp_path):
-    """It is said on standard error."""
+def test_finding_no_transmitter_is_not_an_error(tmp_path):
+    """An empty search exits with code 0 and prints a notice on standard error."""
     ran = heimdall(tmp_path, scene(*DECOYS).capture, "--all", "--json")
     assert (ran.exit_code, ran.stdout) == (0, "")
     assert "no transmitter found" in ran.stderr
 
 
-def test_a_least_level_without_the_search_is_refused(tmp_path):
-    """It would have no effect."""
+def test_min_snr_option_requires_the_all_option(tmp_path):
+    """`--min-snr` is rejected without `--all`, because it would have no effect."""
     ran = heimdall(tmp_path, busy().capture, "--min-snr=10")
     assert (ran.exit_code, "--min-snr does not apply without --all" in ran.stderr) == (2, True)
 
 
-def test_dcf77_is_one_transmitter():
-    """Its second marks, and the crackle of long waves, give no others."""
+def test_dcf77_recording_yields_exactly_one_transmitter():
+    """DCF77's one-second pulses and long-wave static do not produce additional transmitters."""
     places = {"HB9ODP": (46.4994, 8.7988), "JO51xl": (51.4660, 11.9772), "pa0rdt": (51.5005, 3.6007)}
     receivers = [receiver(name, latitude=north, longitude=east) for name, (north, east) in places.items()]
     (found,) = locate_all(sorted(Path(real_data("iq/kiwi-dcf77-2020-wav")).glob("*.wav")), receivers=receivers)
@@ -143,8 +143,8 @@ def test_dcf77_is_one_transmitter():
 
 
 @pytest.mark.slow
-def test_the_table_of_figures_is_printed(capsys):
-    """One busy scene, and one of decoys."""
+def test_accuracy_script_prints_its_results_table(capsys):
+    """The accuracy script reports at least 90 % detection in a busy scene and nothing in a scene of decoys."""
     figures.main(["--scenes=1", "--decoy-scenes=1"])
     *_, busy_row, decoys = (line.split("|") for line in capsys.readouterr().out.splitlines())
     assert float(busy_row[4].rstrip("%")) >= 90
@@ -152,8 +152,8 @@ def test_the_table_of_figures_is_printed(capsys):
 
 
 @pytest.mark.parametrize("date", ["2026-03-01T12:00:00Z", None])
-def test_each_transmitter_has_its_own_time(tmp_path, date):
-    """In the table and in Python, with a date or in seconds of the recording."""
+def test_each_transmitter_row_has_its_own_start_time(tmp_path, date):
+    """CSV and Python rows give the start time as a date, or in seconds if the recording has no date."""
     capture = replace(busy().capture, capture_time=date)
     table = list(csv.DictReader(heimdall(tmp_path, capture, "--all", "--csv").stdout.splitlines()))
     for rows in (table, locate_all(capture).rows()):
@@ -162,8 +162,8 @@ def test_each_transmitter_has_its_own_time(tmp_path, date):
         assert seconds == pytest.approx([0, 0.05, 0.4, 0.1], abs=0.01)
 
 
-def test_the_list_shows_itself_as_one_page(tmp_path):
-    """The spectrogram has radio frequencies, and a name for each transmitter."""
+def test_list_of_transmitters_renders_as_one_html_report(tmp_path):
+    """The report's spectrogram shows absolute frequencies and labels each transmitter."""
     found = locate_all(busy().capture)
     found.write_map(tmp_path / "band.html", marks={"Mast": (50.0, 9.0)}, capture=busy().capture)
     page = (tmp_path / "band.html").read_text()

@@ -1,4 +1,4 @@
-"""Which fixes are one transmitter's, and what is said of it."""
+"""Tests for grouping fixes by transmitter and describing each transmitter."""
 
 from functools import cache
 
@@ -19,14 +19,14 @@ MIXED = {"flags": ["inconsistent"], "warnings": [FixWarning(code="two_transmitte
 
 @cache
 def template():
-    """Any result."""
+    """Return a result without flags or warnings for tests to copy and modify."""
     return locate(busy().capture, compact=True).model_copy(update={"flags": [], "warnings": []})
 
 
 def seen(
-    east_m=0.0, north_m=0.0, *, khz=20.0, span_s=(0.0, 0.5), snr_db=20.0, sigma_m=50.0, levels=(9, 9, 9), **members
+    east_m=0.0, north_m=0.0, *, khz=20.0, span_s=(0.0, 0.5), snr_db=20.0, sigma_m=50.0, levels=(9, 9, 9), **fields
 ):
-    """A located emission, 10 kHz wide."""
+    """Return a located emission that is 10 kHz wide."""
     latitude, longitude = destination(*ORIGIN, east_m, north_m)
     place = {
         "position": Coordinates(latitude=latitude, longitude=longitude),
@@ -34,11 +34,11 @@ def seen(
     }
     band_hz, (start_s, end_s) = (1e3 * khz - 5e3, 1e3 * khz + 5e3), span_s
     emission = Emission(job_id="e", band_hz=band_hz, start_s=start_s, duration_s=end_s - start_s, snr_db=snr_db)
-    return Sighting.of(emission, np.float32(levels), template().model_copy(update=place | members))
+    return Sighting.of(emission, np.float32(levels), template().model_copy(update=place | fields))
 
 
 def transmitters(*sightings):
-    """The result of merging."""
+    """Merge the located emissions and return the resulting transmitters."""
     return describe(merge(sightings), busy().capture, compact=True)
 
 
@@ -57,13 +57,13 @@ def transmitters(*sightings):
         pytest.param({"khz": -20, "snr_db": 0, "east_m": 5000}, [1, 1], id="a station where the image would be"),
     ],
 )
-def test_place_and_channel_decide(other, emissions):
-    """The fixes lie across the antimeridian."""
-    assert [len(one.emissions) for one in transmitters(seen(-10), seen(**other))] == emissions
+def test_emissions_are_grouped_by_position_and_channel(other, emissions):
+    """Emissions are grouped by position, channel and signal levels, even across the antimeridian."""
+    assert [len(transmitter.emissions) for transmitter in transmitters(seen(-10), seen(**other))] == emissions
 
 
-def test_hops_are_one_transmitter_even_if_echoes_shift_each_channel():
-    """The ellipse then grows with their scatter."""
+def test_frequency_hops_are_merged_despite_multipath_errors():
+    """Hops with scattered fixes merge into one transmitter, whose ellipse grows to reflect the scatter."""
     hops = [seen(200 * (n % 3), khz=30 * (n % 3), span_s=(0.1 * n, 0.1 * n + 0.03)) for n in range(9)]
     (hopper,) = transmitters(*hops)
     assert (hopper.kind, hopper.band_hz, hopper.active_s) == ("hopping", (-5e3, 65e3), pytest.approx(0.27))
@@ -71,8 +71,8 @@ def test_hops_are_one_transmitter_even_if_echoes_shift_each_channel():
 
 
 @pytest.mark.parametrize("common_share", [0.0, 0.5, 1.0])
-def test_the_ellipse_holds_whatever_share_of_the_error_is_common(common_share):
-    """Errors of the clocks are the same in every fix, and do not average out."""
+def test_merged_ellipse_stays_calibrated_when_errors_are_correlated(common_share):
+    """The merged ellipse allows for clock errors, which are the same in every fix and do not average out."""
     rng, distances = np.random.default_rng(0), []
     for _ in range(100):
         errors_m = 50 * (common_share**0.5 * rng.normal(size=2) + (1 - common_share) ** 0.5 * rng.normal(size=(6, 2)))
@@ -82,12 +82,18 @@ def test_the_ellipse_holds_whatever_share_of_the_error_is_common(common_share):
     assert 0.3 < np.mean(distances) < 2.5  # An exact ellipse gives 2.
 
 
-def test_a_doubt_applies_if_it_concerns_the_position_or_most_of_the_time():
-    """A short collision neither moves nor flags a transmitter, but a long one may hide another."""
+def test_merged_fix_inherits_warnings_only_from_significant_emissions():
+    """A warning is kept if its emission affects the position or accounts for most of the time on air.
+
+    A short collision neither moves nor flags a transmitter, but a long one may hide a second transmitter.
+    """
     (clean,) = transmitters(seen(), seen(300, span_s=(0.5, 0.6), sigma_m=20, **MIXED))
     assert (clean.flags, clean.warnings, abs(clean.position.longitude)) == ([], [], pytest.approx(180, abs=1e-6))
     (mostly_mixed,) = transmitters(seen(), seen(300, span_s=(0.5, 5), **MIXED))
-    assert (mostly_mixed.flags, [one.code for one in mostly_mixed.warnings]) == (["inconsistent"], ["two_transmitters"])
+    assert (mostly_mixed.flags, [warning.code for warning in mostly_mixed.warnings]) == (
+        ["inconsistent"],
+        ["two_transmitters"],
+    )
     (clipped,) = transmitters(seen(flags=["clipped"], sigma_m=20), seen(span_s=(1, 9)))
     assert clipped.flags == ["clipped"]
 
@@ -95,7 +101,7 @@ def test_a_doubt_applies_if_it_concerns_the_position_or_most_of_the_time():
 @pytest.mark.parametrize(
     "suspect", [{"khz": 90, "snr_db": 2, "span_s": (0, 0.02)}, {"khz": -20, "snr_db": 8}], ids=["fragment", "mirrored"]
 )
-def test_what_may_be_a_by_product_is_unconfirmed(suspect):
-    """It is reported, with a warning."""
+def test_possible_fragment_or_iq_image_is_marked_unconfirmed(suspect):
+    """An emission that may be an artefact of a strong signal is reported with an `unconfirmed` warning."""
     found = transmitters(seen(snr_db=38), seen(5000, **suspect))
-    assert [[warning.code for warning in one.warnings] for one in found] == [[], ["unconfirmed"]]
+    assert [[warning.code for warning in transmitter.warnings] for transmitter in found] == [[], ["unconfirmed"]]

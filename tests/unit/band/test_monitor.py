@@ -1,4 +1,4 @@
-"""`heimdall locate --watch --all`: transmitters come, go and move, and keep their names."""
+"""Tests that `heimdall locate --watch --all` keeps transmitter names stable from one recording to the next."""
 
 import csv
 import json
@@ -41,7 +41,10 @@ EVERY_S = 30
 
 
 def on_air(group, rng):
-    """Who sends in a group, by name. Four share a channel, of which one takes over from another."""
+    """Return the stations that transmit in the given group of recordings, keyed by name.
+
+    "base" and "car" share a channel. On another channel, "comes" takes over from "goes".
+    """
     time_s = group * EVERY_S
     hops = {channel: spans for channel, spans in HOPS.items() if rng.uniform() < 0.7} or HOPS
     stations = {
@@ -52,23 +55,28 @@ def on_air(group, rng):
         "comes": Station("", FOUR_FSK, {2e3: WHOLE}, 20, place_m=9e3 + 2e3j) if group >= 4 else None,
         "hopper": Station("", GMSK, hops, 18, place_m=-2e3 + 8e3j - 4j * time_s) if group not in {2, 3, 4} else None,
     }
-    return {name: one for name, one in stations.items() if one}
+    return {name: station for name, station in stations.items() if station}
 
 
 def deliver(folder, group, rng, setting=NETWORK):
-    """Write a group's files, one for each receiver. Returns the true place of each station."""
+    """Write one recording per receiver for a group, and return the true position of each station."""
     stations = on_air(group, rng)
-    made = scene(*stations.values(), setting=setting, seed=int(rng.integers(1 << 30)))
-    for samples, one in zip(made.capture.array(), made.capture.receivers, strict=True):
-        alone = replace(made.capture, samples=samples[None], receivers=[one], capture_time=later(NOON, group * EVERY_S))
-        (folder / f"{group:03}-{one.id}.sigmf-data").write_bytes(alone.body())
-        (folder / f"{group:03}-{one.id}.sigmf-meta").write_text(json.dumps(alone.metadata()))
-    return {name: (one.latitude, one.longitude) for name, one in zip(stations, made.transmitters, strict=True)}
+    simulated = scene(*stations.values(), setting=setting, seed=int(rng.integers(1 << 30)))
+    for samples, rx in zip(simulated.capture.array(), simulated.capture.receivers, strict=True):
+        alone = replace(
+            simulated.capture, samples=samples[None], receivers=[rx], capture_time=later(NOON, group * EVERY_S)
+        )
+        (folder / f"{group:03}-{rx.id}.sigmf-data").write_bytes(alone.body())
+        (folder / f"{group:03}-{rx.id}.sigmf-meta").write_text(json.dumps(alone.metadata()))
+    return {name: (true.latitude, true.longitude) for name, true in zip(stations, simulated.transmitters, strict=True)}
 
 
 @pytest.fixture
 def watch(monkeypatch):
-    """Runs the monitor. Between two looks it takes the next of some steps; after the last, Ctrl-C."""
+    """Return a function that runs the monitor.
+
+    The function advances the `steps` iterator between polls of the folder, and simulates Ctrl-C when it is exhausted.
+    """
     monkeypatch.setattr(read, "SceneWatcher", partial(read.SceneWatcher, settled_s=0))
 
     def run(*arguments, steps=()):
@@ -83,11 +91,19 @@ def watch(monkeypatch):
 
 
 def monitored(watch, folder, channel, seed):
-    """Feed a folder with eight groups. Returns the rows of each station, and how many names each has."""
+    """Run the monitor on eight groups of recordings.
+
+    Return the CSV rows of each station and the number of different names that each station was given.
+    """
     folder.mkdir()
     rng, truths = np.random.default_rng(seed), []
-    steps = (truths.append(deliver(folder, n, rng, replace(NETWORK, channel=channel))) or 1 for n in range(8))
-    ran = watch(folder, "--csv", steps=steps)
+
+    def deliveries():
+        for group in range(8):
+            truths.append(deliver(folder, group, rng, replace(NETWORK, channel=channel)))
+            yield group
+
+    ran = watch(folder, "--csv", steps=deliveries())
     assert (ran.exit_code, "falling behind" in ran.stderr) == (0, False), ran.output
     rows_of = defaultdict(list)
     for row in csv.DictReader(ran.stdout.splitlines()):
@@ -100,7 +116,7 @@ def monitored(watch, folder, channel, seed):
 
 
 def test_transmitters_that_come_go_and_move_keep_their_names(watch, tmp_path):
-    """Each has one name and one track, and says when it was first and last heard."""
+    """Each station gets exactly one name and one track, with the times of its first and last detection."""
     rows_of, counts = monitored(watch, tmp_path / "iq", "direct", 0)
     assert counts == [1] * 6
     last = rows_of["comes"][-1]
@@ -109,36 +125,36 @@ def test_transmitters_that_come_go_and_move_keep_their_names(watch, tmp_path):
 
 
 @pytest.mark.slow
-def test_nine_of_ten_keep_their_names_with_fading_and_echoes(watch, tmp_path):
-    """A fading signal's edge is sometimes taken for a transmitter of its own."""
+def test_90_percent_of_transmitters_keep_their_names_under_fading_and_multipath(watch, tmp_path):
+    """A few extra names are tolerated, because the edge of a fading signal can look like a separate transmitter."""
     runs = [(channel, seed) for channel in ("fading", "echoes") for seed in (1, 2, 3)]
-    counts = [one for run in runs for one in monitored(watch, tmp_path / str(run), *run)[1]]
+    counts = [n_names for run in runs for n_names in monitored(watch, tmp_path / str(run), *run)[1]]
     assert counts.count(1) >= 0.9 * len(counts)
 
 
-def test_a_restart_skips_what_is_done_and_gives_no_name_again(watch, tmp_path):
-    """A group without any transmitter is done too."""
+def test_restart_skips_processed_recordings_and_does_not_reuse_names(watch, tmp_path):
+    """A restarted monitor skips every processed recording, including those in which it found no transmitter."""
     (folder := tmp_path / "iq").mkdir()
     rng, options = np.random.default_rng(0), (folder, "--json", "--journal", tmp_path / "journal")
     deliver(folder, 2, rng)
     first = [json.loads(line) for line in watch(*options).stdout.splitlines()]
     deliver(folder, 3, rng)
     second = [json.loads(line) for line in watch(*options).stdout.splitlines()]
-    assert sorted(one["transmitter"] for one in first + second) == [f"t{n}" for n in range(1, 9)]
-    assert {one["capture_time"][11:19] for one in second} == {"12:01:30"}
+    assert sorted(fix["transmitter"] for fix in first + second) == [f"t{n}" for n in range(1, 9)]
+    assert {fix["capture_time"][11:19] for fix in second} == {"12:01:30"}
     deliver(folder, 4, rng)
     assert "no transmitter found" in watch(*options, "--min-snr=60").stderr
     assert watch(*options).stdout == ""
 
 
-def test_a_wrong_option_is_refused_before_any_file_comes(watch, tmp_path):
-    """It would spoil every group."""
+def test_invalid_option_is_rejected_before_any_file_arrives(watch, tmp_path):
+    """An option that would make every recording fail is rejected at start-up."""
     ran = watch(tmp_path, "--session=s")
     assert (ran.exit_code, "a session is one transmitter's" in ran.stderr) == (2, True)
 
 
-def test_dcf77_is_one_transmitter_with_its_page(watch, tmp_path):
-    """The table of receivers lies in the folder."""
+def test_dcf77_recording_yields_one_transmitter_and_an_html_report(watch, tmp_path):
+    """The monitor locates DCF77 using the receiver table that it finds in the watched folder."""
     folder = Path(shutil.copytree(real_data("iq/kiwi-dcf77-2020-wav"), tmp_path / "iq"))
     places = "HB9ODP,46.4994,8.7988\nJO51xl,51.4660,11.9772\npa0rdt,51.5005,3.6007\n"
     (folder / "receivers.csv").write_text(f"name,latitude,longitude\n{places}")
@@ -150,19 +166,19 @@ def test_dcf77_is_one_transmitter_with_its_page(watch, tmp_path):
 
 @cache
 def example():
-    """A located transmitter that is on for 0.35 s."""
+    """Return a located transmitter that is active for 0.35 s."""
     return locate_all(busy().capture)[1]
 
 
 def heard(east_m, channel=0, start_s=0.0):
-    """The example at another place, channel and time."""
-    one = example()
-    latitude, longitude = map(float, enu_to_wgs84(one.position.latitude, one.position.longitude, east_m, 0.0))
-    return one.model_copy(
+    """Return the example transmitter shifted in position, channel and time."""
+    original = example()
+    latitude, longitude = map(float, enu_to_wgs84(original.position.latitude, original.position.longitude, east_m, 0.0))
+    return original.model_copy(
         update={
             "position": Coordinates(latitude=latitude, longitude=longitude),
-            "band_hz": tuple(edge + 25e3 * channel for edge in one.band_hz),
-            "emissions": [part.model_copy(update={"start_s": part.start_s + start_s}) for part in one.emissions],
+            "band_hz": tuple(edge + 25e3 * channel for edge in original.band_hz),
+            "emissions": [part.model_copy(update={"start_s": part.start_s + start_s}) for part in original.emissions],
         }
     )
 
@@ -181,43 +197,49 @@ def heard(east_m, channel=0, start_s=0.0):
     ],
     ids=["returns", "other band", "other place", "neighbours", "moves", "speeds up", "at rest", "nearest wins"],
 )
-def test_names_follow_band_place_and_motion(recordings, names):
-    """By the start of each recording: metres east, channel and start of each transmitter."""
+def test_transmitters_are_recognised_by_band_position_and_motion(recordings, names):
+    """A transmitter keeps its name if its band matches and its movement is plausible.
+
+    `recordings` maps each recording's start time to its transmitters, given as (metres east, channel, start time).
+    """
     known = roster.Roster(f"t{n}" for n in count(1))
-    found = [known.recognised([heard(*one) for one in sent], start_s) for start_s, sent in recordings.items()]
-    assert " ".join(one.transmitter for of_one in found for one in of_one) == names
+    found = [known.recognised([heard(*station) for station in sent], start_s) for start_s, sent in recordings.items()]
+    assert " ".join(fix.transmitter for fixes in found for fix in fixes) == names
 
 
-def test_what_is_kept_stays_bounded(monkeypatch, tmp_path):
-    """Names, the page and the journal, while ever new transmitters come beside one that stays."""
+def test_monitor_state_stays_bounded_as_new_transmitters_appear(monkeypatch, tmp_path):
+    """The known names, the HTML report and the journal stop growing, and a persistent transmitter keeps its name."""
     for module, name in ((roster, "_MOST_KNOWN"), (document, "_LISTED"), (maps, "_KEPT")):
         monkeypatch.setattr(module, name, 4)
     known, page = roster.Roster(f"t{n}" for n in count(1)), document.Page(is_monitor=True)
     journal, sizes, point = Journal(None, remembered=4), [], Track().update(example())
     for group in range(400):
         found = known.recognised([heard(0), heard(0, group + 1)], 30.0 * group)
-        page.add([Found(one.transmitter, one, one.transmitter, track=point) for one in found])
+        page.add([Found(fix.transmitter, fix, fix.transmitter, track=point) for fix in found])
         journal.add(f"group-{group}", 0)
-        sizes += [len(page.fragment())] if group in {199, 399} else []
+        if group in {199, 399}:
+            sizes.append(len(page.fragment()))
     assert (len(known), found[0].transmitter, found[0].recordings) == (4, "t1", 400)
     assert sizes[1] == pytest.approx(sizes[0], rel=0.01)
     assert "<h1>4 transmitters from " in page.fragment()
     assert [journal.holds(f"group-{n}", 0) for n in (395, 396)] == [False, True]
 
 
-def test_a_watched_folder_forgets_files_that_are_gone(tmp_path):
-    """Old recordings are removed as new ones come."""
+def test_watched_folder_forgets_deleted_files(tmp_path):
+    """The watcher's state stays bounded when old recordings are deleted as new ones arrive."""
     folder = WatchedFolder(tmp_path, ReadOptions(), settled_s=0)
     for number in range(300):
         files = [tmp_path / f"{number}.wav", tmp_path / f"{number}.log"]
-        [one.touch() for one in files]
+        for file in files:
+            file.touch()
         folder.look()
-        [one.unlink() for one in files]
-    assert max(len(one) for one in vars(folder).values() if isinstance(one, dict | set)) <= 100
+        for file in files:
+            file.unlink()
+    assert max(len(value) for value in vars(folder).values() if isinstance(value, dict | set)) <= 100
 
 
-def test_falling_behind_is_said_when_it_doubles_and_when_it_ends(tmp_path, monkeypatch, caplog):
-    """Files of 30 s may wait for 72 s."""
+def test_processing_lag_is_logged_when_it_starts_doubles_and_ends(tmp_path, monkeypatch, caplog):
+    """The monitor warns once a 30 s recording has waited over 72 s, and again when the lag has doubled."""
     (file := tmp_path / "a.wav").touch()
     clock = SimpleNamespace(time=lambda: 0.0)
     monkeypatch.setattr(pace, "time", clock)
@@ -235,8 +257,8 @@ def test_falling_behind_is_said_when_it_doubles_and_when_it_ends(tmp_path, monke
 
 @pytest.mark.parametrize("turns", ["ababab", "aabbaabbab", "abcabcabc", "abcbacbabc"])
 @pytest.mark.parametrize("apart_m", [600, 1400])
-def test_fixed_stations_that_take_turns_get_a_name_each(turns, apart_m):
-    """Each is within a car's reach of the others, so at first they share one."""
+def test_alternating_stationary_transmitters_get_separate_names(turns, apart_m):
+    """Nearby stations that take turns look like one moving vehicle at first, but are eventually told apart."""
     known, names = roster.Roster(f"t{n}" for n in count(1)), []
     for minute, station in enumerate(3 * turns):
         (found,) = known.recognised([heard(apart_m * "abc".index(station))], 60.0 * minute)
@@ -246,15 +268,15 @@ def test_fixed_stations_that_take_turns_get_a_name_each(turns, apart_m):
 
 
 def test_a_car_that_drives_there_and_back_keeps_its_name():
-    """Even if it is heard at the very same places."""
+    """A vehicle keeps its name even if it is detected at exactly the same positions on the way back."""
     known = roster.Roster(f"t{n}" for n in count(1))
     found = [known.recognised([heard(1000 * (4 - abs(minute - 4)))], 60.0 * minute) for minute in range(11)]
     assert {car.transmitter for (car,) in found} == {"t1"}
 
 
 @pytest.mark.slow
-def test_stations_that_take_turns_never_get_a_speed(watch, tmp_path, monkeypatch):
-    """The track that they have shared begins again."""
+def test_alternating_stationary_transmitters_are_not_given_a_speed(watch, tmp_path, monkeypatch):
+    """When two stations turn out to have shared a track, the track is restarted."""
     monkeypatch.chdir(tmp_path)
     Path("receivers.csv").write_text(rooftops.TABLE)
     for minute in range(6):
@@ -271,8 +293,8 @@ def test_stations_that_take_turns_never_get_a_speed(watch, tmp_path, monkeypatch
     assert not any(track["course_known"] for track in tracks)
 
 
-def test_a_late_group_does_not_replace_a_newer_fix_on_the_page():
-    """A transmitter that only the late group holds is shown."""
+def test_late_recording_does_not_replace_a_newer_fix_in_the_report():
+    """A late recording adds new transmitters to the HTML report but does not overwrite newer fixes."""
     page = document.Page(is_monitor=True)
     for second, names in ((90, ["car"]), (30, ["car", "van"])):
         dated = {"capture_time": later(NOON, second)}

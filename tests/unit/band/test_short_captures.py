@@ -1,4 +1,4 @@
-"""A short capture has few rows from which to tell the noise floor."""
+"""Tests for short captures, which have few spectrogram rows from which to estimate the noise floor."""
 
 import numpy as np
 import pytest
@@ -9,8 +9,8 @@ from tests.support import rooftops
 
 
 @pytest.mark.parametrize("length", [1500, 3000, 4500, 9000, 18_000])
-def test_a_signal_keeps_its_bandwidth_in_a_short_capture(tmp_path, length):
-    """It is 30 kHz wide, and the receivers' filters lower the noise by 2 dB at the edges."""
+def test_bandwidth_is_measured_correctly_in_a_short_capture(tmp_path, length):
+    """A 30 kHz bandwidth is measured correctly even though the noise floor drops by 2 dB at the band edges."""
     (tmp_path / "rx.csv").write_text(rooftops.TABLE)
     response = 10 ** (-0.1 * (2 * np.fft.fftfreq(length)) ** 8)
     iq = [rooftops.samples(0, name, length=length, paths=[(0.3, 0)]) for name in rooftops.SITES_M]

@@ -1,4 +1,4 @@
-"""The worker's own parts between stand-ins: every job of the counted batches is located, answered and settled."""
+"""Tests for the benchmark that counts the worker's CPU instructions per job, using fake external services."""
 
 import subprocess
 import sys
@@ -10,16 +10,16 @@ from bench.workloads import WORKLOADS
 from heimdall.model.files import MODEL_NAME
 
 
-def test_what_is_counted_locates_every_job(tmp_path):
-    """It ends with an error where a job is held, unanswered or failed: that would be cheaper."""
+def test_instruction_benchmark_completes_every_job(tmp_path):
+    """The benchmark exits with code 0, which means that every job was located, answered and acknowledged."""
     (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["tiny"].model().read_bytes())
     command = [sys.executable, "-m", "bench.instructions_child", "tiny", "2", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
 
 
-def test_jobs_that_fail_are_not_counted(tmp_path):
-    """Bodies of another workload do not fit the model."""
+def test_instruction_benchmark_fails_if_jobs_fail(tmp_path):
+    """Jobs that do not match the model abort the benchmark, because failed jobs would understate the cost."""
     (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["network"].model().read_bytes())
     command = [sys.executable, "-m", "bench.instructions_child", "tiny", "1", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -28,8 +28,11 @@ def test_jobs_that_fail_are_not_counted(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_job_takes_no_more_instructions_than_were_recorded():
-    """A change that costs 5 % more is seen; `python -m bench.instructions --record` writes a meant one down."""
+def test_instructions_per_job_do_not_exceed_the_recorded_baseline():
+    """A job costs at most 5 % more instructions than the recorded baseline.
+
+    After an intended change, update the baseline with `python -m bench.instructions --record`.
+    """
     reason, limit = instructions.unavailable(), instructions.recorded("tiny")
     if reason is not None or limit is None:
         pytest.skip(reason or f"no figure is recorded for {instructions.environment()}")

@@ -1,4 +1,4 @@
-"""Processor time of processes, and the steady part of a drain."""
+"""Tests for measuring CPU time and steady-state throughput."""
 
 import os
 import subprocess
@@ -16,8 +16,8 @@ BUSY = (
 )
 
 
-def test_processor_time_of_another_process() -> None:
-    """A child's time is measured from outside while it lives, and is 0 once it has ended."""
+def test_cpu_time_of_a_child_process_is_measured() -> None:
+    """A child's CPU time can be read while it runs, and reads as 0 after it has exited."""
     with subprocess.Popen([sys.executable, "-c", BUSY], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         meter = Meter([child.pid])
         assert child.stdout is not None
@@ -30,8 +30,8 @@ def test_processor_time_of_another_process() -> None:
     assert meter.read() == used
 
 
-def test_a_tree_holds_the_children() -> None:
-    """Child processes of a subject are included."""
+def test_process_tree_includes_child_processes() -> None:
+    """The process tree contains a process and its child, and is empty after both have exited."""
     child = "import sys; print(1, flush=True); sys.stdin.read()"
     script = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])"
     with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
@@ -42,7 +42,7 @@ def test_a_tree_holds_the_children() -> None:
     assert tree([parent.pid]) == []
 
 
-def test_only_who_talks_to_the_port_is_paused() -> None:
+def test_process_not_connected_to_the_port_is_not_paused() -> None:
     """A process without a connection to the port is not paused."""
     with subprocess.Popen([sys.executable, "-c", BUSY], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         with paused([child.pid], 1):
@@ -51,8 +51,8 @@ def test_only_who_talks_to_the_port_is_paused() -> None:
         child.communicate()
 
 
-def test_confinement_ends_with_its_block() -> None:
-    """Afterwards the process has all cores again."""
+def test_cpu_affinity_is_restored_after_the_with_block() -> None:
+    """A process pinned to one core can use all cores again when the `confined` block ends."""
     cores = os.sched_getaffinity(0)
     with subprocess.Popen([sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE) as child:
         with confined([child.pid], [max(cores)]):
@@ -60,8 +60,8 @@ def test_confinement_ends_with_its_block() -> None:
         assert os.sched_getaffinity(child.pid) == cores
 
 
-def test_rest_is_when_the_work_is_done() -> None:
-    """A busy process is waited for, up to the time limit; without processes there is no wait."""
+def test_await_rest_waits_until_processes_are_idle_or_the_timeout_expires() -> None:
+    """`await_rest` waits for a busy process up to the timeout, and returns at once if given no processes."""
     begun = "print(1, flush=True)\n"
     with subprocess.Popen([sys.executable, "-c", begun + BUSY], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
@@ -78,20 +78,20 @@ def test_rest_is_when_the_work_is_done() -> None:
     await_rest([], 30.0)
 
 
-def test_the_steady_middle_counts() -> None:
-    """Between 15 % and 95 % of 100 replies at 10 per second: 10 jobs/s, and the processor time of this span."""
+def test_throughput_and_cpu_time_are_measured_over_the_steady_state() -> None:
+    """Throughput and CPU time per job are computed between the 15 % and 95 % marks of the replies."""
     answers = Drained(at=[0.1 * n for n in range(100)])
     seconds = np.arange(0.0, 10.0, 0.02)
     samples = np.column_stack([seconds, 0.5 * seconds, 0.2 * seconds, 0.1 * seconds])
-    one = _steady(answers, samples, 15, 94)
-    assert one.jobs == 79
-    assert one.jobs_per_s == pytest.approx(10.0)
-    assert one.cpu_us == pytest.approx(50_000.0)
-    assert one.broker_cpu_us == pytest.approx(20_000.0)
-    assert one.store_cpu_us == pytest.approx(10_000.0)
+    steady = _steady(answers, samples, 15, 94)
+    assert steady.jobs == 79
+    assert steady.jobs_per_s == pytest.approx(10.0)
+    assert steady.cpu_us == pytest.approx(50_000.0)
+    assert steady.broker_cpu_us == pytest.approx(20_000.0)
+    assert steady.store_cpu_us == pytest.approx(10_000.0)
 
 
-def test_a_slow_start_does_not_count() -> None:
+def test_start_up_time_does_not_affect_the_measurement() -> None:
     """The time before the first reply has no effect."""
     seconds = np.arange(0.0, 40.0, 0.02)
     samples = np.column_stack([seconds] * 4)

@@ -1,4 +1,4 @@
-"""The interface of every peer, and the encoding of jobs and replies between bridge and servers."""
+"""Tests for the peers (the frameworks benchmarked against Heimdall) and how they encode jobs and replies."""
 
 import pickle
 import re
@@ -32,7 +32,7 @@ PROMISED = {
 
 @pytest.fixture
 def settings(tmp_path: Path) -> RunSettings:
-    """Settings of a run."""
+    """Return the settings of a benchmark run."""
     return RunSettings(
         amqp_url="amqp://broker/",
         redis_url="redis://store/0",
@@ -47,35 +47,37 @@ def settings(tmp_path: Path) -> RunSettings:
 
 @pytest.fixture(params=PEERS, ids=lambda peer: peer.name)
 def peer(request: pytest.FixtureRequest) -> Peer:
-    """Each of the peers."""
+    """Run the test once for each peer framework."""
     return request.param
 
 
-def test_every_peer_is_there_once() -> None:
-    """The registry has every peer of the comparison once, with its kind."""
+def test_every_peer_is_registered_exactly_once() -> None:
+    """The registry lists each benchmarked framework once, as either a queue or a serving framework."""
     assert {kind: {peer.name for peer in PEERS if peer.kind == kind} for kind in PROMISED} == PROMISED
     assert len(BY_NAME) == len(PEERS)
 
 
-def test_requirements_are_pinned_and_name_no_host(peer: Peer) -> None:
+def test_requirements_are_pinned_and_contain_no_urls(peer: Peer) -> None:
     """A peer's requirements include the common ones, and pin every version without a URL."""
     first, *own = (peer.directory / "requirements.txt").read_text().splitlines()
     assert first == "-r ../recipe.txt"
     assert all(re.fullmatch(r"[a-z-]+(\[[a-z]+\])?(==[\d.]+)", line) for line in own)
 
 
-def test_programs_exist(peer: Peer) -> None:
-    """A peer's directory has a program and its requirements."""
+def test_every_peer_directory_contains_a_python_program(peer: Peer) -> None:
+    """Each peer's directory contains at least one Python file."""
     assert list(peer.directory.glob("*.py"))
 
 
-def test_settings_say_why(peer: Peer) -> None:
-    """The report describes the settings of every peer."""
+def test_every_peer_setting_has_a_justification(peer: Peer) -> None:
+    """Each peer lists its settings, with a reason for each, for the benchmark report."""
     assert peer.settings
     assert all(name and len(reason) > 1 for name, reason in peer.settings.items())
 
 
-def test_processes_are_told_what_the_run_is(peer: Peer, settings: RunSettings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_processes_receive_the_run_settings_in_their_environment(
+    peer: Peer, settings: RunSettings, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Every process of a peer gets the settings of the run in its environment."""
     for variables in _environments(peer, settings):
         with monkeypatch.context() as patch:
@@ -88,8 +90,8 @@ def test_processes_are_told_what_the_run_is(peer: Peer, settings: RunSettings, m
 
 
 @pytest.mark.parametrize("peer", SERVING, ids=lambda peer: peer.name)
-def test_a_serving_peer_is_a_server_and_the_bridge(peer: Peer, settings: RunSettings) -> None:
-    """A serving peer is a server on a loopback port, and the bridge that speaks its protocol."""
+def test_serving_peer_starts_a_server_and_a_bridge_process(peer: Peer, settings: RunSettings) -> None:
+    """A serving framework runs as a server on a loopback port, plus a bridge process that speaks its protocol."""
     server, bridge = peer.commands(settings)
     assert bridge.argv[1:] == ("-m", "bench.peers.bridge")
     assert DIALECTS[bridge.env["DIALECT"]] is DIALECTS[peer.name]
@@ -97,33 +99,33 @@ def test_a_serving_peer_is_a_server_and_the_bridge(peer: Peer, settings: RunSett
     assert server.argv[3] == bridge.env["SERVER_URL"] + bridge.env["HEALTH_PATH"]
 
 
-def test_servers_keep_their_ports_and_share_none(settings: RunSettings) -> None:
+def test_each_server_has_a_stable_and_unique_port(settings: RunSettings) -> None:
     """A restarted server keeps its port, which no other server uses."""
     ports = [[peer.commands(settings)[0].env["PORT"] for peer in SERVING] for _ in range(2)]
     assert ports[0] == ports[1]
     assert len(set(ports[0])) == len(SERVING)
 
 
-def test_jobs_are_published_as_they_are(peer: Peer) -> None:
+def test_job_encoding_preserves_id_metadata_and_body(peer: Peer) -> None:
     """Every peer gets a job with the same id, metadata and bytes, whatever the protocol."""
     wire = peer.encode(JOB)
     assert wire.properties["message_id"] == JOB.job_id
     assert _carried(peer, wire.body, wire.headers) == (JOB.sigmf, JOB.body)
 
 
-def test_frames_carry_jobs_whole() -> None:
+def test_packed_job_round_trips() -> None:
     """Decoding a frame gives the same job, with its metadata as bytes."""
     assert unpack_job(pack_job(JOB)) == JOB._replace(sigmf=JOB.sigmf.encode())
     assert unpack_job(pack_job(JOB._replace(body=b""))).body == b""
 
 
-def test_lines_carry_answers_whole() -> None:
-    """Decoding the two lines gives the same reply."""
+def test_packed_reply_round_trips() -> None:
+    """Packing a reply and unpacking it again gives the same reply."""
     assert unpack_answer(pack_answer(ANSWER)) == ANSWER
 
 
-def test_triton_is_asked_in_its_binary_form() -> None:
-    """The header has the length of the JSON and of each tensor; the rest is the unchanged dataset."""
+def test_triton_request_uses_the_binary_tensor_format() -> None:
+    """A Triton request declares the lengths of its JSON and tensors, and ends with the unchanged samples."""
     request = DIALECTS["pytriton"].ask(JOB)
     split = int(request.headers[BINARY_HEADER])
     head, body = orjson.loads(request.body[:split])["inputs"]
@@ -142,13 +144,13 @@ def test_triton_is_asked_in_its_binary_form() -> None:
         ("pytriton", b"{}" + b"\0\0\0\0" + pack_answer(ANSWER), {BINARY_HEADER: "2"}),
     ],
 )
-def test_answers_are_read_from_every_form(name: str, body: bytes, headers: Mapping[str, str]) -> None:
+def test_replies_are_decoded_from_every_server_format(name: str, body: bytes, headers: Mapping[str, str]) -> None:
     """The responses of all servers are decoded to the same reply."""
     assert DIALECTS[name].read(body, headers) == ANSWER
 
 
 def test_constraints_come_from_the_lock_file() -> None:
-    """Numerical libraries have the project's versions in every peer's environment; a peer's own packages are free."""
+    """Shared libraries are pinned to the versions in the project's lock file, and other packages are not."""
     lock = (
         "numpy==2.4.6 ; python_full_version < '3.12' \\\n    --hash=sha256:00\n"
         "numpy==2.5.1 ; python_full_version >= '3.12' \\\n    --hash=sha256:01\n"
@@ -162,13 +164,13 @@ def test_constraints_come_from_the_lock_file() -> None:
     ]
 
 
-def test_the_lock_file_pins_what_computes() -> None:
+def test_lock_file_pins_the_numerical_libraries() -> None:
     """Worker and peers compute features and models with the same library versions."""
     pinned = {line.partition("==")[0] for line in constrained("numpy\nscipy\nonnxruntime\norjson\n", LOCK.read_text())}
     assert {"numpy", "scipy", "onnxruntime", "orjson"} <= pinned
 
 
-def test_reasons_name_no_address() -> None:
+def test_urls_are_removed_from_installer_errors() -> None:
     """URLs are removed from the installer's message."""
     assert without_addresses("one\n\nCould not fetch https://mirror.invalid/simple/x: no\n") == (
         "one Could not fetch (address) no"
@@ -176,7 +178,7 @@ def test_reasons_name_no_address() -> None:
 
 
 @pytest.mark.slow
-def test_what_cannot_be_installed_says_so(tmp_path: Path) -> None:
+def test_failed_installation_raises_peer_unavailable(tmp_path: Path) -> None:
     """Requirements that cannot be met make the peer unavailable, with the installer's reason."""
     requirements = tmp_path / "requirements.txt"
     requirements.write_text(f"-r {tmp_path / 'absent.txt'}\n")

@@ -1,4 +1,4 @@
-"""The computation shared by the plain script and the peers."""
+"""Tests for the localisation code shared by the baseline script and the benchmarked frameworks."""
 
 from pathlib import Path
 
@@ -17,25 +17,25 @@ from heimdall.wire.result import LocalizationResult, Timings
 
 
 def jobs_of(workload: Workload, count: int) -> list[RawJob]:
-    """Generate some jobs."""
+    """Generate `count` jobs for a workload."""
     sigmf = workload.sigmf()
     return [RawJob(f"job-{n}", sigmf, body) for n, body in enumerate(workload.make_bodies(count))]
 
 
 @pytest.fixture(params=["tiny", "network", "timing", "builtin"])
 def workload(request: pytest.FixtureRequest) -> Workload:
-    """Workloads with one receiver, with seven in slots, and with times of arrival."""
+    """Run the test for each workload: single receiver, seven receivers, and the time-of-arrival models."""
     return WORKLOADS[request.param]
 
 
 @pytest.fixture
 def recipe(workload: Workload, tmp_path: Path) -> Recipe:
-    """Load the script with the workload's model."""
+    """Return a `Recipe` loaded with the workload's model."""
     return Recipe(workload.file or build(workload.plan, tmp_path, jobs_of(workload, 1)[0]))
 
 
-def test_an_answer_is_a_result_of_the_wire(workload: Workload, recipe: Recipe) -> None:
-    """It has all fields of a result except the input digest, which only the worker provides."""
+def test_reply_conforms_to_the_result_schema(workload: Workload, recipe: Recipe) -> None:
+    """A reply has all result fields except the input digest and the timings, which the test fills in."""
     for job, answer in zip(jobs_of(workload, 3), recipe.locate(jobs_of(workload, 3)), strict=True):
         document = orjson.loads(answer.result)
         document |= {"input_digest": "blake3:" + 64 * "0"}
@@ -47,21 +47,21 @@ def test_an_answer_is_a_result_of_the_wire(workload: Workload, recipe: Recipe) -
         ]
 
 
-def test_moved_receivers_are_admitted(workload: Workload, recipe: Recipe) -> None:
+def test_moved_receivers_stay_within_the_model_tolerance(workload: Workload, recipe: Recipe) -> None:
     """However long a run is, its receivers stay within the model's tolerance."""
     admission, body = Admission(recipe.contract), bytes(workload.body_bytes)
     for number in range(0, 200_000, 7_992):
         admission.check(read_sigmf(workload.sigmf(number), body))
 
 
-def test_the_event_holds_the_result(workload: Workload, recipe: Recipe) -> None:
-    """The event contains the same bytes."""
+def test_completion_event_contains_the_result(workload: Workload, recipe: Recipe) -> None:
+    """The completion event embeds the serialised result byte for byte."""
     answer = recipe.locate(jobs_of(workload, 1))[0]
     assert answer.result in answer.event
     assert orjson.loads(answer.event)["event"] == "localization.complete"
 
 
-def test_a_batch_answers_as_each_job_alone(workload: Workload, recipe: Recipe) -> None:
+def test_batched_and_single_jobs_give_the_same_positions(workload: Workload, recipe: Recipe) -> None:
     """Positions do not depend on the batch, and differ between jobs."""
     jobs = jobs_of(workload, 4)
     together = [orjson.loads(answer.result)["position"] for answer in recipe.locate(jobs)]
@@ -72,8 +72,8 @@ def test_a_batch_answers_as_each_job_alone(workload: Workload, recipe: Recipe) -
 
 
 @pytest.mark.parametrize("workload", [WORKLOADS["tiny"], WORKLOADS["network"]])
-def test_the_tensors_are_the_workers(workload: Workload, tmp_path: Path) -> None:
-    """Otherwise peers would be measured with different work."""
+def test_input_tensors_match_those_computed_by_the_worker(workload: Workload, tmp_path: Path) -> None:
+    """The benchmarked frameworks compute the same features as the worker, so the comparison is fair."""
     [job] = jobs_of(workload, 1)
     path = build(workload.plan, tmp_path, job)
     session = OnnxSession(path, SessionOptions())
@@ -83,8 +83,8 @@ def test_the_tensors_are_the_workers(workload: Workload, tmp_path: Path) -> None
         np.testing.assert_allclose(tensor, fed[name], rtol=1e-6, atol=1e-6)
 
 
-def test_the_heavy_model_is_heavy() -> None:
-    """Its weights exceed 50 MB, ResNet-18 has 11.2 million, and the others are under one MB."""
+def test_benchmark_models_have_the_expected_sizes() -> None:
+    """The heavy model exceeds 50 MB, ResNet-18 has 11.2 million weights, and all other models are under 1 MB."""
     sizes = {name: graph(known.plan).ByteSize() for name, known in WORKLOADS.items() if not known.file}
     assert sizes.pop("resnet") == pytest.approx(4 * 11.2e6, rel=0.01)
     assert sizes.pop("heavy") > 50e6

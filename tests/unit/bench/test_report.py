@@ -1,20 +1,20 @@
-"""Paired ratios, their intervals, and the tables."""
+"""Tests for the benchmark report's paired ratios, confidence intervals and tables."""
 
 import numpy as np
 
 from bench.report import commit_table, estimate, load_table, table
 
 
-def test_pairs_cancel_what_the_machine_does_to_both():
-    """The machine's speed varies threefold between rounds; the subjects differ by a fifth."""
+def test_paired_ratios_cancel_variations_in_machine_speed():
+    """A 20 % difference is measured accurately even if the machine's speed varies threefold between rounds."""
     random = np.random.default_rng(1)
     machine = random.uniform(1, 3, 10)
     found = estimate(1.2 * machine * random.normal(1, 0.02, 10), machine)
     assert 1.15 < found.low < found.value < found.high < 1.25
 
 
-def test_the_worker_is_compared_with_each_peer_and_the_other_commit():
-    """The other commit is no peer."""
+def test_tables_compare_the_worker_with_each_peer_and_a_baseline_commit():
+    """A baseline commit gets its own table and is not listed among the peer frameworks."""
 
     def figures(jobs_per_s, cpu_us):
         return {"jobs_per_s": [jobs_per_s] * 3, "cpu_us": [cpu_us] * 3, "broker_cpu_us": [100] * 3}
@@ -25,8 +25,8 @@ def test_the_worker_is_compared_with_each_peer_and_the_other_commit():
     assert "| timing | 420 | 2,000 | 100 | 2.10 (2.10 to 2.10) | 1.05 (1.05 to 1.05) |" in table({"timing": turns})
 
 
-def test_a_peer_that_is_ahead_is_shown():
-    """Under load, the worker's latency stands beside each peer's."""
+def test_latency_table_shows_a_peer_that_is_faster_than_the_worker():
+    """The load table gives the worker's p95 latency and its ratio to the latency of each peer framework."""
     turns = {"heimdall": {"p95_ms": [120] * 3}, "a": {"p95_ms": [100] * 3}, "at-x": {}}
     assert load_table({"timing": turns}).splitlines()[2:] == [
         "| p95 at 70 % load, ms | 120 (120 to 120) |",

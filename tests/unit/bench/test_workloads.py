@@ -1,4 +1,4 @@
-"""Jobs of the workloads, and their schedule."""
+"""Tests for the jobs that the benchmark workloads generate and the schedule on which they are sent."""
 
 import hashlib
 
@@ -12,8 +12,8 @@ from heimdall.jobs.recording import decode_capture
 
 
 @pytest.mark.parametrize("name", [name for name in WORKLOADS if name != "arrivals"])
-def test_jobs_are_what_the_workload_says(name: str) -> None:
-    """The worker reads the stated number of receivers and samples, none of them clipped."""
+def test_generated_jobs_match_the_workload_specification(name: str) -> None:
+    """A generated job decodes to the specified number of receivers and samples, without clipping."""
     workload = WORKLOADS[name]
     body = workload.marked(workload.make_bodies(1)[0], 7)
     assert len(body) == workload.body_bytes
@@ -25,7 +25,7 @@ def test_jobs_are_what_the_workload_says(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["tiny", "network", "arrivals"])
 def test_no_two_jobs_share_a_body(name: str) -> None:
-    """A mark makes the bodies of a million jobs unique, even from the same recording."""
+    """Embedding the job number makes each body unique, even when all bodies come from one recording."""
     workload = WORKLOADS[name]
     body = workload.make_bodies(1)[0]
     numbers = [*range(100), 8_191, 8_192, 8_193, 999_999]
@@ -33,8 +33,8 @@ def test_no_two_jobs_share_a_body(name: str) -> None:
     assert len(digests) == len(numbers)
 
 
-def test_jobs_have_their_own_time_and_some_their_own_place() -> None:
-    """Each job is captured at another time. In every eighth, the first receiver has moved, the others never do."""
+def test_capture_times_are_unique_and_every_eighth_job_moves_a_receiver() -> None:
+    """Each job has a different capture time, and the first receiver is displaced in every eighth job."""
     workload = WORKLOADS["network"]
     read = [read_sigmf(workload.sigmf(number), bytes(workload.body_bytes)) for number in range(33)]
     assert len({recording.capture_time for recording in read}) == len(read)

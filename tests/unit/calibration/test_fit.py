@@ -16,7 +16,7 @@ NAMES = "ABCDE"
 
 
 def references(offsets_ns, drifts_ppm, times_s, *, noise_ns=0.0, names=NAMES):
-    """References that all the receivers hear."""
+    """Simulate reference transmissions that every receiver detects."""
     random = np.random.default_rng(1)
     found = []
     for time_s in times_s:
@@ -27,7 +27,7 @@ def references(offsets_ns, drifts_ppm, times_s, *, noise_ns=0.0, names=NAMES):
 
 
 def corrected_ns(fitted, reference):
-    """How far apart the receivers still are on one reference."""
+    """Return the spread of the receivers' timing errors on one reference after correction, in nanoseconds."""
     left = [
         sent - fitted[name].clock.error_ns(reference.time_ns + round(sent)) for name, sent in reference.sent_ns.items()
     ]
@@ -35,58 +35,58 @@ def corrected_ns(fitted, reference):
 
 
 @pytest.mark.parametrize("scale_ns", [2e6, 1e13])
-def test_free_clocks_are_interpolated(scale_ns):
-    """Whether they are milliseconds off, or counters that began hours apart."""
+def test_free_running_clocks_are_interpolated_between_references(scale_ns):
+    """Interpolation is accurate to 1 ns whether the clocks differ by milliseconds or by hours."""
     clocks = (np.array([0.3, -1, 0.7, 0.1, -0.4]) * scale_ns, [1.3, -40, 0.2, 25, 0])
     fitted = fit_clocks(references(*clocks, [0, 10]))
-    assert all(one.free_running for one in fitted.values())
+    assert all(fit.free_running for fit in fitted.values())
     assert fitted["B"].clock.drift_ppm - fitted["E"].clock.drift_ppm == pytest.approx(-40, abs=1e-3)
     assert corrected_ns(fitted, references(*clocks, [4])[0]) < 1
 
 
 @pytest.mark.parametrize("offsets_ns", [(0, 800, -1200, 400, 2000), (0, 30, -20, 4000, 10)])
-def test_one_reference_gives_the_delays_of_cables(offsets_ns):
-    """A long one is neither an outlier nor a misplaced receiver."""
+def test_single_reference_calibrates_cable_delays(offsets_ns):
+    """A long cable delay is not mistaken for an outlier or a wrong receiver position."""
     (only,) = references(offsets_ns, [0] * 5, [0])
     assert corrected_ns(fit_clocks([only]), only) < 60
 
 
-def test_clocks_that_start_together_and_drift_are_not_taken_for_gnss():
-    """They are never more than 2 µs from the middle one."""
+def test_clocks_that_start_in_sync_but_drift_are_classified_as_free_running():
+    """Drifting clocks are recognised as free-running even if they stay within 2 µs of the median clock."""
     clocks = ([0] * 5, [0.5, -0.5, 0.4, 0, -0.4])
     fitted = fit_clocks(references(*clocks, [0, 4], noise_ns=5))
-    assert all(one.free_running for one in fitted.values())
+    assert all(fit.free_running for fit in fitted.values())
     assert corrected_ns(fitted, references(*clocks, [3])[0]) < 30
 
 
 def test_gnss_clocks_get_an_offset_and_an_outlier_is_ignored():
-    """No drift is fitted to their noise, and one free-running receiver among them is tied to true time."""
+    """GNSS clocks get no drift term, and they anchor a free-running receiver among them to true time."""
     clocks = ([150, -200, 50, 0, 3e6], [0, 0, 0, 0, 2])
     found = references(*clocks, range(0, 400, 10), noise_ns=30)
     found[7].sent_ns["A"] += 50_000
     fitted = fit_clocks(found)
-    assert [one.free_running for one in fitted.values()] == [False] * 4 + [True]
-    assert [one.clock.drift_ppm for one in fitted.values()] == pytest.approx([0, 0, 0, 0, 2], abs=1e-3)
+    assert [fit.free_running for fit in fitted.values()] == [False] * 4 + [True]
+    assert [fit.clock.drift_ppm for fit in fitted.values()] == pytest.approx([0, 0, 0, 0, 2], abs=1e-3)
     assert [fitted[name].clock.offset_ns for name in "ABCD"] == pytest.approx(clocks[0][:4], abs=20)
     assert fitted["A"].residual_ns == pytest.approx(27, abs=12)
     assert (fitted["A"].clock.until_ns - NOON_NS) / 1e9 == pytest.approx(390 + 3600, abs=0.1)
     assert (fitted["E"].clock.until_ns - NOON_NS) / 1e9 == pytest.approx(390 + 30, abs=0.1)
 
 
-def test_an_implausible_drift_is_refused():
-    """A millisecond of lost samples between two references looks like 1,000 ppm."""
+def test_implausible_drift_is_rejected():
+    """Losing 1 ms of samples between references 1 s apart looks like a drift of 1,000 ppm, which is rejected."""
     found = references([1e6, -1e6, 5e5, 0, 2e6], np.zeros(5), [0, 1])
     found[1].sent_ns["C"] -= 1e6
     with pytest.raises(CaptureError, match=r"implausible drift, in ppm: C -1000; .* Lost samples"):
         fit_clocks(found)
 
 
-def test_what_the_references_do_not_determine_gets_no_clock():
-    """Receivers that share no reference with the others, and a drift from one moment."""
+def test_receivers_with_insufficient_references_are_not_calibrated():
+    """A receiver is not calibrated if no reference links it to the main group, or if its drift cannot be fitted."""
     found = references([1e6, -1e6, 0], [0, 0, 0], [0, 5], names="ABC")
     found += references([4e6, 2e6], [0, 0], [0, 5], names="DE") + references([1e6, 7e6], [0, 0], [3], names="AF")
     fitted = fit_clocks(found)
-    assert [name for name, one in fitted.items() if one.clock] == ["A", "B", "C"]
+    assert [name for name, fit in fitted.items() if fit.clock] == ["A", "B", "C"]
     assert "links it to the others" in fitted["D"].note
     assert "two times" in fitted["F"].note
     with pytest.raises(CaptureError, match="two times"):
@@ -94,12 +94,15 @@ def test_what_the_references_do_not_determine_gets_no_clock():
 
 
 def arrival(name, latitude, stamp_ns, **more):
-    """A receiver on the meridian of Greenwich."""
+    """Return an arrival at a receiver on the prime meridian."""
     return Arrival(id=name, geolocation=Point(coordinates=(0, latitude, 0)), arrival_ns=stamp_ns, **more)
 
 
-def test_a_reference_is_what_is_left_after_the_flight_and_the_stated_error():
-    """Unix time keeps its last digit. 3 km straight up take 10,006.9 ns in vacuum, and some 3 ns more in air."""
+def test_reference_subtracts_time_of_flight_and_known_clock_error():
+    """Transmit times are recovered from Unix timestamps without losing nanosecond precision.
+
+    A vertical path of 3 km takes 10,006.9 ns in vacuum, and about 3 ns more in air.
+    """
     heard = [arrival("A", 0, NOON_NS + 10_008), arrival("B", 0, NOON_NS + 10_047, time_error_ns=30)]
     found = from_arrivals(heard, Point(coordinates=(0, 0, 3000)))
     sent_ns = np.array([found.time_ns - NOON_NS + sent for sent in found.sent_ns.values()])
@@ -109,18 +112,18 @@ def test_a_reference_is_what_is_left_after_the_flight_and_the_stated_error():
 CLOCK = Clock(offset_ns=2e6, drift_ppm=1.5, epoch_ns=NOON_NS, from_ns=NOON_NS, until_ns=NOON_NS + 30 * 10**9)
 
 
-def test_a_job_is_corrected_only_while_the_calibration_holds():
-    """The correction adds to a stated error, and leaves other receivers alone."""
+def test_job_is_corrected_only_within_the_calibration_validity_period():
+    """The correction is added to any existing `time_error_ns`, and uncalibrated receivers are unchanged."""
     stamp_ns = NOON_NS + 10 * 10**9 + 2_015_000
     job = Arrivals(receivers=[arrival("A", 0, stamp_ns, time_error_ns=5), arrival("B", 1, stamp_ns)])
-    errors_ns = [one.time_error_ns for one in Calibration({"A": CLOCK}).correct(job).receivers]
+    errors_ns = [rx.time_error_ns for rx in Calibration({"A": CLOCK}).correct(job).receivers]
     assert errors_ns == [pytest.approx(2_015_005, abs=0.01), None]
     with pytest.raises(CaptureError, match=r"calibration of A holds from 2026-03-04T12:00:00 to .* 70\.0 s outside"):
         Calibration({"A": CLOCK}).correct(Arrivals(receivers=[arrival("A", 0, NOON_NS + 100 * 10**9)]))
 
 
-def test_a_weak_recording_keeps_its_precision():
-    """In 16 bits it would be all zeros."""
+def test_correcting_a_weak_recording_preserves_its_precision():
+    """Correction preserves a signal so weak that 16-bit samples would round it to zero."""
     samples, places = np.full(4000, 1e-6, "<f8").tobytes(), [receiver("A", latitude=0, longitude=0)]
     capture = Capture(
         samples=samples,
@@ -134,13 +137,13 @@ def test_a_weak_recording_keeps_its_precision():
     np.testing.assert_allclose(np.abs(decode(corrected.body(), corrected.datatype, 1)), 2**0.5 * 1e-6, rtol=1e-3)
 
 
-def test_the_table_is_read_back_and_names_stay_text(tmp_path):
-    """A spreadsheet would run a cell that begins with `=`."""
+def test_clock_table_round_trips_and_escapes_spreadsheet_formulas(tmp_path):
+    """A receiver name that starts with `=` is escaped, so that spreadsheets do not evaluate it."""
     receivers = [receiver("=1+1", latitude=45, longitude=7, altitude_m=9), receiver("a, b", latitude=44, longitude=8)]
     text = receivers_table(receivers, {"=1+1": CLOCK})
     assert text.splitlines()[1].startswith(" =1+1,")
     (tmp_path / "table.csv").write_text(text)
-    assert [one.model_dump() for one in read_receivers(tmp_path / "table.csv")] == [r.model_dump() for r in receivers]
+    assert [rx.model_dump() for rx in read_receivers(tmp_path / "table.csv")] == [r.model_dump() for r in receivers]
     assert Calibration.read(tmp_path / "table.csv").clocks == {"=1+1": CLOCK}
     (tmp_path / "table.csv").write_text(text.replace("2026-03-04T12:00:30.000000000Z", "04.03.2026"))
     with pytest.raises(CaptureError, match="line 2: clock_until"):
@@ -148,8 +151,8 @@ def test_the_table_is_read_back_and_names_stay_text(tmp_path):
 
 
 @pytest.mark.parametrize(("places", "lasting_ns"), [(1, 100), (25, 20)])
-def test_the_stated_sigma_falls_with_the_references_places_and_not_with_their_repeats(places, lasting_ns):
-    """Their timestamps scatter by only 5 ns, so the stated 100 ns are errors that stay."""
+def test_clock_sigma_shrinks_with_more_reference_positions_but_not_with_repeats(places, lasting_ns):
+    """If timestamps scatter by 5 ns, a specified sigma of 100 ns is treated as a fixed bias per position."""
     heard = references([0] * 5, [0] * 5, range(200), noise_ns=5)
     placed = [replace(found, place=Point(coordinates=(7, 45 + n % places / 100))) for n, found in enumerate(heard)]
     _, sigma_ns = fit_clocks(placed, sigma_ns=100, gnss=NAMES)["A"].clock.at(NOON_NS)
@@ -157,8 +160,8 @@ def test_the_stated_sigma_falls_with_the_references_places_and_not_with_their_re
 
 
 @pytest.mark.parametrize(("scale_ns", "times_s"), [(3e4, [0]), (3e4, [0, 70, 140]), (4e6, [0, 70, 140])])
-def test_clocks_on_gnss_may_have_long_constant_delays(scale_ns, times_s):
-    """They are known as well ten minutes later."""
+def test_gnss_clocks_may_have_long_constant_delays(scale_ns, times_s):
+    """Long constant delays of GNSS clocks are still corrected accurately ten minutes after the references."""
     clocks = np.array([0, 0.4, 1, 0.7, 0.2]) * scale_ns, [0] * 5
     fitted = fit_clocks(references(*clocks, times_s, noise_ns=10), gnss=NAMES, long_delays=True)
     (later,) = references(*clocks, [740])
@@ -166,8 +169,8 @@ def test_clocks_on_gnss_may_have_long_constant_delays(scale_ns, times_s):
     assert max(found.clock.at(later.time_ns)[1] for found in fitted.values()) < 150
 
 
-def test_a_clock_that_drifts_or_may_drift_is_not_trusted_as_delayed():
-    """One reference cannot tell milliseconds of delay from a free clock."""
+def test_possibly_drifting_clock_is_not_treated_as_a_constant_delay():
+    """A clock counts as free-running if it drifts, or if it is milliseconds off and has only one reference."""
     for clocks, times_s in ((([0, 0, 0, 0, 3e4], [0, 0, 0, 0, 0.1]), [0, 70]), (([0, 0, 0, 0, 4e6], [0] * 5), [0])):
         fitted = fit_clocks(references(*clocks, times_s), gnss=NAMES, long_delays=True)
         assert [name for name, found in fitted.items() if found.free_running] == ["E"]

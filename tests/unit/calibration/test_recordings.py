@@ -1,4 +1,4 @@
-"""Calibration by recordings of "reference, target, reference", from the simulator to the fix."""
+"""End-to-end calibration tests on simulated recordings of a reference, the target, and the reference again."""
 
 import json
 import re
@@ -20,26 +20,26 @@ PARTS = "--part 0:0.1 --part 1:1.1"
 
 @pytest.fixture(scope="module")
 def parts():
-    """One scene with clocks that are milliseconds and 1 ppm off."""
+    """Simulate a scene whose clocks have offsets of milliseconds and drifts of about 1 ppm."""
     return clocks.three_parts(TARGET, clocks.free_clocks(np.random.default_rng(5)), 5)
 
 
 @pytest.fixture
 def heimdall(tmp_path, monkeypatch, parts):
-    """Run a command in a folder with that scene's stream."""
+    """Return a function that runs a command in a folder containing the simulated recording."""
     monkeypatch.chdir(tmp_path)
     clocks.write_stream(tmp_path / "stream", parts)
     return lambda line: CliRunner().invoke(app, line.split(), env={"COLUMNS": "300"})
 
 
-def test_the_table_of_calibrate_gives_locate_a_fix(heimdall, tmp_path):
-    """Stamps that are 2 ms off are 600 km of path."""
+def test_table_written_by_calibrate_lets_locate_find_the_target(heimdall, tmp_path):
+    """Calibration gives a fix within 150 m despite clock offsets of 2 ms, equivalent to 600 km of path."""
     ran = heimdall(f"calibrate {AT} {PARTS} --out clocks.csv --json stream.sigmf-meta")
     assert ran.exit_code == 0, ran.output
     assert "lost samples" not in ran.stderr
     report = [json.loads(line) for line in ran.stdout.splitlines()]
     drifts = 1e6 * clocks.free_clocks(np.random.default_rng(5)).drift
-    assert [one["drift_ppm"] for one in report] == pytest.approx(drifts - drifts.mean(), abs=0.03)
+    assert [row["drift_ppm"] for row in report] == pytest.approx(drifts - drifts.mean(), abs=0.03)
     ran = heimdall("locate --local --json --receivers clocks.csv --start 0.5 --duration 0.1 stream.sigmf-meta")
     assert ran.exit_code == 0, ran.output
     assert Geodesic.WGS84.Inverse(*json.loads(ran.stdout)["position"].values(), *TARGET)["s12"] < 150
@@ -49,14 +49,17 @@ def test_the_table_of_calibrate_gives_locate_a_fix(heimdall, tmp_path):
     assert (ran.exit_code, "s outside: calibrate" in ran.stderr) == (2, True)
 
 
-def test_cheap_crystals_and_an_fm_reference():
-    """30 ppm mistune by kilohertz and smear by a sample; FM has no envelope to correlate."""
+def test_fm_reference_calibrates_clocks_with_30_ppm_error():
+    """Calibration works with cheap crystals and an FM reference, which has no envelope to correlate.
+
+    An error of 30 ppm mistunes a receiver by kilohertz and smears the correlation peak by a sample.
+    """
     parts = clocks.three_parts(TARGET, clocks.free_clocks(np.random.default_rng(6), ppm=30), 6, fm=True)
     assert clocks.error_m(locate(clocks.calibrated(parts)), TARGET) < 150
 
 
-def test_a_few_lost_samples_are_refused(heimdall, parts, tmp_path):
-    """Ten samples would pass as a plausible 50 ppm, but not within each reference."""
+def test_recording_with_ten_lost_samples_is_rejected(heimdall, parts, tmp_path):
+    """Ten lost samples look like a plausible 50 ppm drift, but disagree with the drift within each reference."""
     late = parts[2].array().copy()
     late[3] = np.roll(late[3], -10)
     clocks.write_stream(tmp_path / "stream", [*parts[:2], replace(parts[2], samples=late)])
@@ -65,8 +68,8 @@ def test_a_few_lost_samples_are_refused(heimdall, parts, tmp_path):
     assert "the clock of rx4 does not run evenly" in ran.stderr
 
 
-def test_one_lost_sample_is_noticed_by_the_tuning(heimdall, parts, tmp_path):
-    """It adds 5 ppm to the drift, and nothing to the frequency."""
+def test_single_lost_sample_is_detected_by_comparing_drift_with_frequency_offset(heimdall, parts, tmp_path):
+    """One lost sample changes the apparent drift by 5 ppm but not the carrier frequency, which gives a warning."""
     late = parts[2].array().copy()
     late[3] = np.roll(late[3], -1)
     clocks.write_stream(tmp_path / "stream", [*parts[:2], replace(parts[2], samples=late)])
@@ -85,7 +88,7 @@ def test_one_lost_sample_is_noticed_by_the_tuning(heimdall, parts, tmp_path):
         ("--at 95,7", "on Earth"),
     ],
 )
-def test_wrong_input_names_its_cause(heimdall, options, cause):
-    """No table is written."""
+def test_invalid_calibration_input_is_rejected_with_the_cause(heimdall, options, cause):
+    """`calibrate` exits with code 2 and explains what is wrong with its input."""
     ran = heimdall(f"calibrate {options} --out clocks.csv stream.sigmf-meta")
     assert (ran.exit_code, cause in ran.stderr) == (2, True), ran.output

@@ -1,4 +1,4 @@
-"""Calibrating from recordings with multipath, long delays and mistuned receivers."""
+"""Tests for calibrating from recordings with multipath, long delays and mistuned receivers."""
 
 from pathlib import Path
 
@@ -19,7 +19,10 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 
 def calibrated_fix(reference_paths, target_paths=None, repeats=6):
-    """Whether the 95 % ellipse of a fix ten minutes after the references covers the target, and its size."""
+    """Calibrate, then locate a target ten minutes after the last reference.
+
+    Return whether the 95 % ellipse contains the target, and the ellipse's semi-major axis in metres.
+    """
     seconds = range(0, 70 * repeats, 70)  # Closer files would be one interrupted recording, of which one part is read.
     files = [file for second in seconds for file in record(second, paths=reference_paths, place=(3000, 5000))]
     run("calibrate", "--gnss", "--time-sigma=20ns", "--at=3000,5000", "--receivers=rx.csv", "--out=clocks.csv", *files)
@@ -29,13 +32,13 @@ def calibrated_fix(reference_paths, target_paths=None, repeats=6):
 
 
 def multipath(seed, gain):
-    """One reflection of random phase at each receiver."""
+    """Return a direct path and one reflection of random phase for each receiver."""
     turns = np.random.default_rng(seed).uniform(size=len(SITES_M))
     return {name: [(1, 0), (gain * np.exp(2j * np.pi * turn), 3e-6)] for name, turn in zip(SITES_M, turns, strict=True)}
 
 
-def test_repeats_do_not_average_away_a_references_multipath():
-    """The ellipse stays as large."""
+def test_repeating_a_reference_does_not_average_out_its_multipath():
+    """The ellipse is about as large after six repeats of a reference as after one."""
     (_, once_m), (is_covered, repeated_m) = (calibrated_fix(multipath(0, 0.3), repeats=count) for count in (1, 6))
     assert is_covered
     assert repeated_m > 0.8 * once_m
@@ -43,20 +46,20 @@ def test_repeats_do_not_average_away_a_references_multipath():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gain", [0.04, 0.3])
-def test_ellipses_cover_the_error_from_a_references_multipath(gain):
-    """Also if it is hardly above the noise of one recording."""
+def test_ellipses_cover_the_error_caused_by_multipath_on_the_reference(gain):
+    """Ellipses contain the target even if the multipath error is barely above the noise of one recording."""
     assert sum(calibrated_fix(multipath(seed, gain))[0] for seed in range(12)) >= 10
 
 
 def test_constant_delays_without_multipath_leave_a_small_ellipse():
-    """Unequal filters delay these receivers by up to 80 µs."""
+    """Filter delays of up to 80 µs are calibrated out, leaving a semi-major axis below 40 m."""
     delays = {name: [(1, index * 20e-6)] for index, name in enumerate(SITES_M)}
     is_covered, semi_major_m = calibrated_fix(delays, delays)
     assert (is_covered, semi_major_m < 40) == (True, True)
 
 
 def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
-    """At 2 ppm of 100 MHz, it has recorded a tone of +1,000 Hz at +800 Hz."""
+    """A +1,000 Hz tone, recorded at +800 Hz by a receiver that is 2 ppm high at 100 MHz, is shifted back."""
     times = {"epoch_ns": NOON_NS, "from_ns": NOON_NS, "until_ns": NOON_NS + 10**9}
     capture = Capture(
         samples=np.exp(2j * np.pi * 800 * np.arange(1000) / RATE),
@@ -69,8 +72,8 @@ def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
     assert np.angle(np.vdot(tone[:-1], tone[1:])) * RATE / (2 * np.pi) == pytest.approx(1000, abs=1)
 
 
-def test_an_unusable_reference_is_reported_with_exit_code_2_and_the_others_are_used():
-    """The table is the same as without it."""
+def test_unusable_reference_is_skipped_and_reported_with_exit_code_2():
+    """Adding a silent reference recording does not change the resulting clock table."""
     command = ("calibrate", "--gnss", "--at=4500,2500", "--receivers=rx.csv")
     silent, *usable = (
         rooftops.write(second, second, [rooftops.samples(second, name, paths=[(gain, 0)]) for name in SITES_M])

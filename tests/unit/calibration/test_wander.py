@@ -1,4 +1,4 @@
-"""Clocks that wander, and what a calibration says of its own uncertainty."""
+"""Tests for clock wander and for the uncertainty that a calibration reports."""
 
 import csv
 import json
@@ -27,14 +27,17 @@ FREE = ([1e6, -1e6, 3e5], [2, -3, 0.5])
 
 
 def sigma_ns(fitted, time_s):
-    """What the calibration adds to the sigma of receiver A."""
+    """Return the timing uncertainty that the calibration adds to receiver A at `time_s`."""
     clock = fitted["A"].clock
     job = Arrivals(receivers=[arrival("A", 0, NOON_NS + round(time_s * 1e9 + clock.offset_ns), time_sigma_ns=0)])
     return Calibration({"A": clock}).correct(job).receivers[0].time_sigma_ns
 
 
 def walking(wanders_ppb, noise_ns, seed=0):
-    """References every 150 ms for 45 s by clocks that wander, and exact ones between them."""
+    """Simulate 45 s of references received with wandering clocks.
+
+    Return noisy references at intervals of 150 ms, and noise-free references halfway between them.
+    """
     random, names = np.random.default_rng(seed), "ABCDEF"[: len(wanders_ppb)]
     drifts_ppb = np.cumsum(random.normal(size=(600, len(names))) * wanders_ppb * 0.075**0.5, axis=0)
     errors_ns = np.cumsum(drifts_ppb * 0.075, axis=0) + random.uniform(-1e5, 1e5, len(names))
@@ -47,21 +50,21 @@ def walking(wanders_ppb, noise_ns, seed=0):
 
 
 def left_ns(clocks, reference):
-    """Each receiver's error after its correction, against their mean; and its stated sigma."""
+    """Return each receiver's residual error after correction, relative to the mean, and its reported sigma."""
     stated = [clocks[name].at(reference.time_ns + round(sent)) for name, sent in reference.sent_ns.items()]
     errors_ns = np.array(list(reference.sent_ns.values())) - [error_ns for error_ns, _ in stated]
-    return errors_ns - errors_ns.mean(), [one for _, one in stated]
+    return errors_ns - errors_ns.mean(), [sigma for _, sigma in stated]
 
 
-def test_the_sigma_of_a_short_reference_grows_as_that_of_a_line():
-    """Two references of 100 ns, 0.1 s apart, leave 1.4 µs per second open."""
+def test_sigma_grows_linearly_when_extrapolating_from_two_close_references():
+    """Two references 0.1 s apart, each with a sigma of 100 ns, leave a drift uncertainty of 1.4 µs per second."""
     fitted = fit_clocks(references(*FREE, [0, 0.1], names="ABC"))
     assert sigma_ns(fitted, 0.05) < 100
     assert 28_000 < sigma_ns(fitted, 20) < 42_000
 
 
-def test_a_long_gap_is_refused_and_a_short_one_bridged():
-    """Midway between two references T apart, a random walk of frequency is √(q·T³/48) off their line."""
+def test_long_gap_between_references_is_rejected_and_a_short_gap_interpolated():
+    """Midway through a gap of length T, the sigma is √(q·T³/48), as for a frequency random walk of intensity q."""
     fitted = fit_clocks(references(*FREE, [0, 1200], names="ABC"))
     with pytest.raises(CaptureError, match="long gap between references at 2026-03-04T12:10"):
         sigma_ns(fitted, 600)
@@ -70,32 +73,38 @@ def test_a_long_gap_is_refused_and_a_short_one_bridged():
     assert bridged_ns == pytest.approx((100 * 70**3 / 48) ** 0.5, rel=0.02)
 
 
-def test_a_strength_from_few_references_is_allowed_for():
-    """Its errors follow Student's t, here with 4 + 6 degrees of freedom, of whose share a line takes a third."""
+def test_uncertainty_is_inflated_when_wander_is_estimated_from_few_references():
+    """The uncertainty is inflated according to Student's t, here with 4 + 6 degrees of freedom.
+
+    The linear fit accounts for a third, so two thirds of the inflation apply.
+    """
     seen = Observations.of(references(*FREE, range(10), names="ABC"), "ABC", NOON_NS, 100.0)
     fitted = fit_wander(seen, fit_lines(seen, np.ones(3, bool)), np.ones(3, bool), 10.0)
-    few, many = (replace(fitted, freedom=np.full(3, one)).at(np.array([30.0]))[1] for one in (4.0, 1e6))
+    few, many = (replace(fitted, freedom=np.full(3, freedom)).at(np.array([30.0]))[1] for freedom in (4.0, 1e6))
     student = 2 * stats.f.ppf(0.95, 2, 10) / stats.chi2.ppf(0.95, 2)
     assert few / many == pytest.approx(1 + 2 / 3 * (student - 1), rel=1e-3)
 
 
-def test_a_small_drift_is_not_taken_for_gnss():
-    """0.1 ppm moves a clock by 1.1 µs within the references."""
+def test_clock_with_a_small_drift_is_classified_as_free_running():
+    """A drift of 0.1 ppm is detected, although it adds up to only 1.1 µs over the references."""
     fitted = fit_clocks(references([0, 200, -100], [0.1, 0, -0.1], range(12), noise_ns=100, names="ABC"))
-    assert all(one.free_running for one in fitted.values())
+    assert all(fit.free_running for fit in fitted.values())
 
 
-def test_references_whose_errors_creep_leave_gnss_clocks_alone():
-    """A microsecond in an hour, as aircraft's positions cause. A receiver heard only once is trusted too."""
+def test_slowly_varying_reference_errors_are_not_mistaken_for_clock_drift():
+    """GNSS clocks stay trusted when reference errors grow by 1 µs per hour, as they can with aircraft positions.
+
+    A receiver that detects only one reference is trusted too.
+    """
     found = references([0, 200, -100], [3e-4, 0, 0], range(0, 3600, 20), noise_ns=100, names="BCD")
     found[5].sent_ns["A"], found[5].sigma_ns["A"] = 50.0, 0.0
     fitted = fit_clocks(found)
-    assert not any(one.free_running for one in fitted.values())
+    assert not any(fit.free_running for fit in fitted.values())
     assert sigma_ns(fitted, 3000) < 1000  # The creep itself.
 
 
-def test_a_drift_that_the_references_cannot_show_is_allowed_for_unless_gnss_is_stated():
-    """0.01 ppm hides in their noise, and adds up to 15 µs in 25 minutes."""
+def test_sigma_allows_for_undetectable_drift_unless_gnss_is_specified():
+    """The sigma covers a drift of 0.01 ppm, which is hidden in the noise but reaches 15 µs after 25 minutes."""
     found = references([0, 200, -100], [0.01, 0, 0], range(12), noise_ns=100, names="ABC")
     assert not fit_clocks(found)["A"].free_running
     assert sigma_ns(fit_clocks(found), 5) < 100
@@ -103,66 +112,69 @@ def test_a_drift_that_the_references_cannot_show_is_allowed_for_unless_gnss_is_s
     assert sigma_ns(fit_clocks(found, gnss="ABC"), 1500) < 100
 
 
-def test_wandering_clocks_are_followed_through_the_table(tmp_path):
-    """Each with its own strength, to less than the noise of a stamp, and with a sigma that says so."""
+def test_saved_calibration_table_corrects_clock_wander(tmp_path):
+    """Wander is estimated per clock and corrected to below the timestamp noise, with a realistic sigma."""
     found, between = walking([0.3, 0.3, 0.3, 0.3, 0.3, 5], noise_ns=0.15)
     fitted = fit_clocks(found, sigma_ns=0.15)
-    assert [one.wander_ppb for one in fitted.values()] == pytest.approx([0.3] * 5 + [5], rel=0.4)
+    assert [fit.wander_ppb for fit in fitted.values()] == pytest.approx([0.3] * 5 + [5], rel=0.4)
     listed = [receiver(name, latitude=0, longitude=0) for name in fitted]
-    (tmp_path / "clocks.csv").write_text(receivers_table(listed, {name: one.clock for name, one in fitted.items()}))
+    (tmp_path / "clocks.csv").write_text(receivers_table(listed, {name: fit.clock for name, fit in fitted.items()}))
     clocks = Calibration.read(tmp_path / "clocks.csv").clocks
-    errors_ns, sigmas_ns = np.array([left_ns(clocks, one) for one in between]).swapaxes(0, 1)
+    errors_ns, sigmas_ns = np.array([left_ns(clocks, reference) for reference in between]).swapaxes(0, 1)
     assert errors_ns.std() < 0.1
     assert 0.6 < np.sqrt(np.mean((errors_ns / sigmas_ns) ** 2)) < 1.2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wander_ppb", [1, 10])
-def test_ellipses_hold_the_truth_at_every_age(wander_ppb):
-    """With three receivers, where no residual could reveal a wrong clock."""
+def test_ellipses_keep_their_coverage_as_the_calibration_ages(wander_ppb):
+    """Ellipses keep their coverage with only three receivers, where no residual can reveal a wrong clock."""
     covered = wander.coverage_by_age(partial(wander.random_walk, wander_ppb=wander_ppb), scenes=60, interval_s=1)
     assert min(covered) >= 0.85  # Two standard errors below 0.92.
     assert np.mean(covered) <= 0.99
 
 
-def test_the_scatter_allows_for_each_reference_s_own_time():
-    """Of three receivers' residuals, the fitted time takes a third of the variance."""
+def test_scatter_estimate_accounts_for_the_fitted_transmit_times():
+    """The scatter is unbiased, although with three receivers the fitted times absorb a third of the variance."""
     fitted = fit_clocks(references([0] * 3, [0] * 3, range(600), noise_ns=2700, names="ABC"))
-    assert [one.clock.scatter_ns for one in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
+    assert [fit.clock.scatter_ns for fit in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
 
 
-def test_a_stated_sigma_is_the_least_and_zero_means_as_measured():
-    """The echoes of a reference that stays in one place do not show in its residuals."""
+def test_specified_sigma_is_a_lower_bound_on_the_measured_scatter():
+    """The specified sigma is a floor, because multipath of a stationary reference does not show in residuals."""
     found = references(*FREE, range(200), noise_ns=20, names="ABC")
     assert fit_clocks(found, sigma_ns=50)["A"].clock.scatter_ns == 50
     assert fit_clocks(found, sigma_ns=0)["A"].clock.scatter_ns == pytest.approx(20, rel=0.2)
 
 
-def test_an_error_that_all_clocks_share_is_not_stated():
-    """Independent variances are recovered from under it."""
+def test_error_common_to_all_clocks_is_excluded_from_their_variances():
+    """Each clock's own variance is recovered from a covariance matrix with a large common component."""
     assert own_variances(np.diag([1.0, 4.0, 9.0]) + 1000) == pytest.approx([1, 4, 9], rel=0.05)
 
 
-def test_a_jump_near_the_end_is_named_and_covered():
-    """The fit takes the last references for outliers, but the clock stays where they show it."""
+def test_clock_jump_near_the_end_gives_a_warning_and_a_larger_sigma():
+    """The sigma covers a late clock jump even though the fit discards the last references as outliers."""
     found = references([1e6, -1e6, 3e5, 0, 5e5], [2, -3, 0.5, 0, 1], range(100), noise_ns=100)
-    for one in found[-4:]:
-        one.sent_ns["A"] += 1e6
+    for reference in found[-4:]:
+        reference.sent_ns["A"] += 1e6
     fitted = fit_clocks(found)
     assert "the clock of A does not run evenly" in next(doubts(fitted, found, 100))
     assert (sigma_ns(fitted, 50) < 100, sigma_ns(fitted, 101) > 5e5) == (True, True)
 
 
-def test_counters_that_wrap_are_refused_by_name():
-    """After each wrap, the same stamps have another error."""
+def test_wrapping_counters_are_rejected_with_a_hint_at_counter_period():
+    """Timestamps from a counter that wraps around are ambiguous, so the error suggests `--counter-period`."""
     found = references(*FREE, np.arange(0, 30, 0.15), noise_ns=0.15, names="ABC")
-    wrapped = [replace(one, time_ns=(one.time_ns - NOON_NS) % 17_207_401_026) for one in found]
+    wrapped = [replace(reference, time_ns=(reference.time_ns - NOON_NS) % 17_207_401_026) for reference in found]
     with pytest.raises(CaptureError, match=r"do not fit: .* fall back by 17\.1 s.*--counter-period"):
         fit_clocks(wrapped, sigma_ns=0.15)
 
 
-def test_a_reference_far_beyond_the_horizon():
-    """It is refused on VHF, doubted without a frequency, and fine on long wave or high above."""
+def test_reference_far_beyond_the_radio_horizon_is_rejected():
+    """A distant reference is rejected on VHF, but accepted on long wave or at high altitude.
+
+    If the frequency is unknown, the check only gives a warning.
+    """
     near, far = [receiver("A", latitude=47.3, longitude=2.7)], Point(coordinates=(-2.7, 47.3))
     with pytest.raises(CaptureError, match="408 km from the nearest receiver"):
         out_of_reach(far, near, 227e6)
@@ -182,16 +194,16 @@ def test_a_reference_far_beyond_the_horizon():
         ({"clock_times_s": "0 9", "clock_wander_ns": "0 0", "clock_sigma_ns": "1 1"}, "ends before clock_until"),
     ],
 )
-def test_a_damaged_table_names_its_fault(tmp_path, cells, cause):
-    """With its line."""
+def test_corrupt_clock_table_is_rejected_with_the_cause(tmp_path, cells, cause):
+    """The error for a corrupt clock table gives the line number and the cause."""
     row = next(csv.DictReader(receivers_table([receiver("A", latitude=0, longitude=0)], {"A": CLOCK}).splitlines()))
     (tmp_path / "clocks.csv").write_text("\n".join(map(",".join, zip(*(row | cells).items(), strict=True))))
     with pytest.raises(CaptureError, match=f"line 2: .*({cause})"):
         Calibration.read(tmp_path / "clocks.csv")
 
 
-def test_a_table_of_the_first_format_applies_as_it_did(tmp_path):
-    """It leaves the sigma alone. A spreadsheet may have put a space for the T."""
+def test_clock_table_in_format_1_is_still_supported(tmp_path):
+    """A format 1 table corrects times without changing the sigma. Its dates may have a space in place of "T"."""
     (tmp_path / "clocks.csv").write_text(
         "id,latitude,longitude,time_sigma_ns,clock_offset_ns,clock_drift_ppm,clock_epoch,clock_from,clock_until\n"
         "A,0,0,100.0,2000.00,1.5000000,2026-03-04 12:00:00Z,2026-03-04T11:59:30Z,2026-03-04T12:00:30Z\n"
@@ -203,20 +215,20 @@ def test_a_table_of_the_first_format_applies_as_it_did(tmp_path):
 
 @pytest.fixture
 def heimdall(tmp_path, monkeypatch):
-    """Run a command in an empty folder."""
+    """Return a function that runs a command in an empty folder."""
     monkeypatch.chdir(tmp_path)
     return lambda line: CliRunner().invoke(app, line.split(), env={"COLUMNS": "300"})
 
 
-def test_swapped_coordinates_are_refused(heimdall, tmp_path):
-    """No clocks explain the references then; their distance is named too."""
+def test_references_with_swapped_latitude_and_longitude_are_rejected(heimdall, tmp_path):
+    """With swapped coordinates, the error says that the references do not fit and how far away they are."""
     random = np.random.default_rng(0)
     errors = wander.random_walk(random, 1)
     rows = [
-        f"{time_s},{one.id},{one.arrival_ns},{place.longitude},{place.latitude},9000\n"
+        f"{time_s},{rx.id},{rx.arrival_ns},{place.longitude},{place.latitude},9000\n"
         for time_s in range(20)
         for place, job in [wander.transmit(random, time_s, errors)]
-        for one in job.receivers
+        for rx in job.receivers
     ]
     (tmp_path / "in.csv").write_text("transmission,receiver,arrival_ns,latitude,longitude,height_m\n" + "".join(rows))
     listed = " ".join(f"--rx rx{index}={north},{east}" for index, (north, east) in enumerate(wander.PLACES))
@@ -226,8 +238,8 @@ def test_swapped_coordinates_are_refused(heimdall, tmp_path):
     assert "the references do not fit" in ran.stderr
 
 
-def test_ticks_of_counters_that_wrap_in_a_room(heimdall, tmp_path):
-    """From `calibrate` to `locate`, with receivers in local metres, whose counters began at different times."""
+def test_indoor_tags_are_located_from_wrapping_tick_counters(heimdall, tmp_path):
+    """`calibrate` and `locate` work with local coordinates and tick counters that started at different times."""
     random = np.random.default_rng(0)
     anchors_m = np.array([(0, 0, 0.2), (6, 0, 2.8), (6, 5, 0.2), (0, 5, 2.8), (3, 0, 0.2), (3, 5, 2.8)])
     starts_s, rates = random.uniform(0, 16, 6), 1 + random.normal(0, 3e-6, 6)
@@ -235,7 +247,7 @@ def test_ticks_of_counters_that_wrap_in_a_room(heimdall, tmp_path):
     def write(name, place_m, times_s):
         flights_s = np.linalg.norm(anchors_m - place_m, axis=1) / 299.7e6
         ticks = (starts_s + np.add.outer(times_s, flights_s) * rates) * 63.8976e9
-        rows = (f"{sent},A{index},{round(one) % 2**40}\n" for (sent, index), one in np.ndenumerate(ticks))
+        rows = (f"{sent},A{index},{round(tick) % 2**40}\n" for (sent, index), tick in np.ndenumerate(ticks))
         (tmp_path / name).write_text("transmission,receiver,arrival_ticks\n" + "".join(rows))
 
     (tmp_path / "anchors.csv").write_text(
@@ -249,4 +261,4 @@ def test_ticks_of_counters_that_wrap_in_a_room(heimdall, tmp_path):
     ran = heimdall(f"locate --local --json --arrivals tags.csv --receivers clocks.csv --height 1.5m {counted}")
     assert ran.exit_code == 0, ran.output
     fixes = [json.loads(line)["local_position"] for line in ran.stdout.splitlines()]
-    np.testing.assert_allclose([(one["x_m"], one["y_m"]) for one in fixes], [(4, 2)] * 8, atol=0.02)
+    np.testing.assert_allclose([(fix["x_m"], fix["y_m"]) for fix in fixes], [(4, 2)] * 8, atol=0.02)

@@ -1,4 +1,4 @@
-"""Replies of a worker, and a fake worker that sends them, to test the client without a model."""
+"""A fake worker and canned replies for testing the client without a model."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -88,16 +88,16 @@ def problem(job_id: str, code: ErrorCode, errors: list[ProblemError] | None = No
 
 
 def rate_mismatch(job_id: str, expected: float) -> Problem:
-    """Build the error that names the model's sample rate."""
+    """Build a sample-rate mismatch error that reports the rate the model expects."""
     wrong = ProblemError(detail="not the model's rate", pointer="global/core:sample_rate", expected=expected)
     return problem(job_id, ErrorCode.SAMPLE_RATE_MISMATCH, [wrong])
 
 
 class FakeWorker:
-    """Consumes jobs and replies with what `answer` returns; None sends no reply.
+    """A worker that replies to each job with the return value of `answer`, or not at all if that is None.
 
     Attributes:
-        jobs: every delivery, in order.
+        jobs: all delivered messages, in order of arrival.
     """
 
     def __init__(self, channel: AbstractChannel) -> None:
@@ -126,7 +126,7 @@ class FakeWorker:
 
 
 async def declare_topology(channel: AbstractChannel, **arguments: Any) -> aio_pika.abc.AbstractQueue:
-    """Declare the exchanges and the queue of a job, and return the queue."""
+    """Declare the exchanges and the job queue, and return the queue."""
     await channel.declare_exchange(UNROUTED, "fanout", durable=True, timeout=10)
     exchange = await channel.declare_exchange(
         EXCHANGE, "direct", durable=True, arguments={"alternate-exchange": UNROUTED}, timeout=10
@@ -140,7 +140,7 @@ async def declare_topology(channel: AbstractChannel, **arguments: Any) -> aio_pi
 
 @asynccontextmanager
 async def fake_worker(url: str) -> AsyncIterator[FakeWorker]:
-    """Start a fake worker on a new topology."""
+    """Declare the exchanges and the job queue, and start a fake worker on them."""
     async with await aio_pika.connect(url, timeout=10) as connection:
         channel = await connection.channel()
         queue = await declare_topology(channel)
@@ -172,7 +172,7 @@ class Proxy:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[str]:
-        """Run the proxy, and yield the URL through it."""
+        """Run the proxy and yield a broker URL that connects through it."""
         server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         login = f"{self._target.username}:{self._target.password}@" if self._target.username else ""
@@ -183,13 +183,13 @@ class Proxy:
             self.cut()
 
     def cut(self) -> None:
-        """Cut all connections."""
+        """Abort all connections."""
         for writer in self._writers:
             writer.transport.abort()
         self._writers.clear()
 
     def end(self) -> None:
-        """End all connections; clients still read what was already sent."""
+        """Send EOF to all clients, which can still read the data already sent."""
         for writer in self._writers[::2]:
             writer.write_eof()
 
@@ -204,12 +204,12 @@ class Proxy:
             while data := await reader.read(65536):
                 await self.thawed.wait()
                 writer.write(data)
-        except (ConnectionError, RuntimeError):  # It was cut, or ended.
+        except (ConnectionError, RuntimeError):  # The connection was aborted or closed.
             pass
         finally:
             writer.close()
 
 
 def describe_result(name, answer, *, verbose=False):
-    """A result in full, as the commands print it; of a batch job, each sample."""
-    return Group(*(describe_entry(one, verbose=verbose) for one in entries_of(name, answer)))
+    """Render a result as the commands print it, with one entry per sample for a batch job."""
+    return Group(*(describe_entry(entry, verbose=verbose) for entry in entries_of(name, answer)))

@@ -1,4 +1,4 @@
-"""Captures, and the jobs built from them."""
+"""Tests for `Capture` and for the job messages built from it."""
 
 import numpy as np
 import orjson
@@ -18,8 +18,8 @@ def capture(**changes: object) -> Capture:
     return Capture(**{"samples": np.ones(100, np.complex64), "sample_rate": 50e3, **changes})  # type: ignore[arg-type]
 
 
-def test_metadata_is_in_transport_form() -> None:
-    """Channels, receivers and the extension are declared, and the worker's own model accepts the metadata."""
+def test_capture_metadata_is_valid_sigmf() -> None:
+    """The metadata passes the worker's validation and declares the channels and the Heimdall extension."""
     document = capture(receivers=[ROOF], center_frequency=145.5e6).metadata()
     metadata = SigmfMetadata.model_validate(document)
     assert metadata.global_.num_channels == 1
@@ -42,14 +42,14 @@ def test_metadata_is_in_transport_form() -> None:
         ({"capture_time": "yesterday"}, "capture_time"),
     ],
 )
-def test_parts_that_do_not_fit_are_refused(changes: dict[str, object], message: str) -> None:
+def test_invalid_capture_arguments_are_rejected(changes: dict[str, object], message: str) -> None:
     """A capture that no worker would accept raises an error when it is created."""
     with pytest.raises(CaptureError, match=message):
         capture(**changes)
 
 
-def test_two_receivers_of_one_name_are_refused() -> None:
-    """Jobs are validated before they are sent."""
+def test_duplicate_receiver_ids_are_rejected() -> None:
+    """Duplicate receiver ids are detected when the metadata is built, before the job is sent."""
     with pytest.raises(CaptureError, match="share an id"):
         capture(samples=np.ones((2, 10), np.complex64), receivers=[ROOF, ROOF]).metadata()
 
@@ -58,11 +58,11 @@ def test_resampling_keeps_windows_within_the_capture() -> None:
     """Sample ranges of a batch job are converted to the new rate."""
     windows = [SampleRange(sample_start=0, sample_count=50), SampleRange(sample_start=50, sample_count=50)]
     resampled = capture(windows=windows).resampled(25e3)
-    assert [(one.sample_start, one.sample_count) for one in resampled.windows] == [(0, 25), (25, 25)]
+    assert [(window.sample_start, window.sample_count) for window in resampled.windows] == [(0, 25), (25, 25)]
     assert resampled.length == 50
 
 
-def test_confidence_arrives_as_it_was_requested() -> None:
+def test_confidence_levels_are_sent_without_rounding() -> None:
     """AMQP floats would have 32 bits only, so confidences are sent as decimals."""
     job = make_job(capture(), user_id=None, confidence=[0.9, 0.95, 1e-6])
     assert JobHeaders.model_validate(dict(job.headers)).confidences == (0.9, 0.95, 1e-6)
@@ -79,43 +79,43 @@ def test_confidence_arrives_as_it_was_requested() -> None:
         ({"session_id": ""}, "session_id"),
     ],
 )
-def test_bad_options_are_refused_before_anything_is_sent(options: dict[str, object], message: str) -> None:
-    """The message names the option."""
+def test_invalid_job_options_are_rejected_before_sending(options: dict[str, object], message: str) -> None:
+    """The error for an invalid job option says which option is wrong."""
     with pytest.raises(CaptureError, match=message):
         make_job(capture(), user_id=None, **options)  # type: ignore[arg-type]
 
 
-def test_too_large_is_refused_before_the_broker_closes_the_channel() -> None:
-    """An oversized body or header would close the channel, and fail every waiting call."""
+def test_oversized_body_or_metadata_is_rejected_before_sending() -> None:
+    """Oversized jobs are rejected locally, because the broker would close the channel and fail all pending calls."""
     with pytest.raises(CaptureError, match="bytes"):
         make_job(capture(samples=np.ones(MAX_BODY_BYTES // 8 + 1, np.complex64)), user_id=None)
     with pytest.raises(CaptureError, match="metadata"):
         make_job(capture(description={"core:comment": "x" * 70_000}), user_id=None)
 
 
-def test_repeat_is_the_same_message() -> None:
-    """Publishing a job again sends the same bytes."""
+def test_republished_job_has_the_same_headers_and_message_id() -> None:
+    """Building the properties of a job twice gives identical headers and message ids."""
     job = make_job(capture(), user_id="me", deadline_ms=5)
     first, second = job.properties(), job.properties()
     assert (first.headers, first.message_id) == (second.headers, second.message_id)
     assert orjson.loads(str((first.headers or {})["sigmf"]))["global"]["core:datatype"] == "cf32_le"
 
 
-def test_a_compact_answer_is_requested_by_a_header() -> None:
-    """And by none where the whole one is wanted, which workers before it know."""
+def test_compact_reply_is_requested_with_a_header() -> None:
+    """The `answer` header is omitted when a full reply is wanted, for compatibility with older workers."""
     compact, full = (make_job(capture(), user_id=None, compact=compact) for compact in (True, False))
     assert (compact.headers["answer"], "answer" in full.headers) == ("compact", False)
 
 
 def test_resampled_id_is_stable_and_valid() -> None:
-    """A retry of a resampled job gets the stored outcome."""
+    """The id of a resampled job is deterministic, so a retry gets the stored outcome."""
     assert resampled_id("a" * 128) == "a" * 100 + ".resampled"
     assert resampled_id("job") == resampled_id("job")
 
 
-def test_a_time_sigma_is_given_to_receivers_that_state_none() -> None:
-    """Receivers with their own clock accuracy keep it."""
+def test_default_time_sigma_applies_only_to_receivers_without_one() -> None:
+    """A receiver that specifies its own `time_sigma_ns` keeps that value."""
     places = [receiver("a", latitude=45, longitude=7), receiver("b", latitude=45, longitude=8, time_sigma_ns=20)]
     capture = Capture(samples=np.ones((2, 4), np.complex64), sample_rate=1e6, receivers=places)
-    assert [one.time_sigma_ns for one in with_time_sigma(capture, 100).receivers] == [100, 20]
+    assert [rx.time_sigma_ns for rx in with_time_sigma(capture, 100).receivers] == [100, 20]
     assert with_time_sigma(capture, None) is capture

@@ -1,4 +1,4 @@
-"""Connection failures that do not occur with a healthy broker."""
+"""Tests for how the client handles connection and channel failures."""
 
 import asyncio
 import socket
@@ -40,15 +40,17 @@ def job() -> JobMessage:
 
 
 def link(publish: Any) -> JobChannel:
-    """Build a link with a given publish function."""
+    """Build a `JobChannel` that uses the given function to publish."""
     callbacks = SimpleNamespace(add=lambda _: None)
     channel, bare = SimpleNamespace(close_callbacks=callbacks), SimpleNamespace(basic_publish=publish)
     return JobChannel(SimpleNamespace(), channel, bare)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("accepted", [True, False])
-async def test_a_link_that_refuses_every_job_is_replaced(monkeypatch: pytest.MonkeyPatch, *, accepted: bool) -> None:
-    """If it has accepted one, the queue is full, and the link keeps waiting for its reply."""
+async def test_channel_on_which_every_publish_is_rejected_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, *, accepted: bool
+) -> None:
+    """A channel is replaced only if it has accepted no job. Otherwise it stays open for pending replies."""
     monkeypatch.setattr("heimdall.amqp.channel.REFUSES_ALL_S", -1.0)
     answers = iter([None] if accepted else [])
 
@@ -64,8 +66,8 @@ async def test_a_link_that_refuses_every_job_is_replaced(monkeypatch: pytest.Mon
     assert tried.lost.done() is not accepted
 
 
-async def test_confirm_cancelled_by_the_library_is_a_lost_link() -> None:
-    """If the broker hangs, the library raises CancelledError although nobody cancelled; the caller must not end."""
+async def test_confirm_cancelled_by_the_amqp_library_raises_link_lost() -> None:
+    """The `CancelledError` that the AMQP library raises when the broker hangs must not cancel the caller."""
 
     async def publish(*_: Any, **__: Any) -> None:
         raise asyncio.CancelledError
@@ -76,8 +78,8 @@ async def test_confirm_cancelled_by_the_library_is_a_lost_link() -> None:
     assert broken.lost.done()
 
 
-async def test_a_confirm_that_fails_without_a_reason_is_a_lost_link() -> None:
-    """The library raises `Exception` itself for pending confirms if the broker ends the connection."""
+async def test_confirm_failing_with_a_bare_exception_raises_link_lost() -> None:
+    """The AMQP library fails pending confirms with a bare `Exception` when the broker closes the connection."""
 
     async def publish(*_: Any, **__: Any) -> None:
         raise Exception  # noqa: TRY002 - as the library does
@@ -86,8 +88,8 @@ async def test_a_confirm_that_fails_without_a_reason_is_a_lost_link() -> None:
         await link(publish).publish(job(), 1.0)
 
 
-async def test_a_job_that_is_too_large_is_refused_alone() -> None:
-    """The broker closes the channel because of one body; other jobs on the channel may have been queued."""
+async def test_only_the_oversized_job_is_rejected_when_the_broker_closes_the_channel() -> None:
+    """The oversized job raises `PublishRefused`. Other jobs raise `LinkLost`, since they may have been queued."""
 
     async def publish(*_: Any, **__: Any) -> None:
         raise ChannelPreconditionFailed("PRECONDITION_FAILED - message size 32 is larger than configured max size 16")
@@ -99,8 +101,8 @@ async def test_a_job_that_is_too_large_is_refused_alone() -> None:
         await link(publish).publish(job(), 1.0)
 
 
-async def test_cancelling_the_caller_cancels_it() -> None:
-    """A real cancellation is passed on."""
+async def test_cancelling_a_publish_propagates_and_keeps_the_channel() -> None:
+    """Cancelling the publishing task raises `CancelledError` and does not mark the channel as lost."""
     whole = link(lambda *_, **__: asyncio.sleep(10))
     task = asyncio.create_task(whole.publish(job(), 1.0))
     await asyncio.sleep(0)
@@ -110,8 +112,8 @@ async def test_cancelling_the_caller_cancels_it() -> None:
     assert not whole.lost.done()
 
 
-async def test_a_connection_that_does_not_close_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Closing the connection does not extend the time limit for connecting."""
+async def test_connection_that_hangs_on_close_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A connection attempt times out even if closing the half-open connection hangs."""
 
     async def for_ever(*_: object) -> Any:
         await asyncio.sleep(60)
@@ -127,11 +129,11 @@ async def test_a_connection_that_does_not_close_is_left(monkeypatch: pytest.Monk
 
 
 def silent_at_once(_: ssl.SSLSocket) -> None:
-    """A peer that never sends anything."""
+    """Act as a server that never sends anything."""
 
 
 def silent_when_open(peer: ssl.SSLSocket) -> None:
-    """A peer that opens a connection, and then hangs."""
+    """Act as a server that completes the AMQP handshake and then hangs."""
     start = commands.Connection.Start(server_properties={"capabilities": {"publisher_confirms": True}})
     for output in (start, commands.Connection.Tune(2047, 131_072, 10), commands.Connection.OpenOk()):
         peer.recv(4096)
@@ -139,15 +141,15 @@ def silent_when_open(peer: ssl.SSLSocket) -> None:
 
 
 @pytest.mark.parametrize("talk", [silent_at_once, silent_when_open])
-async def test_a_peer_that_falls_silent_behind_tls_is_left(
+async def test_connecting_to_an_unresponsive_tls_server_times_out(
     talk: Callable[[ssl.SSLSocket], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The peer does not answer the end of TLS either, and the client does not wait for it."""
+    """The client does not wait for an unresponsive server to complete the TLS shutdown."""
     monkeypatch.setattr("heimdall.amqp.connect._CLOSE_TIMEOUT_S", 0.2)
     authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(str(tmp_path / "ca.crt"))
-    held: list[ssl.SSLSocket] = []  # A peer of the same loop would end TLS all by itself.
+    held: list[ssl.SSLSocket] = []  # An asyncio server would complete the TLS shutdown automatically.
 
     def accept(listener: socket.socket) -> None:
         held.append(context.wrap_socket(listener.accept()[0], server_side=True))
@@ -174,15 +176,15 @@ def test_url_is_checked_before_connecting(url: str) -> None:
 
 
 @pytest.mark.parametrize("call", ["locate", "request", "publish"])
-async def test_a_misspelt_option_is_refused(call: str) -> None:
-    """Otherwise it would silently have no effect."""
+async def test_misspelt_option_raises_type_error(call: str) -> None:
+    """A misspelt keyword argument raises an error instead of being silently ignored."""
     client, sample = HeimdallClient("amqp://localhost"), Capture(samples=np.ones(4, np.complex64), sample_rate=1e3)
     with pytest.raises(TypeError, match=r"'sesion_id'; the options are .*session_id"):
         await getattr(client, call)(sample, sesion_id="balloon-7")
 
 
-async def test_captures_are_taken_as_jobs_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A generator may therefore read more files than fit into memory."""
+async def test_locate_many_consumes_captures_lazily(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Captures are consumed only as jobs finish, so a generator can yield more data than fits in memory."""
     client, taken, ended = HeimdallClient("amqp://localhost"), 0, 0
 
     def captures() -> Iterator[Capture]:
@@ -201,11 +203,11 @@ async def test_captures_are_taken_as_jobs_end(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(client, "locate", locate)
     found = await client.locate_many(captures(), concurrency=3)
-    assert [str(one) for one in found] == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
+    assert [str(outcome) for outcome in found] == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
 
 
-async def test_no_concurrency_is_refused() -> None:
-    """Otherwise the call would never end."""
+async def test_concurrency_of_zero_is_rejected() -> None:
+    """A concurrency limit of 0 raises `ValueError`, because the call would never finish."""
     client = HeimdallClient("amqp://localhost")
     with pytest.raises(ValueError, match="at least 1, not 0"):
         await client.locate_many([], concurrency=0)
@@ -213,8 +215,8 @@ async def test_no_concurrency_is_refused() -> None:
         await client.publish_many([], outstanding=0)
 
 
-def test_numbers_may_come_from_numpy() -> None:
-    """Confidence levels keep their decimals, and deadlines their milliseconds."""
+def test_job_options_accept_numpy_scalars() -> None:
+    """A NumPy confidence level or deadline is converted to a header without rounding errors."""
     sample = Capture(samples=np.ones(4, np.complex64), sample_rate=1e3)
     headers = make_job(
         sample, user_id=None, confidence=np.float32(0.9), deadline_ms=np.float64(1_797_828_400_123)
@@ -222,10 +224,10 @@ def test_numbers_may_come_from_numpy() -> None:
     assert (str(headers["confidence"]), repr(headers["deadline_ms"])) == ("0.9", "1797828400123")
 
 
-async def test_a_client_that_is_closed_while_it_reconnects_leaves_no_connection(
+async def test_closing_the_client_during_a_reconnect_does_not_leak_a_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The link that a waiting call opens afterwards is closed, and the call ends."""
+    """A channel that opens after the client was closed is closed too, and the waiting call fails."""
     links, broker = [link(None), link(None)], asyncio.Event()
     monkeypatch.setattr("heimdall.amqp.channel.disconnect", AsyncMock())
 
@@ -249,8 +251,10 @@ async def test_a_client_that_is_closed_while_it_reconnects_leaves_no_connection(
 
 
 @pytest.mark.parametrize("final", [True, False])
-async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.MonkeyPatch, *, final: bool) -> None:
-    """While the broker is down, each learns it in the same time, however many there are. A later call tries again."""
+async def test_concurrent_callers_share_one_failed_connection_attempt(
+    monkeypatch: pytest.MonkeyPatch, *, final: bool
+) -> None:
+    """Concurrent callers all get the error from a single connection attempt, and a later call tries again."""
     attempts: list[float] = []
 
     async def open_channel(*_: Any, timeout: float, **__: Any) -> JobChannel:
@@ -266,8 +270,8 @@ async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.Mon
         assert len(attempts) == begun
 
 
-async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another's attempt ends with that caller's time, not with everybody's."""
+async def test_later_caller_keeps_waiting_after_an_earlier_caller_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each caller waits for the broker for its own full timeout, even if it joined another caller's attempt."""
     opened = link(None)
 
     async def open_channel(*_: Any, timeout: float, **__: Any) -> JobChannel:
@@ -286,8 +290,8 @@ async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.Mon
     assert await second is opened
 
 
-async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() -> None:
-    """The timeout names the connection that is missing."""
+async def test_timeout_of_an_unpublished_job_reports_the_missing_connection() -> None:
+    """The timeout error says that the job was never published because there is no connection to the broker."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         connection = Connection(f"amqp://127.0.0.1:{taken.getsockname()[1]}/", 1.0, lambda *_: None)
     opening = asyncio.create_task(connection.open())
@@ -299,8 +303,8 @@ async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() ->
 
 
 @pytest.mark.parametrize(("timeout", "attempts"), [(60.0, {5}), (0.01, {1, 2, 3, 4, 5})])
-async def test_a_job_that_is_always_refused_is_reported_as_such(timeout: float, attempts: set[int]) -> None:
-    """It is repeated under its id, but not for the whole timeout; and a short timeout does not hide the cause."""
+async def test_job_that_the_broker_always_rejects_raises_publish_refused(timeout: float, attempts: set[int]) -> None:
+    """A rejected job is tried up to five times with the same id. The cause is reported even on a short timeout."""
     publish = AsyncMock(side_effect=DeliveryError(None, None))  # type: ignore[arg-type]
     connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish)), is_failing_over=False), job()
     with pytest.raises(PublishRefused, match="the queue is full"):
@@ -310,10 +314,10 @@ async def test_a_job_that_is_always_refused_is_reported_as_such(timeout: float, 
 
 
 @pytest.mark.parametrize(("reason", "attempts"), [("connection reset", 9), (REFUSES_ALL, 5)])
-async def test_refusals_are_outlasted_only_after_a_lost_node(
+async def test_rejected_publishes_are_retried_for_longer_after_a_node_failure(
     monkeypatch: pytest.MonkeyPatch, reason: str, attempts: int
 ) -> None:
-    """The queue then elects a leader. A link that was replaced because the queue is full still fails fast."""
+    """Retries continue while the queue elects a new leader, but a full queue still fails fast."""
     monkeypatch.setattr("heimdall.amqp.rpc._FIRST_WAIT_S", 0.0)
     refusals = [DeliveryError(None, None)] * 8  # type: ignore[arg-type]
     publish = AsyncMock(side_effect=[*refusals, ChannelPreconditionFailed("a final refusal ends the test")])

@@ -1,4 +1,4 @@
-"""Wrong inputs on the command line: one clear line on standard error, exit code 2, and no broker asked."""
+"""Tests that invalid command-line input gives a clear error and exit code 2 without contacting the broker."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ NOBODY = {"HEIMDALL_AMQP_URL": "amqp://localhost:1/"}
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder with some files, the working directory."""
+    """Create a folder with some input files and make it the working directory."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "iq.cu8").write_bytes(b"\x80" * 64)
     (tmp_path / "iq.dat").write_bytes(b"\x80" * 64)
@@ -51,8 +51,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("iq.cu8 --rate 1M --url amqp://me:s3cret@host:PORT/", "the broker's URL is not a valid URL: its port must be"),
     ],
 )
-def test_message_and_exit_code(folder: Path, line: str, message: str) -> None:
-    """The message says what was wrong and what would be right."""
+def test_invalid_input_prints_an_error_and_exits_with_code_2(folder: Path, line: str, message: str) -> None:
+    """The error explains the problem and contains neither a traceback nor a password."""
     ran = CliRunner().invoke(app, ["locate", *line.split()], env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (2, ""), ran.output
     assert message in ran.stderr
@@ -60,34 +60,34 @@ def test_message_and_exit_code(folder: Path, line: str, message: str) -> None:
     assert "s3cret" not in ran.stderr
 
 
-def test_a_command_that_is_misspelt() -> None:
-    """The one that was meant is named."""
+def test_misspelt_command_suggests_the_closest_match() -> None:
+    """The error for `locat` suggests `locate`."""
     ran = CliRunner().invoke(app, ["locat", "iq.cu8"])
     assert ran.exit_code == 2
     assert "did you mean locate?" in ran.stderr
 
 
-def test_help_names_the_exit_codes() -> None:
-    """`--help` is enough to write a script."""
+def test_help_lists_the_exit_codes() -> None:
+    """`--help` documents the exit codes for authors of scripts."""
     ran = CliRunner().invoke(app, ["locate", "--help"])
     assert ran.exit_code == 0
     assert "Exit codes" in ran.stdout
 
 
-def test_version() -> None:
+def test_version_option_prints_one_line() -> None:
     """`--version` prints one line."""
     ran = CliRunner().invoke(app, ["--version"])
     assert (ran.exit_code, len(ran.stdout.splitlines())) == (0, 1)
 
 
-def test_spaces_around_a_variable_are_ignored() -> None:
-    """Files with variables and secrets often end in a space or a line break."""
+def test_whitespace_around_an_environment_variable_is_ignored() -> None:
+    """Trailing whitespace is stripped, because env files and secrets often end in a space or a line break."""
     done = CliRunner().invoke(app, ["result", "job-1"], env={"HEIMDALL_REDIS_URL": "redis://127.0.0.1:9/0 \n"})
     assert "Redis at redis://127.0.0.1:9/0: " in done.stderr
 
 
-def test_what_is_ignored_is_reported(folder: Path) -> None:
-    """Notes on the table of receivers come before any later error."""
+def test_ignored_columns_of_the_receiver_table_are_reported(folder: Path) -> None:
+    """The note about ignored columns is printed even if the command fails later."""
     (folder / "rx.csv").write_text("name,lat,lon,Altitude (ft)\na,45,7,3000\n")
     ran = CliRunner().invoke(
         app, ["locate", "iq.cu8", "--receivers", "rx.csv", "--rate", "1M", "--start", "9"], env=NOBODY

@@ -8,14 +8,14 @@ from heimdall.wire.control import CommandReply
 
 
 def reply(instance, process):
-    """Build a reply of one process."""
+    """Build a worker process's reply to a ping."""
     return CommandReply(
         command_id="c", command="ping", instance=instance, process=process, ok=True, detail="", state="", serving=[]
     )
 
 
-def test_two_processes_of_one_name_are_distinguished():
-    """Each process has its own entry; repeated replies count once, also from workers of an older release."""
+def test_replies_from_two_processes_with_the_same_name_are_kept_apart():
+    """Each process gets one entry, and duplicate replies count once, even from workers of an older release."""
     sent = SentCommand("c")
     for answer in (reply("a", "1"), reply("a", "1"), reply("b", "1"), reply("old", None), reply("old", None)):
         sent.add(answer)
@@ -36,8 +36,8 @@ def test_two_processes_of_one_name_are_distinguished():
         ({"ok": "partly"}, False),
     ],
 )
-async def test_a_reply_of_a_newer_release_is_never_dropped(changes, ok):
-    """If its verdict or its versions cannot be read, it counts as a refusal that says so."""
+async def test_reply_from_a_newer_release_is_never_dropped(changes, ok):
+    """A reply whose `ok` or `serving` field cannot be parsed counts as a failure that mentions the release."""
     fleet, sent = Fleet(None, None), SentCommand("c")
     fleet._pending["c"] = sent
     body = json.dumps(reply("new", "1").model_dump() | changes).encode()

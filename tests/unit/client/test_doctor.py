@@ -15,11 +15,11 @@ from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeou
         (BrokerUnreachable("it is gone"), [State.WRONG, State.SKIPPED], "host, port"),
     ],
 )
-async def test_only_a_confirmed_job_shows_that_the_queue_takes_jobs(
+async def test_queue_check_passes_only_if_the_broker_confirms_the_job(
     error: HeimdallError, states: list[State], cure: str
 ) -> None:
-    """A broker with an alarm confirms nothing, and starting a worker would not help."""
+    """An unconfirmed job points to a broker problem, such as an alarm, rather than to a missing worker."""
     asker = Mock(ask=AsyncMock(side_effect=error))
     found = [finding async for finding in checks._sent(asker, Mock(), Mock(), 1.0)]
-    assert [one.state for one in found] == states
-    assert cure in next(one.cure for one in found if one.state is State.WRONG)
+    assert [finding.state for finding in found] == states
+    assert cure in next(finding.cure for finding in found if finding.state is State.WRONG)

@@ -1,4 +1,4 @@
-"""Labelled recordings, reports and plots of an evaluation."""
+"""Tests for the labelled datasets, reports and plots of `heimdall evaluate`."""
 
 import json
 import math
@@ -25,7 +25,7 @@ MODEL = {"name": "demo", "version": "3", "digest": "sha256:" + "0" * 64, "alias"
 
 
 def write(path: Path, annotations: list[dict[str, Any]], **fields: Any) -> Path:
-    """Write the metadata of a recording; the samples do not matter here."""
+    """Write a recording's metadata file, without any samples."""
     path.parent.mkdir(parents=True, exist_ok=True)
     described = {"core:datatype": "cf32_le", "core:sample_rate": 48_000, "core:version": "1.2.0", **fields}
     path.write_text(json.dumps({"global": described, "captures": [], "annotations": annotations}))
@@ -53,7 +53,7 @@ def scene(error_deg: float = 0.0, block: str | None = None, sigma_m: float = 100
 
 
 def test_finds_recordings_in_folders(tmp_path: Path) -> None:
-    """Names are paths within the dataset; numeric block names are allowed."""
+    """Recordings are named by their path within the dataset, and a block label may be a number."""
     write(tmp_path / "b.sigmf-meta", [{"core:sample_start": 0, "core:label": "x"}, truth(**{"heimdall:block": 7})])
     write(tmp_path / "drive" / "a.sigmf-meta", [truth(GENOA)])
     first, second = find_labelled(tmp_path)
@@ -62,8 +62,8 @@ def test_finds_recordings_in_folders(tmp_path: Path) -> None:
 
 
 @LINUX_ONLY
-def test_a_file_name_may_be_no_utf_8(tmp_path: Path) -> None:
-    """The report is written all the same."""
+def test_non_utf8_file_name_is_supported(tmp_path: Path) -> None:
+    """A report can be written and read even if a file name is not valid UTF-8."""
     write(tmp_path / "Gr\udcfcn.sigmf-meta", [truth()])
     (found,) = find_labelled(tmp_path)
     lost = failed(found.name, 0, CaptureError(f"{found.path}: no such file"))
@@ -71,8 +71,8 @@ def test_a_file_name_may_be_no_utf_8(tmp_path: Path) -> None:
     assert read_report(tmp_path / "report.json") == [lost]
 
 
-def test_a_collection_is_one_scene(tmp_path: Path) -> None:
-    """Its streams are not separate scenes, and one of them may have the true position for all."""
+def test_sigmf_collection_counts_as_one_scene(tmp_path: Path) -> None:
+    """The streams of a collection form one scene, and only one of them needs to carry the ground truth."""
     write(tmp_path / "roof.sigmf-meta", [truth()])
     write(tmp_path / "hill.sigmf-meta", [])
     collection = {"collection": {"core:streams": [{"name": "roof"}, {"name": "hill"}]}}
@@ -81,8 +81,8 @@ def test_a_collection_is_one_scene(tmp_path: Path) -> None:
     assert (found.name, found.path.suffix, len(found.labels)) == ("night", ".sigmf-collection", 1)
 
 
-def test_each_sample_of_a_batch_recording_has_its_own_truth(tmp_path: Path) -> None:
-    """It is in the annotation that covers the sample; an annotation without a length reaches to the end."""
+def test_each_sample_of_a_batch_recording_has_its_own_ground_truth(tmp_path: Path) -> None:
+    """Each batch sample uses the annotation that covers it. An annotation without a length extends to the end."""
     samples = [{"sample_start": 0, "sample_count": 100}, {"sample_start": 100, "sample_count": 100}]
     annotations = [truth(TURIN, 0, **{"core:sample_count": 100}), truth(GENOA, 100)]
     write(tmp_path / "a.sigmf-meta", annotations, **{"heimdall:samples": samples})
@@ -90,8 +90,8 @@ def test_each_sample_of_a_batch_recording_has_its_own_truth(tmp_path: Path) -> N
     assert [label.truth.longitude for label in found.labels] == [7.672, 8.956]
 
 
-def test_the_annotated_part_is_located(tmp_path: Path) -> None:
-    """With several, each is a scene; one may begin in a later capture."""
+def test_each_annotated_range_becomes_its_own_scene(tmp_path: Path) -> None:
+    """Only the annotated samples are loaded for a scene, even if they start in a later SigMF capture segment."""
     frames = np.arange(100, dtype="<f4").repeat(2)
     (tmp_path / "long.sigmf-data").write_bytes(frames.tobytes())
     later = [truth(TURIN, 20, **{"core:sample_count": 10}), truth(GENOA, 70)]
@@ -99,8 +99,11 @@ def test_the_annotated_part_is_located(tmp_path: Path) -> None:
     document = json.loads(path.read_text()) | {"captures": [{"core:sample_start": 0}, {"core:sample_start": 50}]}
     path.write_text(json.dumps(document))
     found = find_labelled(tmp_path)
-    assert [(one.name, one.labels[0].truth.longitude) for one in found] == [("long:20", 7.672), ("long:70", 8.956)]
-    read = [np.frombuffer(load(one.path, one.options).capture.body(), "<f4")[::2] for one in found]
+    assert [(labelled.name, labelled.labels[0].truth.longitude) for labelled in found] == [
+        ("long:20", 7.672),
+        ("long:70", 8.956),
+    ]
+    read = [np.frombuffer(load(labelled.path, labelled.options).capture.body(), "<f4")[::2] for labelled in found]
     assert [(samples[0], samples.size) for samples in read] == [(20.0, 10), (70.0, 30)]
 
 
@@ -113,23 +116,25 @@ def test_the_annotated_part_is_located(tmp_path: Path) -> None:
         ([truth({"type": "Polygon", "coordinates": []})], "heimdall:truth"),
     ],
 )
-def test_a_bad_label_is_named(tmp_path: Path, annotations: list[dict[str, Any]], message: str) -> None:
-    """The message names the file and the fault, and shows a valid value."""
+def test_invalid_label_is_reported_with_the_file_name(
+    tmp_path: Path, annotations: list[dict[str, Any]], message: str
+) -> None:
+    """The error for a missing, conflicting or malformed label gives the file name and the problem."""
     write(tmp_path / "drive.sigmf-meta", annotations)
     with pytest.raises(CaptureError, match=r"drive\.sigmf-meta") as caught:
         find_labelled(tmp_path)
     assert message in str(caught.value)
 
 
-def test_an_empty_or_missing_directory_is_refused(tmp_path: Path) -> None:
-    """The message describes a dataset."""
+def test_empty_or_missing_dataset_directory_is_rejected(tmp_path: Path) -> None:
+    """The error explains that a dataset is a directory of SigMF recordings."""
     for path in (tmp_path, tmp_path / "nowhere"):
         with pytest.raises(CaptureError, match="a dataset is a directory of SigMF recordings"):
             find_labelled(path)
 
 
-def test_figures_of_known_errors() -> None:
-    """Errors of 0, 111.1 and 1111 m with sigmas of 100 m."""
+def test_metrics_are_correct_for_known_position_errors() -> None:
+    """The metrics have their expected values for errors of 0, 111.1 and 1111 m with a sigma of 100 m."""
     found = evaluate([scene(), scene(0.001), scene(0.01), FailedScene(name="x", sample=0, code="expired", detail="")])
     figures = found.figures
     assert tuple(figures) == METRICS
@@ -143,8 +148,8 @@ def test_figures_of_known_errors() -> None:
     assert found.line.startswith("evaluate: n=3 median_m=111.1 p90_m=911.")
 
 
-def test_blocks_decide_over_the_intervals() -> None:
-    """Wilson intervals for independent scenes, bootstrap intervals if blocks are named."""
+def test_confidence_intervals_use_a_block_bootstrap_if_scenes_are_grouped() -> None:
+    """Independent scenes get Wilson intervals, and scenes with block labels get bootstrap intervals."""
     alone = evaluate([scene(0.001) for _ in range(10)])
     grouped = evaluate([scene(0.001 * (number % 2), block=str(number % 2)) for number in range(10)])
     assert "Wilson" in alone.intervals
@@ -155,18 +160,18 @@ def test_blocks_decide_over_the_intervals() -> None:
     assert (grouped.estimates["mean_m"].low, grouped.estimates["mean_m"].high) == pytest.approx((0.0, 111.1), abs=0.1)
 
 
-def test_few_blocks_say_little_about_coverage() -> None:
-    """A thousand covered scenes of three blocks have the interval of three scenes; one block has none."""
+def test_coverage_interval_is_wide_when_there_are_few_blocks() -> None:
+    """A thousand scenes in three blocks give the same interval as three scenes. A single block gives no interval."""
     three = evaluate([scene(block=str(number % 3)) for number in range(1000)])
     coverage = three.estimates["coverage90"]
     assert (coverage.low, coverage.value, coverage.high) == pytest.approx((wilson(3, 3)[0], 1.0, 1.0))
-    one = evaluate([scene(block="roof") for _ in range(1000)])
-    assert all(math.isnan(estimate.low) for estimate in one.estimates.values())
-    assert one.intervals == "none: intervals need two blocks or more"
+    single = evaluate([scene(block="roof") for _ in range(1000)])
+    assert all(math.isnan(estimate.low) for estimate in single.estimates.values())
+    assert single.intervals == "none: intervals need two blocks or more"
 
 
-def test_a_report_is_read_as_it_was_written(tmp_path: Path) -> None:
-    """The results are the same; without any fix they are missing, not zero."""
+def test_evaluation_report_round_trips(tmp_path: Path) -> None:
+    """A saved report reproduces its metrics. If no scene has a fix, the metrics are null rather than zero."""
     scenes = [scene(0.001, "a"), scene(0.002, "b"), FailedScene(name="x", sample=0, code="expired", detail="late")]
     write_report(evaluate(scenes), ["drives"], tmp_path / "out" / "report.json")
     document = json.loads((tmp_path / "out" / "report.json").read_bytes())
@@ -180,7 +185,7 @@ def test_a_report_is_read_as_it_was_written(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "none.json").read_bytes())["figures"]["median_m"]["value"] is None
 
 
-def test_documented_python_runs(
+def test_python_example_in_the_documentation_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The example in the documentation reads and checks a report."""
@@ -194,15 +199,15 @@ def test_documented_python_runs(
     assert shown[2] == "True"
 
 
-def test_another_file_is_no_report(tmp_path: Path) -> None:
-    """The message names the file."""
+def test_reading_a_file_that_is_not_a_report_raises_an_error(tmp_path: Path) -> None:
+    """The error for a JSON file that is not an evaluation report includes the file name."""
     (tmp_path / "other.json").write_text("{}")
     with pytest.raises(CaptureError, match=r"other\.json: not a report of heimdall evaluate: scenes"):
         read_report(tmp_path / "other.json")
 
 
 def test_plots_are_drawn(tmp_path: Path) -> None:
-    """There are four plots, none of them blank."""
+    """An evaluation produces four plots, none of them blank."""
     rng = np.random.default_rng(5)
     drawn = draw_all(evaluate([scene(float(error)) for error in rng.normal(0, 0.002, 30)]), tmp_path)
     assert {path.name for path in drawn} == {"errors.png", "pit.png", "error-map.png", "ellipse-map.png"}
@@ -210,15 +215,15 @@ def test_plots_are_drawn(tmp_path: Path) -> None:
     assert draw_all(evaluate([]), tmp_path) == []
 
 
-def test_without_matplotlib_it_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The report is still complete."""
+def test_missing_matplotlib_gives_an_installation_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plotting without matplotlib raises an error that shows the `pip install` command."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     with pytest.raises(PlotsUnavailable, match=r"pip install '\.\[plots\]'"):
         draw_all(evaluate([scene()]), tmp_path)
 
 
-def test_labelled_is_what_the_client_loads(tmp_path: Path) -> None:
-    """A recording has the path of its metadata."""
+def test_labelled_recording_points_to_its_metadata_file(tmp_path: Path) -> None:
+    """`find_labelled` returns `Labelled` objects whose path is the `.sigmf-meta` file."""
     path = write(tmp_path / "a.sigmf-meta", [truth()])
     assert isinstance(find_labelled(tmp_path)[0], Labelled)
     assert find_labelled(tmp_path)[0].path == path

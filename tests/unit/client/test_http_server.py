@@ -4,19 +4,19 @@ from heimdall.errors import PortUnavailable
 from heimdall.http_server import listening, url_of
 
 
-def test_any_free_port_is_in_the_url() -> None:
-    """Port 0 takes one that the user does not know."""
+def test_url_contains_the_actual_port_when_binding_to_port_0() -> None:
+    """With port 0 the system chooses a free port, so the URL has to show which."""
     with listening("127.0.0.1", 0) as listener:
         assert url_of(listener) == f"http://127.0.0.1:{listener.getsockname()[1]}/"
 
 
-def test_a_host_that_is_no_name() -> None:
-    """Python raises a UnicodeError for it instead of an error of the network."""
+def test_malformed_host_name_raises_port_unavailable() -> None:
+    """A malformed host name is reported properly, although Python raises `UnicodeError` rather than `OSError`."""
     with pytest.raises(PortUnavailable, match=r"--host a\.\.b --port 0: "), listening("a..b", 0):
         pass
 
 
-def test_a_busy_port() -> None:
-    """The message names the port and the way out."""
+def test_port_in_use_raises_port_unavailable() -> None:
+    """The error for a port that is in use suggests `--port 0`."""
     with listening("127.0.0.1", 0) as first, pytest.raises(PortUnavailable, match="--port 0 takes a free one"):
         listening(*first.getsockname()).__enter__()

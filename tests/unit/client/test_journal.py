@@ -1,4 +1,4 @@
-"""The journal keeps confirmed windows across restarts."""
+"""Tests for the journal, which remembers across restarts which sample windows have been published."""
 
 from pathlib import Path
 
@@ -9,8 +9,8 @@ from heimdall.journal import Journal
 from tests.support.systems import LINUX_ONLY
 
 
-def test_a_restart_knows_what_was_confirmed(tmp_path: Path) -> None:
-    """A restart finds the confirmed windows and the run's name, which the job ids are made from."""
+def test_confirmed_windows_are_remembered_after_a_restart(tmp_path: Path) -> None:
+    """Reopening a journal restores the confirmed windows and the run name from which job ids are derived."""
     path = tmp_path / "journal"
     with Journal(path) as first:
         first.add("abc", 0)
@@ -23,15 +23,15 @@ def test_a_restart_knows_what_was_confirmed(tmp_path: Path) -> None:
     assert not third.holds("def", 0)
 
 
-def test_what_is_confirmed_is_on_the_disk_at_once(tmp_path: Path) -> None:
-    """They are in the file even if the process is killed right after a confirm."""
+def test_confirmed_window_is_written_to_disk_immediately(tmp_path: Path) -> None:
+    """An entry is readable before the journal is closed, so it survives if the process is killed."""
     with Journal(tmp_path / "journal") as journal:
         journal.add("abc", 7)
         assert Journal(tmp_path / "journal").holds("abc", 7)
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3, 5])
-def test_a_line_that_was_cut_short_says_nothing(tmp_path: Path, lost: int) -> None:
+def test_truncated_last_line_is_ignored(tmp_path: Path, lost: int) -> None:
     """A truncated last line is ignored, and the next entry starts on a new line."""
     path = tmp_path / "journal"
     with Journal(path) as journal:
@@ -44,8 +44,8 @@ def test_a_line_that_was_cut_short_says_nothing(tmp_path: Path, lost: int) -> No
 
 
 @LINUX_ONLY
-def test_a_disk_that_is_full_ends_the_run_with_its_name() -> None:
-    """Otherwise confirmed windows would be published again after a restart."""
+def test_full_disk_raises_an_error_with_the_journal_path() -> None:
+    """A failed journal write is an error, because confirmed windows would be published again after a restart."""
     journal = Journal(Path("/dev/full"))
     with pytest.raises(HeimdallError, match="--journal /dev/full: No space left"), journal:
         pass
@@ -54,8 +54,8 @@ def test_a_disk_that_is_full_ends_the_run_with_its_name() -> None:
 
 
 @pytest.mark.parametrize("text", ["a song\n", "{}\n", '{"format": "other", "run": "x"}\n', "[]\n"])
-def test_another_file_is_left_alone(tmp_path: Path, text: str) -> None:
-    """A file that is not a journal is refused, not overwritten."""
+def test_file_that_is_not_a_journal_is_not_overwritten(tmp_path: Path, text: str) -> None:
+    """A file that is not a journal is rejected and left unchanged."""
     path = tmp_path / "journal"
     path.write_text(text)
     with pytest.raises(CaptureError, match="not a journal"):
@@ -63,16 +63,16 @@ def test_another_file_is_left_alone(tmp_path: Path, text: str) -> None:
     assert path.read_text() == text
 
 
-def test_without_a_path_it_is_for_this_run_only() -> None:
-    """Two runs without a journal have different job ids."""
-    with Journal(None) as one, Journal(None) as other:
-        one.add("abc", 0)
-        assert one.holds("abc", 0)
-        assert one.run != other.run
+def test_journal_without_a_path_is_kept_in_memory() -> None:
+    """In-memory journals have different run names, so separate runs get different job ids."""
+    with Journal(None) as journal, Journal(None) as other:
+        journal.add("abc", 0)
+        assert journal.holds("abc", 0)
+        assert journal.run != other.run
 
 
 @LINUX_ONLY
-def test_a_name_that_the_file_system_refuses(tmp_path: Path) -> None:
-    """It is reported like any other file that cannot be written."""
+def test_overlong_journal_file_name_is_reported(tmp_path: Path) -> None:
+    """A file name that is too long gives the same kind of error as any other unwritable journal."""
     with pytest.raises(CaptureError, match=r"--journal .*: File name too long"), Journal(tmp_path / ("a" * 300)):
         pass

@@ -1,4 +1,4 @@
-"""`heimdall locate` and `evaluate` without a broker: recordings, tables of arrivals, and the page."""
+"""Tests for running `heimdall locate` and `heimdall evaluate` locally, without a broker."""
 
 import json
 import shutil
@@ -27,7 +27,7 @@ THREE = "--rx a=45,7 --rx b=45.1,7 --rx c=45,7.1"
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    """A working directory with the example files."""
+    """Change to a temporary directory that contains the example files."""
     monkeypatch.chdir(tmp_path)
     for file in (*EXAMPLES.glob("tables/*.csv"), *EXAMPLES.glob("scene.sigmf-*"), EXAMPLES / "models/torino.onnx"):
         shutil.copy(file, tmp_path)
@@ -39,25 +39,28 @@ def heimdall(line):
 
 
 def error_m(result, *truth):
-    """Distance of a printed fix."""
+    """Return the distance in metres from a JSON result to the true position."""
     return Geodesic.WGS84.Inverse(*result["position"].values(), *truth)["s12"]
 
 
-def test_a_faulty_transmission_keeps_its_line_and_harms_no_other():
-    """There is one result or error for each, in the table's order."""
+def test_invalid_transmission_gets_an_error_line_without_affecting_the_rest():
+    """Each transmission produces one result or error, in the order of the table."""
     table = Path("arrivals.csv")
     table.write_text(table.read_text().replace("squitter-2,Cuneo,", "squitter-2,Cuneo,at ") + "lone,Torino,5,\n")
     ran = heimdall(TABLE)
     first, second, third, lone = map(json.loads, ran.stdout.splitlines())
     assert ran.exit_code == 1
-    assert [one["transmission"] for one in (first, second, third, lone)] == [*(f"squitter-{n}" for n in "123"), "lone"]
+    assert [outcome["transmission"] for outcome in (first, second, third, lone)] == [
+        *(f"squitter-{n}" for n in "123"),
+        "lone",
+    ]
     assert max(error_m(first, 45.0, 8.2), error_m(third, 44.8, 8.0)) < 60
     assert (second["code"], lone["code"]) == ("malformed_metadata", "receiver_mismatch")
     assert "line 10: arrival_ns: 'at " in second["detail"]
 
 
 def test_a_height_is_estimated_from_a_prior():
-    """Without the column, `--height` gives it."""
+    """If the table has no height column, `--height` and `--height-sigma` provide the prior."""
     table = Path("arrivals.csv")
     table.write_text("".join(line.rpartition(",")[0] + "\n" for line in table.read_text().splitlines()))
     first = json.loads(heimdall(f"{TABLE} --height 8km --height-sigma 3km").stdout.splitlines()[0])
@@ -65,18 +68,18 @@ def test_a_height_is_estimated_from_a_prior():
     assert abs(first["path"]["height_m"] - 10_000) < 3 * first["path"]["height_sigma_m"] < 9000
 
 
-def test_a_model_of_ones_own_and_the_page():
-    """`--model` needs no `--local`. Such a model refuses time stamps, and says why."""
+def test_custom_model_runs_locally_and_writes_an_html_report():
+    """`--model` implies `--local`. A model that needs IQ samples rejects timestamp input with `needs_iq`."""
     ran = heimdall(f"locate {POWER} --json --map fix.html --session walk --confidence 0.5 scene.sigmf-meta")
     result = json.loads(ran.stdout)
     assert (ran.exit_code, result["model"]["name"], result["session_id"]) == (0, "torino", "walk")
-    assert [one["confidence"] for one in result["ellipses"]] == [0.5]
+    assert [ellipse["confidence"] for ellipse in result["ellipses"]] == [0.5]
     assert f"{result['position']['latitude']:.6f}" in Path("fix.html").read_text("utf-8")
     assert json.loads(heimdall(f"{TABLE} {POWER}").stdout.splitlines()[0])["reason"] == "needs_iq"
 
 
-def test_evaluate_without_a_broker():
-    """The scene's transmitter is in its description."""
+def test_evaluate_runs_without_a_broker():
+    """`evaluate` reports the distance between the local fix and the annotated ground truth."""
     meta = json.loads(Path("scene.sigmf-meta").read_text())
     truth = {"type": "Point", "coordinates": [7.52951, 45.11094]}
     Path("scene.sigmf-meta").write_text(
@@ -99,14 +102,14 @@ def test_evaluate_without_a_broker():
         ("locate --local --map nowhere/fix.html scene.sigmf-meta", "no folder nowhere"),
     ],
 )
-def test_wrong_input_names_its_cause(line, cause):
-    """In particular, `--map` never overwrites a recording whose name follows it."""
+def test_invalid_input_is_rejected_with_the_cause(line, cause):
+    """Invalid arguments exit with code 2. In particular, `--map` never overwrites a recording given by mistake."""
     ran = heimdall(line)
     assert (ran.exit_code, cause in ran.stderr) == (2, True), ran.output
 
 
-def test_without_a_broker_the_other_ways_are_named(monkeypatch):
-    """Only if none is configured."""
+def test_unreachable_default_broker_suggests_local_mode(monkeypatch):
+    """The error suggests `--local` and `heimdall up` only if the broker URL is the default."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         url = f"amqp://127.0.0.1:{closed.getsockname()[1]}/"
@@ -118,15 +121,15 @@ def test_without_a_broker_the_other_ways_are_named(monkeypatch):
 
 
 @pytest.mark.slow
-def test_real_aircraft_with_calibrated_clocks(tmp_path):
-    """In these two hours, some receivers' GNSS clocks are hundreds of nanoseconds off."""
+def test_real_aircraft_are_located_accurately_after_clock_calibration(tmp_path):
+    """The median error is at most 55 m, although some GNSS clocks in the data are hundreds of nanoseconds off."""
 
     def run(arguments):
         return CliRunner().invoke(app, [*arguments, *(["--local"] if arguments[0] == "locate" else [])]).stdout
 
     survey = aircraft.Survey(real_data("arrivals/locards"), tmp_path, run)
     median_m, _, inconsistent = aircraft.figures(
-        [one for hour in survey.hours(5, 6) for one in survey.locate_calibrated(hour)]
+        [fix for hour in survey.hours(5, 6) for fix in survey.locate_calibrated(hour)]
     )
     assert median_m <= 55
     assert inconsistent <= 0.12
@@ -141,22 +144,22 @@ def raw_files() -> str:
 
 @pytest.mark.parametrize("receivers", [THREE, ""])
 def test_a_note_about_several_files_is_printed_once(receivers: str) -> None:
-    """Whether they are one job or a job each."""
-    said = heimdall(f"locate --local {receivers} {raw_files()}").stderr
-    assert said.count("taken for cf32_le") == 1
-    assert "a.cf32, b.cf32, c.cf32: taken for cf32_le" in said
+    """A note is printed once whether the files form a single job or one job each."""
+    stderr = heimdall(f"locate --local {receivers} {raw_files()}").stderr
+    assert stderr.count("taken for cf32_le") == 1
+    assert "a.cf32, b.cf32, c.cf32: taken for cf32_le" in stderr
 
 
-def test_notes_are_printed_although_a_later_file_is_refused() -> None:
-    """They come before the error."""
+def test_notes_are_printed_even_if_a_later_file_is_rejected() -> None:
+    """Notes about earlier files are printed before the error about a later file."""
     Path("empty.cf32").touch()
     ran = heimdall(f"locate --local {raw_files()} empty.cf32 --rx A=45,7")
     assert ran.exit_code == 2
     assert ran.stderr.index("taken for cf32_le") < ran.stderr.index("empty.cf32: 0 bytes")
 
 
-def test_files_without_their_receivers_get_a_hint() -> None:
-    """The model's refusal of each file does not name the option that is missing."""
+def test_files_given_without_receivers_get_a_hint() -> None:
+    """The command suggests `--receivers` once, because the model's own errors do not mention the option."""
     ran = heimdall(f"locate --local --json {raw_files()}")
     assert (ran.exit_code, ran.stderr.count("give --receivers")) == (1, 1)
     assert [json.loads(line)["code"] for line in ran.stdout.splitlines()] == ["receiver_mismatch"] * 3
@@ -166,7 +169,7 @@ def test_files_without_their_receivers_get_a_hint() -> None:
     "change", [("a.cf32 b.cf32", ""), ("--rate", "--rx A=45,7 --rate"), ("--rate", "--channels 2 --rate")]
 )
 def test_no_hint_if_the_files_are_not_one_per_receiver(change: tuple[str, str]) -> None:
-    """One file, the files of one receiver, and files with several channels."""
+    """`--receivers` is not suggested for a single file, files from one receiver, or multi-channel files."""
     ran = heimdall(f"locate --local {raw_files().replace(*change)}")
     assert ran.exit_code == 1
     assert "give --receivers" not in ran.stderr
@@ -185,8 +188,8 @@ def write_scene(samples, repeats=1, datatype="cf32_le", peak=0.5):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("window", ["", "--samples 5000000"])
-def test_a_long_file_of_floats_is_held_once(window):
-    """Its bytes are not kept beside the decoded samples."""
+def test_large_float_file_is_not_duplicated_in_memory(window):
+    """The raw bytes of a file are not kept in memory alongside the decoded samples."""
     size = write_scene(1 << 16, repeats=80)
     tracemalloc.start()
     ran = heimdall(f"locate --local {window} x.sigmf-meta")
@@ -197,8 +200,8 @@ def test_a_long_file_of_floats_is_held_once(window):
 
 
 @pytest.mark.parametrize("datatype", ["cf32_le", "ci16_le"])
-def test_a_file_gives_the_result_of_its_bytes(datatype, monkeypatch):
-    """Fix, digest and the flag `clipped` are the same however it is read, and `load` returns the bytes."""
+def test_locating_a_file_matches_locating_its_loaded_bytes(datatype, monkeypatch):
+    """The command and `locate(load(...))` give the same fix, input digest and `clipped` flag."""
     monkeypatch.setattr("heimdall.files.samples._READ_BYTES", 100_000)
     write_scene(1 << 14, datatype=datatype, peak=3)
     capture = load("x.sigmf-meta", ReadOptions(window=Window(samples=1 << 14))).capture
@@ -210,8 +213,8 @@ def test_a_file_gives_the_result_of_its_bytes(datatype, monkeypatch):
         assert found[key] == expected[key]
 
 
-def test_a_missing_time_sigma_is_not_blamed_on_positions():
-    """The detail names the option, and the remedy points to the detail."""
+def test_missing_time_sigma_error_does_not_mention_positions():
+    """The error suggests `--time-sigma` and gives no misleading advice about receiver coordinates."""
     np.save("x.npy", np.full((3, 48_000), 0.1, np.complex64))
     ran = heimdall(f"locate --local --rate 48k {THREE} x.npy")
     assert "--time-sigma 100ns" in ran.output

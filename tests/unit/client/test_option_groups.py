@@ -15,8 +15,8 @@ class Login:
     port: Annotated[int, typer.Option("--port")] = 5672
 
 
-def test_fields_of_a_parameter_are_options():
-    """They stand beside the command's own, keep their defaults, and arrive as an object."""
+def test_dataclass_fields_become_command_line_options():
+    """Grouped options work alongside ordinary ones, keep their defaults, and reach the command as one object."""
     app, called = typer.Typer(), []
 
     @app.command()

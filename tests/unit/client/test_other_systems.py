@@ -1,4 +1,4 @@
-"""The client on Windows, as far as it can be tested on Linux. `make windows` runs all its tests there."""
+"""Windows compatibility tests that can run on Linux. `make windows` runs all client tests on Windows."""
 
 import os
 import subprocess
@@ -21,14 +21,14 @@ for package in sys.argv[1:]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("packages", [("heimdall",), ("worker.commands.dead", "worker.commands.model")])
-def test_nothing_needs_modules_that_only_unix_has(packages: Sequence[str]) -> None:
-    """Windows has no `resource`, and there is no uvloop for it."""
+def test_packages_import_without_unix_only_modules(packages: Sequence[str]) -> None:
+    """The packages can be imported without modules that Windows lacks, such as `resource` and uvloop."""
     ran = subprocess.run([sys.executable, "-c", IMPORT, *packages], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
 
 
-def test_pipes_and_files_get_utf_8() -> None:
-    """The default on Windows cannot write every character, such as the prime in a position."""
+def test_redirected_output_is_encoded_as_utf8() -> None:
+    """Output is UTF-8, because the default Windows encoding lacks characters such as the arcminute sign."""
     command = [sys.executable, "-m", "heimdall.cli", "locate", "--help"]
     ran = subprocess.run(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, capture_output=True, check=False)
     assert ran.returncode == 0, ran.stderr

@@ -4,8 +4,8 @@ from redis import Redis
 from heimdall.outcomes import Outcomes, StoreUnreachable
 
 
-async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):
-    """Redis gives its reason before it closes the connection, and so does the error."""
+async def test_redis_client_limit_is_reported_in_the_error(start_redis):
+    """`StoreUnreachable` includes the reason that Redis sent before it closed the connection."""
     server = start_redis()
     with Redis.from_url(server.url) as admin:
         admin.config_set("maxclients", 1)

@@ -1,4 +1,4 @@
-"""The public API of the client, imported from the installed wheel."""
+"""Tests for the type information that the installed wheel provides."""
 
 import subprocess
 import sys
@@ -23,7 +23,7 @@ async def located(url: str, path: str) -> LocalizationResult:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    """Create an environment with the wheel, and its dependencies from this one."""
+    """Install the wheel in a virtual environment that borrows its dependencies from the current one."""
     pytest.importorskip("hatchling")
     folder = tmp_path_factory.mktemp("wheel")
     command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
@@ -38,7 +38,7 @@ def installed(tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_a_users_script_is_typed(installed, tmp_path):
+def test_user_script_type_checks_against_the_wheel(installed, tmp_path):
     """In strict mode, mypy finds the types in the wheel."""
     (tmp_path / "script.py").write_text(SCRIPT)
     wrong = SCRIPT.replace("timeout=10", "timeout='long'")
@@ -69,6 +69,6 @@ def test_a_users_script_is_typed(installed, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("package", ["heimdall", "client", "schemas", "worker"])
-def test_packages_say_that_they_are_typed(installed, package):
+def test_each_package_ships_a_py_typed_marker(installed, package):
     """Each package has the marker file of PEP 561."""
     assert (installed / package / "py.typed").is_file()

@@ -1,4 +1,4 @@
-"""Invalid inputs of `heimdall publish`, `follow` and `result`: one line, exit code 2, and no connection."""
+"""Tests for how `heimdall publish`, `follow` and `result` report invalid input and an unreachable broker."""
 
 from pathlib import Path
 
@@ -53,8 +53,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("result a --geojson --json", "choose one"),
     ],
 )
-def test_message_and_exit_code(folder: Path, line: str, message: str) -> None:
-    """The message names the fault and shows a valid value."""
+def test_invalid_input_prints_an_error_and_exits_with_code_2(folder: Path, line: str, message: str) -> None:
+    """The error explains the problem and contains neither a traceback nor a password."""
     ran = CliRunner().invoke(app, line.split(), env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (2, ""), ran.output
     assert message in ran.stderr
@@ -62,25 +62,25 @@ def test_message_and_exit_code(folder: Path, line: str, message: str) -> None:
     assert "s3cret" not in ran.stderr
 
 
-def test_follow_without_a_broker() -> None:
-    """If the time limit ends before there is a connection, the exit code is an error, and the reason is given."""
+def test_follow_exits_with_code_3_if_the_broker_is_unreachable() -> None:
+    """`follow` reports a connection error if its timeout expires before it has connected."""
     ran = CliRunner().invoke(app, ["follow", "--timeout", "0.5", "--url", "amqp://me:s3cret@localhost:1/"], env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (3, "")
     assert "no connection to amqp://me@localhost:1/ within 0." in ran.stderr
     assert "followed" not in ran.stderr
 
 
-def test_publish_without_a_broker(folder: Path) -> None:
-    """The command waits for the broker for `--patience`, and no longer."""
+def test_publish_exits_with_code_3_if_the_broker_is_unreachable(folder: Path) -> None:
+    """`publish` stops trying to connect after the number of seconds given by `--patience`."""
     ran = CliRunner().invoke(app, ["publish", "iq.cu8", "--rate", "1M", "--patience", "1"], env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (3, "")
-    assert "no connection to amqp://localhost:1/ within " in ran.stderr  # What is left of the patience.
+    assert "no connection to amqp://localhost:1/ within " in ran.stderr  # Followed by the time remaining.
     assert "gave up after 1 s" in ran.stderr
 
 
 @pytest.mark.parametrize("command", ["publish", "follow", "result"])
-def test_help_names_the_exit_codes(command: str) -> None:
-    """`--help` has all that a script needs."""
+def test_help_lists_the_exit_codes(command: str) -> None:
+    """`--help` documents the exit codes for authors of scripts."""
     ran = CliRunner().invoke(app, [command, "--help"])
     assert ran.exit_code == 0
     assert "Exit codes" in ran.stdout

@@ -1,4 +1,4 @@
-"""Asking a worker for its sample rate before a recording is published."""
+"""Tests for publishing recordings, including the probe job that finds out the model's sample rate."""
 
 import asyncio
 import json
@@ -25,13 +25,13 @@ RATE = 1000.0
 
 @dataclass
 class Client:
-    """Replies with a given error or not at all, and prepares jobs."""
+    """A fake client whose requests succeed or fail as listed in `answers`."""
 
     answers: list[Exception | None]
     requested: list[str] = field(default_factory=list)
 
     async def request(self, capture: Any, *, job_id: str, session_id: str, **_: Any) -> None:
-        """Reply as configured."""
+        """Record the request and raise the next configured error, if any."""
         self.requested.append(session_id if session_id == TRIAL_SESSION else job_id)
         error = self.answers.pop(0)
         if error is not None:
@@ -44,7 +44,7 @@ class Client:
 
 @dataclass
 class Sender:
-    """Confirms everything."""
+    """A fake sender that confirms every job immediately."""
 
     sent: list[Any] = field(default_factory=list)
 
@@ -56,13 +56,13 @@ class Sender:
 
 @dataclass
 class Desk:
-    """A publisher whose client gives the configured reply."""
+    """A publisher connected to a fake client and a fake sender."""
 
     answers: list[Exception | None]
     options: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Connect the parts."""
+        """Create the fakes and the publisher."""
         self.client, self.sender = Client(self.answers), Sender()
         how = RecordingOptions(windows=Windows(0.1), options=self.options, ask_s=1.0)  # type: ignore[arg-type]
         self.publishing = Publishing(self.client, self.sender, how, Journal(None), lambda _: None)  # type: ignore[arg-type]
@@ -82,23 +82,27 @@ def recording(folder: Path, name: str) -> Source:
 
 
 def other_rate(rate: float) -> LocalizationError:
-    """Build the error that names the model's other rate."""
+    """Build the error that a worker returns when its model expects the sample rate `rate`."""
     return LocalizationError(rate_mismatch("j", rate))
 
 
 @pytest.mark.parametrize(
     "error", [PublishRefused("j", "the queue is full", retriable=True), BrokerUnreachable("no connection")]
 )
-async def test_a_broker_that_takes_no_question_is_left_to_the_sender(tmp_path: Path, error: Exception) -> None:
-    """The sender retries; the question does not, and is repeated for the next recording."""
+async def test_recording_is_still_published_if_the_sample_rate_probe_cannot_be_sent(
+    tmp_path: Path, error: Exception
+) -> None:
+    """A probe that fails at the broker is repeated only for the next recording. The sender does its own retries."""
     desk = Desk([error, None])
     assert await desk.publish(recording(tmp_path, "one")) == [RATE] * 5
     assert await desk.publish(recording(tmp_path, "two")) == [RATE] * 4
     assert len(desk.client.requested) == 2
 
 
-async def test_silence_is_no_word(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is a pause before the next question; a worker that runs by then is asked, and its rate is used."""
+async def test_unanswered_sample_rate_probe_is_repeated_after_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a probe times out, the publisher pauses, probes again, and then uses the rate that a worker reports."""
     desk = Desk([LocalizationTimeout("j", "no worker"), other_rate(500.0)])
     for name in ("one", "two"):
         assert await desk.publish(recording(tmp_path, name)) == [RATE] * 5
@@ -110,29 +114,31 @@ async def test_silence_is_no_word(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(("above", "trial"), [(100, True), (10_000, False)])
-async def test_what_will_be_a_reference_is_not_asked_about_by_its_body(tmp_path: Path, above: int, trial: bool) -> None:  # noqa: FBT001
-    """The same job id with the body instead of a claim would be a conflict."""
+async def test_window_sent_by_claim_check_is_probed_with_a_separate_job(
+    tmp_path: Path, above: int, *, trial: bool
+) -> None:
+    """The probe is a separate job, because sending one job id both inline and by claim check would be a conflict."""
     desk = Desk([None], {"store": SimpleNamespace(above_bytes=above)})
     sent = await desk.publish(recording(tmp_path, "one"))
     assert (desk.client.requested == [TRIAL_SESSION]) == trial
     assert len(sent) == (5 if trial else 4)
 
 
-def test_a_file_name_may_be_no_utf_8(capsys: pytest.CaptureFixture[str]) -> None:
-    """Its confirmed windows are printed as JSON all the same."""
+def test_non_utf8_file_name_is_supported(capsys: pytest.CaptureFixture[str]) -> None:
+    """Progress is printed as valid JSON even if the file name is not valid UTF-8."""
     progress = Progress(stderr(), Windows(), by_line=True)
     progress.confirmed(Confirmed("Gr\udcfcn", "Gr-n", "Gr-n-0", Stretch(0, 0, None)))
     assert json.loads(capsys.readouterr().out)["source"] == "Gr\\udcfcn"
 
 
 async def test_publishing_carries_on_after_a_silent_first_window(tmp_path):
-    """Silence says nothing about the other windows."""
+    """A first window without a signal does not stop the remaining windows from being published."""
     silence = Problem.model_validate(NoCommonSignal("only Torino hears a signal").problem("j"))
     assert await Desk([LocalizationError(silence)]).publish(recording(tmp_path, "one")) == [RATE] * 5
 
 
-async def test_a_growing_recording_gives_each_window_once(tmp_path: Path) -> None:
-    """Also if it comes again before the broker has confirmed anything."""
+async def test_each_window_of_a_growing_recording_is_published_once(tmp_path: Path) -> None:
+    """Windows are not duplicated, even if the recording is read again before the broker has confirmed any."""
     desk = Desk([None])
     desk.sender.submit = lambda job, _: asyncio.sleep(0, desk.sender.sent.append(job))  # type: ignore[method-assign]
     first = replace(recording(tmp_path, "roof"), start_ns=10**18, growing=True)

@@ -1,4 +1,4 @@
-"""What people type."""
+"""Tests for parsing user input: quantities, durations and receiver positions."""
 
 from pathlib import Path
 
@@ -15,40 +15,40 @@ from tests.support.systems import not_found
     ("text", "value"),
     [("2.4M", 2.4e6), ("433.92M", 433.92e6), ("50k", 50e3), ("1e6", 1e6), ("1.2GHz", 1.2e9), ("12001.08", 12001.08)],
 )
-def test_prefixes(text: str, value: float) -> None:
-    """Prefixes and exponents mean what radio people mean by them."""
+def test_si_prefixes_and_exponents_are_parsed(text: str, value: float) -> None:
+    """A quantity may have an SI prefix, an exponent or the unit Hz."""
     assert parse_quantity(text, "--rate") == value
 
 
 @pytest.mark.parametrize("text", ["", "fast", "2,4M", "2.4MM", "nan", "1e", "0x10"])
-def test_no_number_is_refused_with_an_example(text: str) -> None:
-    """The message names the option and shows a right value."""
+def test_invalid_number_is_rejected_with_an_example(text: str) -> None:
+    """The error mentions the option and shows an example of a valid value."""
     with pytest.raises(CaptureError, match=r"--rate: .*2\.4M"):
         parse_quantity(text, "--rate")
 
 
 @pytest.mark.parametrize("text", ["0", "-1k"])
-def test_rate_is_above_zero(text: str) -> None:
+def test_sample_rate_must_be_positive(text: str) -> None:
     """A rate of zero or less is a usage error."""
     with pytest.raises(CaptureError, match="--resample: a sample rate must be above zero"):
         parse_rate(text, "--resample")
 
 
-def test_receiver_is_latitude_first_as_people_say_it() -> None:
+def test_receiver_argument_is_parsed_latitude_first() -> None:
     """ID=LAT,LON,ALT becomes a GeoJSON position, longitude first."""
     assert parse_receiver("Torino=45.044,7.672,250").geolocation.coordinates == (7.672, 45.044, 250.0)
     assert parse_receiver("Torino=45.044,7.672").geolocation.coordinates == (7.672, 45.044)
 
 
 @pytest.mark.parametrize("text", ["Torino", "=45,7", "Torino=45", "Torino=45,7,1,2", "Torino=north,7"])
-def test_bad_receiver_is_answered_with_the_form(text: str) -> None:
-    """Whatever is wrong, the message shows the right form."""
+def test_malformed_receiver_error_shows_the_expected_format(text: str) -> None:
+    """Every malformed receiver argument gives an error that shows the format `ID=LAT,LON`."""
     with pytest.raises(CaptureError, match="ID=LAT,LON"):
         parse_receiver(text)
 
 
-def test_receiver_beyond_the_pole_names_itself() -> None:
-    """Exchanged or mistyped degrees are found where they leave the Earth."""
+def test_out_of_range_latitude_error_names_the_receiver() -> None:
+    """Swapped or mistyped coordinates are rejected if the latitude is out of range."""
     with pytest.raises(CaptureError, match="receiver 'Torino' at latitude 107"):
         parse_receiver("Torino=107.672,45.044")
 
@@ -60,12 +60,12 @@ def features(path: Path, *entries: object) -> Path:
 
 
 def feature(coordinates: list[float], **members: object) -> dict[str, object]:
-    """A GeoJSON Feature of a Point."""
+    """Return a GeoJSON Feature with a Point geometry."""
     return {"type": "Feature", "geometry": {"type": "Point", "coordinates": coordinates}, "properties": {}, **members}
 
 
-def test_receivers_of_geojson(tmp_path: Path) -> None:
-    """A receiver's id is the feature's id, or its property id or name."""
+def test_receivers_are_read_from_geojson(tmp_path: Path) -> None:
+    """A receiver's id comes from the feature's `id`, or else from its `id` or `name` property."""
     path = features(
         tmp_path / "rx.geojson",
         feature([7.6, 45.0], id="a"),
@@ -89,14 +89,14 @@ def test_receivers_of_geojson(tmp_path: Path) -> None:
         ([{"type": "Feature", "id": "a"}], r"features\[0\]: geometry: it must be a GeoJSON Point"),
     ],
 )
-def test_bad_geojson_names_the_feature(tmp_path: Path, entries: list[object], message: str) -> None:
+def test_invalid_geojson_error_identifies_the_feature(tmp_path: Path, entries: list[object], message: str) -> None:
     """The message says which file, which feature, and what is wrong."""
     with pytest.raises(CaptureError, match=message):
         read_receivers(features(tmp_path / "rx.geojson", *entries))
 
 
-def test_what_a_feature_carries_beside_its_place_is_left_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """A bbox, an id of null, a fourth coordinate and a MultiPoint of one are what QGIS and others write."""
+def test_geojson_variants_written_by_gis_tools_are_accepted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """A null id, a fourth coordinate and a single-point MultiPoint are accepted, as tools like QGIS write them."""
     multi = {"type": "MultiPoint", "coordinates": [[7.9, 45.3]]}
     path = features(
         tmp_path / "rx.geojson",
@@ -104,7 +104,7 @@ def test_what_a_feature_carries_beside_its_place_is_left_out(tmp_path: Path, cap
         {"type": "Feature", "geometry": multi, "properties": {"name": "b"}},
     )
     with caplog.at_level("INFO"):
-        assert [(one.id, one.geolocation.coordinates) for one in read_receivers(path)] == [
+        assert [(rx.id, rx.geolocation.coordinates) for rx in read_receivers(path)] == [
             ("a", (7.6, 45.0, 0.0)),
             ("b", (7.9, 45.3)),
         ]
@@ -112,14 +112,14 @@ def test_what_a_feature_carries_beside_its_place_is_left_out(tmp_path: Path, cap
 
 
 def test_a_calibration_in_geojson_is_not_dropped_silently(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """What would change the fix if it stood in a table is named once; other properties are not."""
+    """One warning lists the ignored GeoJSON properties that would have affected the fix as CSV columns."""
     stated = {"clock_offset_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
     read_receivers(features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab")))
     assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; only a CSV table") == 1
 
 
-def test_unreadable_geojson(tmp_path: Path) -> None:
-    """A missing file and a file that is no JSON are told apart."""
+def test_missing_and_malformed_geojson_files_give_different_errors(tmp_path: Path) -> None:
+    """The error distinguishes a missing file from a file that is not valid JSON."""
     with pytest.raises(CaptureError, match=not_found()):
         read_receivers(tmp_path / "none.geojson")
     (tmp_path / "bad.geojson").write_text("{")
@@ -128,13 +128,13 @@ def test_unreadable_geojson(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("text", "ns"), [("100ns", 100), ("0.5us", 500), ("2 µs", 2000), ("1ms", 1e6), ("1s", 1e9)])
-def test_durations_carry_their_unit(text: str, ns: float) -> None:
-    """A nanosecond and a second differ by too much to guess which is meant."""
+def test_duration_units_are_converted_to_nanoseconds(text: str, ns: float) -> None:
+    """Durations can be given in ns, us, µs, ms or s."""
     assert parse_duration_ns(text, "--time-sigma") == pytest.approx(ns)
 
 
 @pytest.mark.parametrize("text", ["100", "ns", "-1ns", "1e3ns", "1 m"])
-def test_durations_without_a_unit_are_refused(text: str) -> None:
-    """The message says how one is written."""
+def test_malformed_or_unitless_durations_are_rejected(text: str) -> None:
+    """The error shows an example of a valid duration. A missing unit is never guessed."""
     with pytest.raises(CaptureError, match="100ns"):
         parse_duration_ns(text, "--time-sigma")

@@ -1,4 +1,4 @@
-"""Parsing of replies from a worker."""
+"""Tests for parsing replies from a worker."""
 
 import orjson
 import pytest
@@ -13,14 +13,14 @@ from heimdall.wire.problems import ErrorCode, ProblemError, model_rate
 from tests.unit.client.fakes import batch_result, problem, rate_mismatch, result
 
 
-def test_results_single_and_batch() -> None:
-    """The job determines the type of result."""
+def test_single_and_batch_results_are_parsed() -> None:
+    """The `batch` argument selects whether a reply is parsed as a single result or a batch result."""
     single, batch = result("j"), batch_result("j", 2)
     assert read_reply("j", JSON_CONTENT_TYPE, single.model_dump_json().encode(), batch=False) == single
     assert read_reply("j", JSON_CONTENT_TYPE, batch.model_dump_json().encode(), batch=True) == batch
 
 
-def test_newer_workers_are_understood() -> None:
+def test_unknown_fields_from_newer_workers_are_ignored() -> None:
     """Unknown fields are ignored, so that newer workers can be used."""
     document = {**result("j").model_dump(mode="json"), "new_in_2": 1}
     document["receivers_used"][0]["geolocation"]["new_in_2"] = 1
@@ -32,8 +32,8 @@ def test_newer_workers_are_understood() -> None:
     assert read.data == result("j")
 
 
-def test_problem_is_raised() -> None:
-    """Problems are recognised by their content type."""
+def test_problem_reply_raises_localization_error() -> None:
+    """An error reply is recognised by its problem-details content type."""
     body = problem("j", ErrorCode.TOO_LARGE).model_dump_json().encode()
     with pytest.raises(LocalizationError) as caught:
         read_reply("j", PROBLEM_CONTENT_TYPE, body, batch=False)
@@ -52,7 +52,7 @@ def test_problem_is_raised() -> None:
         (JSON_CONTENT_TYPE, result("other").model_dump_json().encode(), "names job other"),
     ],
 )
-def test_anything_else_is_a_bad_reply(content_type: str | None, body: bytes, message: str) -> None:
+def test_invalid_reply_raises_bad_reply(content_type: str | None, body: bytes, message: str) -> None:
     """An invalid reply is never returned as a result."""
     with pytest.raises(BadReply, match=message):
         read_reply("j", content_type, body, batch=False)
@@ -68,6 +68,8 @@ def test_anything_else_is_a_bad_reply(content_type: str | None, body: bytes, mes
         ([ProblemError(detail="x"), *(rate_mismatch("j", 48000.5).errors or [])], 48000.5),
     ],
 )
-def test_model_rate_is_taken_only_where_it_is_reported(errors: list[ProblemError] | None, rate: float | None) -> None:
-    """Only a positive number with the pointer of the sample rate counts."""
+def test_model_rate_is_read_only_from_a_valid_sample_rate_error(
+    errors: list[ProblemError] | None, rate: float | None
+) -> None:
+    """The model's rate must be a positive number in an error that points to `core:sample_rate`."""
     assert model_rate(problem("j", ErrorCode.SAMPLE_RATE_MISMATCH, errors)) == rate

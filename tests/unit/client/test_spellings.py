@@ -1,4 +1,4 @@
-"""Old names of renamed options still work, with a warning."""
+"""Tests that the old names of renamed options still work and give a deprecation warning."""
 
 from pathlib import Path
 
@@ -28,8 +28,8 @@ def recording(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ("result a/b --redis redis://localhost:1/", "--redis"),
     ],
 )
-def test_old_names_are_taken_and_said(line: str, old: str) -> None:
-    """The warning and the help give the new name."""
+def test_deprecated_option_names_are_accepted_with_a_warning(line: str, old: str) -> None:
+    """The deprecation warning gives the new option name, which itself causes no warning."""
     ran = CliRunner().invoke(app, line.split(), env=NOBODY)
     assert f"heimdall: {old} is deprecated: use {OLD[old]}" in ran.stderr
     assert "No such option" not in ran.stderr
@@ -38,8 +38,8 @@ def test_old_names_are_taken_and_said(line: str, old: str) -> None:
     assert (new.exit_code, ran.exit_code) == (2, 2)
 
 
-def test_the_rate_of_windows_by_its_old_name() -> None:
-    """No sample rate is below 1000; such a value means windows per second."""
+def test_small_rate_value_is_read_as_windows_per_second() -> None:
+    """A `--rate` below 1000 is too low to be a sample rate, so it keeps its old meaning of windows per second."""
     line = "publish iq.cu8 --window-ms 200 --rate 5 --sample-rate 1M"
     ran = CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "200", "--rate", "5"], env=NOBODY)
     assert "--rate 5 is read as --windows-per-s 5" in ran.stderr
@@ -48,21 +48,21 @@ def test_the_rate_of_windows_by_its_old_name() -> None:
 
 
 @pytest.mark.parametrize("command", ["locate", "publish", "follow", "result", "evaluate", "map"])
-def test_help_names_the_new_spelling(command: str) -> None:
-    """All commands use the same names."""
+def test_help_shows_the_new_option_names(command: str) -> None:
+    """The help of every command shows `--amqp-url` or `--redis-url`."""
     ran = CliRunner().invoke(app, [command, "--help"], env={"COLUMNS": "200"})
     assert ("--redis-url" if command == "result" else "--amqp-url") in ran.stdout
 
 
 @pytest.mark.parametrize("name", sorted(set(OLD.values())))
-def test_new_names_are_no_old_ones(name: str) -> None:
+def test_replacement_option_names_are_not_themselves_deprecated(name: str) -> None:
     """No option is renamed twice."""
     assert name not in OLD
 
 
 @pytest.mark.parametrize("line", ["--rate 10 --sample-rate 48k", "--sample-rate=48k --rate=10"])
-def test_a_rate_beside_a_sample_rate_means_windows(line, monkeypatch):
-    """Neither of them is ignored."""
+def test_rate_means_windows_per_second_when_sample_rate_is_also_given(line, monkeypatch):
+    """When both `--rate` and `--sample-rate` are given, each keeps its old meaning."""
     tasks = []
     monkeypatch.setattr("heimdall.commands.publish._run", lambda _, reading, how, *__: tasks.append((reading, how)))
     CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "50", *line.split()], env=NOBODY)

@@ -1,4 +1,4 @@
-"""What `LocalClient` offers beyond a client: its list of jobs, and ordered failures."""
+"""Tests for the testing features of `LocalClient`: the list of jobs and injected failures."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +13,7 @@ CAPTURE = heimdall.load(Path(__file__).parents[2] / "promises/corpus/scene.sigmf
 
 
 async def test_published_jobs_are_listed_with_their_content_and_outcome():
-    """Nothing is written to a store for large bodies."""
+    """`LocalClient` records each job with its samples and outcome, and never writes to the claim store."""
     client, store = LocalClient(), heimdall.ClaimStore("file:///nowhere", above_bytes=1)
     jobs = [heimdall.Transmission("first", CAPTURE, job_id="mine"), CAPTURE.part(0, 16)]
     ids = await client.publish_many(jobs, session_id="van", store=store)
@@ -25,14 +25,14 @@ async def test_published_jobs_are_listed_with_their_content_and_outcome():
 
 
 def test_a_batch_job_has_a_prediction_for_each_window():
-    """Also through the blocking client."""
+    """A batch job sent through `BlockingClient(LocalClient())` returns one prediction per window."""
     windows = [heimdall.SampleRange(sample_start=start, sample_count=2048) for start in (0, 2048)]
     with heimdall.BlockingClient(LocalClient()) as client:
         assert [fix.sample for fix in client.locate_batch(replace(CAPTURE, windows=windows)).predictions] == [0, 1]
 
 
-async def test_an_ordered_exception_stores_nothing():
-    """So a retry under the same id succeeds, and a further one gets the same result."""
+async def test_injected_exception_is_not_stored_as_the_outcome():
+    """After an injected exception, a retry with the same job id succeeds, and later retries get the same result."""
     client = LocalClient()
     client.fail_next(heimdall.BrokerUnreachable("down"), times=2)
     for call in (client.locate, client.publish):
@@ -42,8 +42,8 @@ async def test_an_ordered_exception_stores_nothing():
     assert len(client.jobs) == 4
 
 
-async def test_an_ordered_error_code_is_stored():
-    """As by a worker, so an application that retries under the same id is found out."""
+async def test_injected_error_code_is_stored_as_the_outcome():
+    """A retry with the same job id gets the injected error again, just as it would from a real worker."""
     client = LocalClient()
     client.fail_next(heimdall.ErrorCode.EXPIRED)
     for _ in range(2):
@@ -52,8 +52,8 @@ async def test_an_ordered_error_code_is_stored():
         assert (caught.value.code, caught.value.problem.job_id) == ("expired", "a")
 
 
-async def test_mistakes_are_refused():
-    """A misspelt error, and a call after the block."""
+async def test_unknown_error_code_and_use_after_close_are_rejected():
+    """`LocalClient` raises an error for a misspelt error code and for a call after it has been closed."""
     async with LocalClient("amqp://broker/", connect_timeout=5) as client:
         with pytest.raises(ValueError, match=r"unknown error 'no_signal'.*no_common_signal"):
             client.fail_next("no_signal")

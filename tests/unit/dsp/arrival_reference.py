@@ -1,4 +1,4 @@
-"""Times of arrival in float64, by a direct search: the reference for the worker's faster method."""
+"""A direct float64 search for times of arrival, used as a reference for the faster production code."""
 
 import numpy as np
 import numpy.typing as npt
@@ -10,7 +10,7 @@ Complex = npt.NDArray[np.complex128]
 
 
 def spectra_in_bands(iq: Complex, sample_rate_hz: float, spec: ArrivalSpec) -> tuple[Complex, Floats]:
-    """Tapered DFT of (R, N) at the bins within the bands (R, K), and their frequencies (K,)."""
+    """Return the in-band bins (R, K) of the windowed DFT of `iq` (R, N), and their frequencies (K,)."""
     n_samples = iq.shape[-1]
     n = np.arange(n_samples)
     place = (n + 0.5) / n_samples
@@ -25,7 +25,10 @@ def spectra_in_bands(iq: Complex, sample_rate_hz: float, spec: ArrivalSpec) -> t
 
 
 def lag_and_noise(x: Complex, reference: Complex, frequency_hz: Floats, spec: ArrivalSpec) -> tuple[float, Floats]:
-    """Lag (seconds) of the greatest correlation of two spectra (K,), and what each bin's noise adds to it (K,)."""
+    """Return the lag of the correlation peak of two spectra (K,), and each bin's contribution to its error.
+
+    The lag is a scalar in seconds, and the contributions have shape (K,).
+    """
     cross = x * reference.conj()
     if spec.weighting == "phat":
         cross = cross / np.abs(cross)

@@ -1,4 +1,8 @@
-"""An independent, slow implementation: float64 throughout, DFT as a matrix, triangles by interpolation."""
+"""A slow, independent reference implementation of the log-mel features.
+
+The code uses float64 throughout, computes the DFT as a matrix product, and builds the triangular filters by
+interpolation.
+"""
 
 import numpy as np
 import numpy.typing as npt
@@ -14,17 +18,17 @@ COSINES = {
 
 
 def window(name: str, n_fft: int) -> npt.NDArray[np.float64]:
-    """Periodic window, term by term."""
+    """Compute a periodic window as a sum of cosines."""
     return sum(a * np.cos(2 * np.pi * k * np.arange(n_fft) / n_fft) for k, a in enumerate(COSINES[name]))
 
 
 def bins(n_fft: int, sides: str) -> npt.NDArray[np.int64]:
-    """Bin numbers in ascending frequency."""
+    """Return the DFT bin numbers in order of ascending frequency."""
     return np.arange(n_fft // 2 + 1) if sides == "one" else np.arange(n_fft) - n_fft // 2
 
 
 def stft_power(x: npt.NDArray, n_fft: int, hop: int, window_name: str, sides: str) -> npt.NDArray[np.float64]:
-    """Power (bins, frames) of one signal."""
+    """Compute the power spectrogram of one signal, with shape (bins, frames)."""
     dft = np.exp(-2j * np.pi * np.outer(bins(n_fft, sides), np.arange(n_fft)) / n_fft) * window(window_name, n_fft)
     starts = range(0, len(x) - n_fft + 1, hop)
     frames = np.array([x[start : start + n_fft] for start in starts]).astype(np.complex128)
@@ -32,7 +36,7 @@ def stft_power(x: npt.NDArray, n_fft: int, hop: int, window_name: str, sides: st
 
 
 def to_mel(hz: float, scale: str) -> float:
-    """Convert a frequency to a mel scale, odd about zero."""
+    """Convert a frequency to mels. Negative frequencies map to negative mels."""
     if scale == "linear":
         return hz
     if hz < 0:
@@ -43,7 +47,7 @@ def to_mel(hz: float, scale: str) -> float:
 
 
 def filterbank(spec: LogMelSpec) -> npt.NDArray[np.float64]:
-    """Filters (n_mels, bins); corners found by inverting `to_mel` with a dense table."""
+    """Compute the mel filters (n_mels, bins), finding their corners by inverting `to_mel` numerically."""
     mels = np.linspace(to_mel(spec.fmin_hz, spec.mel_scale), to_mel(spec.fmax_hz, spec.mel_scale), spec.n_mels + 2)
     table_hz = np.linspace(spec.fmin_hz, spec.fmax_hz, 400_001)
     corners = np.interp(mels, [to_mel(hz, spec.mel_scale) for hz in table_hz], table_hz)
@@ -54,13 +58,13 @@ def filterbank(spec: LogMelSpec) -> npt.NDArray[np.float64]:
 
 
 def log_mel(spec: LogMelSpec, iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.float64]:
-    """Log-mel (R, n_mels, frames), with every step as in docs/model-contract.md; crops and pads with numpy.pad."""
+    """Compute log-mel features (R, n_mels, frames) step by step, as specified in docs/model-contract.md."""
     signals = np.abs(iq.astype(np.complex128)) if spec.signal == "envelope" else iq
     power = np.array([stft_power(x, spec.n_fft, spec.hop, spec.window, spec.sides) for x in signals])
     total = window(spec.window, spec.n_fft).sum()
     power /= {"none": 1, "1/n_fft": spec.n_fft, "1/sum(w)^2": total**2}[spec.power_scale]
     mel = filterbank(spec) @ power
-    # A sum of a power and a much greater floor has lost that power's digits in float64 too.
+    # Use log1p, because adding a much larger floor to the power loses its digits even in float64.
     over = np.log1p(mel / spec.floor_value) if spec.floor == "add" else np.log(np.maximum(mel / spec.floor_value, 1))
     logs = over + np.log(np.longdouble(spec.floor_value))
     logs = np.asarray(logs * (10 / np.log(10) if spec.log == "db" else 1), np.longdouble)

@@ -1,4 +1,4 @@
-"""Times of arrival against a reference in float64 and against what was simulated."""
+"""Tests that compare estimated times of arrival with a float64 reference and with simulated ground truth."""
 
 from dataclasses import dataclass, replace
 
@@ -21,7 +21,7 @@ Floats = npt.NDArray[np.float64]
 
 @dataclass(frozen=True)
 class Scene:
-    """Recordings of one transmission (R, N), when each receiver hears it, and its oscillator's offset."""
+    """Simulated recordings (R, N) of one transmission, with each receiver's true delay and frequency offset."""
 
     iq: npt.NDArray[np.complex64]
     delay_s: Floats
@@ -29,7 +29,7 @@ class Scene:
 
 
 def noise(rng: np.random.Generator, *shape: int) -> npt.NDArray[np.complex128]:
-    """Circular, of power 1."""
+    """Return circular complex Gaussian noise of unit power."""
     return (rng.standard_normal(shape) + 1j * rng.standard_normal(shape)) * np.sqrt(0.5)
 
 
@@ -42,7 +42,7 @@ def scene(
     spread_s: float = 60e-6,
     delay_s: Floats | None = None,
 ) -> Scene:
-    """White noise of 12.5 kHz, heard at different times, phases, levels and frequencies."""
+    """Simulate a 12.5 kHz wide noise signal, received with different delays, phases, gains and frequency offsets."""
     rng = np.random.default_rng(seed)
     n = SAMPLES + 2 * GUARD
     frequency_hz = np.fft.fftfreq(n, 1 / RATE_HZ)
@@ -59,7 +59,7 @@ def scene(
 
 
 def errors_s(found: ArrivalEstimates, truth: Scene) -> Floats:
-    """Of the lags of the receivers that hear, from their common mean."""
+    """Return the lag errors of the receivers that detect the signal, relative to their mean."""
     heard = found.heard > 0
     return found.lag_s[heard] - (truth.delay_s[heard] - truth.delay_s[heard].mean())
 
@@ -67,14 +67,14 @@ def errors_s(found: ArrivalEstimates, truth: Scene) -> Floats:
 @pytest.mark.parametrize("weighting", ["none", "phat"])
 @pytest.mark.parametrize("window", ["hann", "tukey", "boxcar"])
 @pytest.mark.parametrize("bands", [((-6_250.0, 6_250.0),), ((-6_000.0, -200.0), (150.0, 5_000.0))])
-def test_lags_and_sigmas_are_those_of_the_float64_reference(weighting: str, window: str, bands: tuple) -> None:
-    """Sums of bins, single precision and the search on a grid cost less than a hundredth of sigma."""
+def test_lags_and_sigmas_match_the_float64_reference(weighting: str, window: str, bands: tuple) -> None:
+    """Summing bins, single precision and the grid search together change a lag by less than 1 % of its sigma."""
     spec = replace(SPEC, weighting=weighting, window=window, bands=bands)
     for seed in range(6):
         iq = scene(seed, snr_db=[26, 19, 18, 15, 12, 10]).iq
         found = arrivals(iq, RATE_HZ, spec)
         x, frequency_hz = spectra_in_bands(iq.astype(complex), RATE_HZ, spec)
-        lags, noises = zip(*(lag_and_noise(one, x[0], frequency_hz, spec) for one in x), strict=True)
+        lags, noises = zip(*(lag_and_noise(spectrum, x[0], frequency_hz, spec) for spectrum in x), strict=True)
         lag, covariance = np.array(lags), np.array(noises) @ np.array(noises).T
         least = np.sqrt(np.diagonal(covariance)[1:].min())
         np.testing.assert_allclose(found.lag_s, lag - lag.mean(), atol=0.01 * least)
@@ -82,8 +82,8 @@ def test_lags_and_sigmas_are_those_of_the_float64_reference(weighting: str, wind
 
 
 @pytest.mark.parametrize("reference", range(4))
-def test_the_noise_of_the_reference_is_what_all_lags_share(reference: int) -> None:
-    """Each receiver gets back the sigma that the lags were made of, whichever is the reference."""
+def test_per_receiver_sigmas_are_recovered_from_the_lag_covariance(reference: int) -> None:
+    """Each receiver's own sigma is recovered, although all lags share the noise of the reference receiver."""
     own_s = np.array([40e-9, 10e-9, 20e-9, 30e-9])
     covariance = np.diag(own_s**2) + own_s[reference] ** 2
     covariance[reference] = covariance[:, reference] = 0.0
@@ -96,14 +96,14 @@ SNR = SignalToNoise.of(SPEC, SAMPLES, RATE_HZ)
 
 
 def filtered(iq: npt.NDArray[np.complex64], half_width_hz: float) -> npt.NDArray[np.complex64]:
-    """Without all frequencies further from the centre, as behind a receiver's own filter."""
+    """Remove all frequencies beyond ±`half_width_hz`, as a receiver's channel filter would."""
     spectrum = np.fft.fft(iq)
     spectrum[..., np.abs(np.fft.fftfreq(iq.shape[-1], 1 / RATE_HZ)) > half_width_hz] = 0
     return np.fft.ifft(spectrum).astype(np.complex64)
 
 
-def test_a_filter_does_not_make_a_receiver_seem_exact() -> None:
-    """One of five is 20 dB noisier, but has no noise floor beyond its filter: all sigmas are still true."""
+def test_sigma_of_a_filtered_noisy_receiver_is_not_underestimated() -> None:
+    """Sigmas stay correct when one receiver is 20 dB noisier but its filter hides the out-of-band noise floor."""
     off, sigmas = [], []
     for seed in range(60):
         truth = scene(seed, receivers=5, snr_db=[35, 35, 15, 35, 35])
@@ -118,8 +118,8 @@ def test_a_filter_does_not_make_a_receiver_seem_exact() -> None:
     assert (stated[[0, 1, 3, 4]] < 0.4 * stated[2]).all()
 
 
-def test_a_filtered_receiver_that_hears_nothing_hides_nobody() -> None:
-    """Its empty noise floor makes it the reference at first; the others still hear the transmission."""
+def test_filtered_receiver_without_signal_does_not_block_detection() -> None:
+    """Detection recovers when a receiver without signal is first chosen as reference for its low noise floor."""
     truth = scene(1, receivers=5, snr_db=[20, 20, -60, 20, 20])
     truth.iq[2] = filtered(truth.iq[2], 7_000)
     assert SNR.clearest(truth.iq[:, SNR.part])[0] == 2
@@ -128,16 +128,16 @@ def test_a_filtered_receiver_that_hears_nothing_hides_nobody() -> None:
     assert np.abs(errors_s(found, truth)).max() < 1e-6
 
 
-def test_the_clearest_receiver_is_the_reference_whatever_the_levels() -> None:
-    """From 10 to 60 dB, where a strong signal would hide the noise floor of another by its leakage."""
+def test_receiver_with_the_highest_snr_is_the_reference_regardless_of_gain() -> None:
+    """The best receiver is identified at SNRs from 10 to 60 dB, where spectral leakage could mask the noise floor."""
     for seed in range(20):
         order = np.random.default_rng(seed).permutation(6)
         truth = scene(seed, snr_db=list(10.0 * (1 + order)))
         assert np.argmax(SNR(truth.iq[:, SNR.part])) == np.argmax(order)
 
 
-def test_an_offset_found_almost_does_not_pass_for_noise() -> None:
-    """At 40 dB, the rms of the sigmas with offsets is within a tenth of that without any."""
+def test_residual_frequency_offset_does_not_inflate_the_sigmas() -> None:
+    """At 40 dB SNR, frequency offsets change the RMS of the reported sigmas by less than 10 %."""
     plain_s, found_s = [], []
     for seed in range(10):
         plain_s.append(arrivals(scene(seed, snr_db=40.0, spread_s=0.0).iq, RATE_HZ, SPEC).sigma_s)
@@ -148,8 +148,8 @@ def test_an_offset_found_almost_does_not_pass_for_noise() -> None:
 
 
 @pytest.mark.parametrize(("offset_hz", "snr_db"), [(0.0, 5.0), (100.0, 5.0), (0.0, 20.0), (100.0, 30.0)])
-def test_errors_are_as_large_as_their_sigmas(offset_hz: float, snr_db: float) -> None:
-    """Differences of two receivers, over their sigma, have an rms of 0.9 to 1.2; none is wrong by 5 µs."""
+def test_lag_errors_are_consistent_with_the_reported_sigmas(offset_hz: float, snr_db: float) -> None:
+    """TDOA errors divided by their sigmas have an RMS between 0.9 and 1.2, with no outliers at high SNR."""
     z = []
     for seed in range(60):
         truth = scene(seed, snr_db=snr_db, offset_hz=offset_hz)
@@ -162,8 +162,8 @@ def test_errors_are_as_large_as_their_sigmas(offset_hz: float, snr_db: float) ->
 
 
 @pytest.mark.parametrize("between_hz", [-99.0, -37.3, 0.2, 61.0, 99.0])
-def test_offsets_of_either_sign_are_found_and_taken_out(between_hz: float) -> None:
-    """Two oscillators that differ by up to the limit: the difference is measured, and the lags are as without it."""
+def test_frequency_offsets_of_either_sign_are_measured_and_corrected(between_hz: float) -> None:
+    """A frequency offset within the search limit is measured correctly and does not affect the lags."""
     truth = scene(3, receivers=3)
     turned = truth.iq.astype(complex)
     turned[1] *= np.exp(2j * np.pi * between_hz * np.arange(SAMPLES) / RATE_HZ)
@@ -172,8 +172,8 @@ def test_offsets_of_either_sign_are_found_and_taken_out(between_hz: float) -> No
     assert np.abs(errors_s(found, truth)).max() < 1e-6
 
 
-def test_an_offset_that_is_not_looked_for_ruins_the_lags() -> None:
-    """What the search is for: 61 Hz, 0.1 ppm at 433 MHz, turn five cycles within a recording."""
+def test_uncorrected_frequency_offset_ruins_the_lags() -> None:
+    """Without the frequency search, an offset of 61 Hz (five cycles per recording) spoils half the lags or more."""
     wrong = 0
     for seed in range(10):
         truth = scene(seed, receivers=2, delay_s=np.array([0.0, 20e-6]))
@@ -184,15 +184,15 @@ def test_an_offset_that_is_not_looked_for_ruins_the_lags() -> None:
 
 
 @pytest.mark.parametrize("delay_ns", [0.0, 137.0, 10_416.7, -33_333.3])
-def test_a_later_receiver_has_the_greater_lag_to_a_fraction_of_a_sample(delay_ns: float) -> None:
-    """A sample lasts 20.8 µs; the delay is found to a hundredth of it."""
+def test_delay_is_measured_with_the_correct_sign_and_sub_sample_accuracy(delay_ns: float) -> None:
+    """The delay is measured to within 1 % of the 20.8 µs sample period."""
     truth = scene(1, receivers=2, snr_db=30.0, delay_s=np.array([0.0, delay_ns * 1e-9]))
     found = arrivals(truth.iq, RATE_HZ, SPEC)
     assert np.diff(found.lag_s)[0] == pytest.approx(delay_ns * 1e-9, abs=0.2e-6)
 
 
-def test_the_error_of_a_stamp_is_subtracted_from_its_lag() -> None:
-    """True time = stamp - error: a receiver whose stamps are late by 3 µs seems to hear 3 µs too late."""
+def test_known_timestamp_error_is_subtracted_from_the_lag() -> None:
+    """A receiver whose timestamps are 3 µs late gets the correct lag, using true time = timestamp - error."""
     truth = scene(1, receivers=3, snr_db=30.0)
     late = scene(1, receivers=3, snr_db=30.0, delay_s=truth.delay_s + np.array([0.0, 3e-6, 0.0]))
     corrected = arrivals(late.iq, RATE_HZ, SPEC, np.array([0.0, 3e-6, 0.0]))
@@ -200,8 +200,8 @@ def test_the_error_of_a_stamp_is_subtracted_from_its_lag() -> None:
     assert np.abs(errors_s(arrivals(late.iq, RATE_HZ, SPEC), truth)).max() > 1.5e-6
 
 
-def test_a_carrier_between_two_bands_does_not_matter() -> None:
-    """Each receiver has a spur of its own, 40 dB above the signal, at its centre: cut out, the lags are true."""
+def test_dc_spur_outside_the_selected_bands_does_not_bias_the_lags() -> None:
+    """A DC spur 40 dB above the signal biases the lags unless the selected bands exclude it."""
     truth = scene(4, receivers=4, snr_db=20.0)
     level = np.sqrt(np.mean(np.abs(truth.iq) ** 2, axis=-1, keepdims=True))
     iq = (truth.iq + 100 * level).astype(np.complex64)
@@ -212,8 +212,8 @@ def test_a_carrier_between_two_bands_does_not_matter() -> None:
     assert np.abs(errors_s(whole, truth)).max() > 2e-6
 
 
-def test_receivers_that_hear_only_noise_are_reported() -> None:
-    """Their lag and tilt are 0 and sigma is the greatest lag; the others' mean is without them."""
+def test_receivers_with_only_noise_are_marked_as_not_detecting() -> None:
+    """A receiver without signal gets zero lag and tilt and the maximum sigma, and is excluded from the mean lag."""
     truth = scene(5, receivers=5, snr_db=[20, -60, 20, -60, 20])
     found = arrivals(truth.iq, RATE_HZ, SPEC)
     assert found.heard.tolist() == [1, 0, 1, 0, 1]
@@ -224,8 +224,8 @@ def test_receivers_that_hear_only_noise_are_reported() -> None:
     assert np.abs(errors_s(found, truth)).max() < 1e-6
 
 
-def test_noise_alone_is_seldom_heard() -> None:
-    """At a false alarm of 1e-2 about one in a hundred receivers of noise seems to hear something, and not many more."""
+def test_false_alarm_rate_on_pure_noise_matches_the_setting() -> None:
+    """With `false_alarm=1e-2`, about 1 % of the receivers that record only noise report a detection."""
     heard = sum(
         arrivals(
             noise(np.random.default_rng(seed), 5, SAMPLES).astype("c8"), RATE_HZ, replace(SPEC, false_alarm=1e-2)
@@ -236,23 +236,23 @@ def test_noise_alone_is_seldom_heard() -> None:
     assert heard / 1000 < 0.02
 
 
-def test_one_receiver_has_a_lag_of_nothing() -> None:
-    """It is its own reference, and nothing says how exact it is."""
+def test_single_receiver_has_zero_lag() -> None:
+    """A lone receiver is its own reference, so its lag is zero and its sigma is the maximum lag."""
     found = arrivals(scene(1, receivers=1).iq, RATE_HZ, SPEC)
     assert found.lag_s.tolist() == [0.0]
     assert found.sigma_s.tolist() == [SPEC.max_lag_s]
     assert found.coherence.tolist() == pytest.approx([1.0])
 
 
-def test_two_receivers_at_one_place_hear_at_once() -> None:
+def test_co_located_receivers_have_equal_lags() -> None:
     """Equal delays give equal lags."""
     truth = scene(2, receivers=3, delay_s=np.array([10e-6, 10e-6, -30e-6]))
     found = arrivals(truth.iq, RATE_HZ, SPEC)
     assert abs(found.lag_s[0] - found.lag_s[1]) < 4 * np.hypot(*found.sigma_s[:2])
 
 
-def test_silence_is_not_heard_and_harms_nobody() -> None:
-    """A receiver that recorded zeros, or all of them."""
+def test_all_zero_recording_is_not_detected_and_gives_finite_results() -> None:
+    """Results stay finite when one receiver, or every receiver, records only zeros."""
     truth = scene(2, receivers=3)
     truth.iq[1] = 0
     found = arrivals(truth.iq, RATE_HZ, SPEC)
@@ -264,16 +264,16 @@ def test_silence_is_not_heard_and_harms_nobody() -> None:
     assert np.isfinite(nothing.sigma_s).all()
 
 
-def test_the_level_of_the_recordings_does_not_matter() -> None:
-    """Milliwatts at an antenna are 1e-12, and full scale is 1: both give the same lags."""
+def test_lags_do_not_depend_on_the_signal_level() -> None:
+    """Scaling the samples by 1e-9 changes neither the lags nor their sigmas."""
     iq = scene(6).iq
     loud, faint = (arrivals((iq * factor).astype(np.complex64), RATE_HZ, SPEC) for factor in (1.0, 1e-9))
     np.testing.assert_allclose(faint.lag_s, loud.lag_s, atol=1e-11)
     np.testing.assert_allclose(faint.sigma_s, loud.sigma_s, rtol=1e-4)
 
 
-def test_an_echo_tilts_the_amplitude_as_much_as_it_moves_the_lag() -> None:
-    """Echoes of random phase: lags and tilts are off by the same rms, far beyond sigma."""
+def test_spectral_tilt_measures_the_lag_error_caused_by_multipath() -> None:
+    """With reflections of random phase, spectral tilts and lag errors have the same RMS, far above the sigma."""
     lags, tilts, sigmas = [], [], []
     for seed in range(100):
         rng = np.random.default_rng(seed)
@@ -289,8 +289,8 @@ def test_an_echo_tilts_the_amplitude_as_much_as_it_moves_the_lag() -> None:
     assert np.std(tilts) == pytest.approx(np.std(lags), rel=0.15)
 
 
-def test_the_bits_depend_on_the_recording_alone() -> None:
-    """The same recording gives the same bits, whatever was measured before."""
+def test_estimates_are_bitwise_reproducible() -> None:
+    """A recording gives bit-identical estimates regardless of what was measured before it."""
     iq = scene(7).iq
     spec = replace(SPEC, max_offset_hz=100.0)
     first = arrivals(iq, RATE_HZ, spec)
@@ -299,15 +299,15 @@ def test_the_bits_depend_on_the_recording_alone() -> None:
     assert all((getattr(first, name) == getattr(second, name)).all() for name in ArrivalEstimates.__slots__)
 
 
-def test_bands_that_hold_no_bin_are_refused() -> None:
-    """Rather than a result of nothing."""
+def test_band_that_contains_no_fft_bin_is_rejected() -> None:
+    """A band that falls between two FFT bins raises `ValueError` instead of giving an empty result."""
     with pytest.raises(ValueError, match="no bin"):
         arrivals(scene(1).iq, RATE_HZ, replace(SPEC, bands=((1.0, 2.0),)))
 
 
 @pytest.mark.parametrize("snr_db", [30.0, -12.0])
-def test_signals_in_bands_far_apart(snr_db: float) -> None:
-    """Their correlation has a peak every 56 µs. The highest is found; if noise may hide it, sigma tells."""
+def test_widely_separated_bands_give_the_right_peak_or_a_large_sigma(snr_db: float) -> None:
+    """Of correlation peaks 56 µs apart, the right one is chosen at high SNR. At low SNR, sigma covers the error."""
     bands, rate, length, errors, sigmas = ((-10e3, -8e3), (8e3, 10e3)), 48e3, 2048, [], []
     frequency_hz = np.fft.fftfreq(length, 1 / rate)
     inside = (abs(frequency_hz) > 8e3) & (abs(frequency_hz) < 10e3)

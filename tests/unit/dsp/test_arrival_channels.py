@@ -1,4 +1,7 @@
-"""Cheap oscillators, motion and fading paths: delays belong to the first sample, and warnings name the right cause."""
+"""Tests for delay estimation with cheap oscillators, moving transmitters and fading channels.
+
+Delays must refer to the time of the first sample, and warnings must give the right cause.
+"""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -23,16 +26,32 @@ SKY = Situation(receivers=5, spacing_m=(400e3, 750e3), frequency_hz=7e6, sample_
 MODES = replace(SKY, duration_s=8, sky_wave_m=10e3, fading=(1e-3, 0.5), waveform=waveforms.ssb)
 
 
+def record_parts(monkeypatch):
+    """Return a list that collects the per-chunk measurements which the search combines."""
+    parts = []
+
+    def record(measured):
+        parts.extend(measured)
+        return combined(measured)
+
+    monkeypatch.setattr(search, "combined", record)
+    return parts
+
+
 def located(situation, count):
-    """Scenes with their fixes."""
+    """Simulate and locate `count` scenes, and return (scene, fix) pairs."""
     scenes = [simulate(situation, np.random.default_rng(seed)) for seed in range(count)]
-    return [(one, heimdall.locate(one.capture, confidence=0.95)) for one in scenes]
+    return [(simulated, heimdall.locate(simulated.capture, confidence=0.95)) for simulated in scenes]
 
 
 def codes(situation, count):
-    """The warnings of each scene that concern a second transmitter, with their words."""
+    """Return each scene's warnings about a second transmitter or lost samples, as a dict from code to detail."""
     return [
-        {one.code: one.detail for one in fix.warnings if "two_transmitters" in one.code or one.code == "lost_samples"}
+        {
+            warning.code: warning.detail
+            for warning in fix.warnings
+            if "two_transmitters" in warning.code or warning.code == "lost_samples"
+        }
         for _, fix in located(situation, count)
     ]
 
@@ -50,8 +69,11 @@ def codes(situation, count):
 )
 @pytest.mark.parametrize("seed", [0, 1])
 @pytest.mark.slow
-def test_delays_belong_to_the_first_sample(changes, seed):
-    """Whether or not the sampling shares the tuner's error. In the middle, they would be up to 1 to 15 µs later."""
+def test_delays_refer_to_the_time_of_the_first_sample(changes, seed):
+    """Delays refer to the first sample, whether or not the sample clock shares the tuner's frequency error.
+
+    Delays referred to the middle of the recording would differ by up to 15 µs.
+    """
     job, truth_ns = scene(seed, **LONG | changes)
     measured = measure(job)
     assert_right(measured, truth_ns, within_ns=250)
@@ -59,8 +81,8 @@ def test_delays_belong_to_the_first_sample(changes, seed):
     assert measured.columns["arrival_sigma_ns"].max() < 400
 
 
-def test_a_stretch_is_taken_out_of_a_recording_in_parts(monkeypatch):
-    """The offsets that are reported are the whole ones."""
+def test_sample_clock_offset_is_compensated_when_processing_in_chunks(monkeypatch):
+    """Chunked processing gives the correct delays and reports each receiver's full frequency offset."""
     monkeypatch.setattr(recordings, "PART_SAMPLES", 1 << 16)
     job, truth_ns = scene(**LONG, crystal_ppm=20)
     measured = measure(job)
@@ -69,34 +91,37 @@ def test_a_stretch_is_taken_out_of_a_recording_in_parts(monkeypatch):
     assert 3000 < np.ptp(measured.columns["arrival_offset_hz"]) < 2 * 20 * 435
 
 
-def test_the_ellipse_of_what_flies_holds_its_way_during_the_signal():
-    """At 250 m/s, it is 190 m from its first place when it is measured."""
+def test_ellipse_of_an_aircraft_covers_its_movement_during_the_recording():
+    """The ellipse allows for the 190 m that an aircraft at 250 m/s has flown by the middle of the recording."""
     flying = Situation(**LONG, speed_m_s=250, clock_sigma_ns=10, stated=heimdall.Transmitter(height_m=0))
     ((made, fix),) = located(flying, 1)
     assert accuracy.error_m(fix, made.transmitters[0]) < 60
     assert 150 < fix.ellipse.semi_minor_m <= fix.ellipse.semi_major_m < 600
 
 
-def test_a_drift_that_nothing_explains_widens_the_sigmas():
-    """Without a centre frequency, the crystals' offsets say nothing of their clocks."""
+def test_unexplained_delay_drift_increases_the_sigmas():
+    """Without a centre frequency, clock drift cannot be inferred from frequency offsets, so the sigmas cover it."""
     job, truth_ns = scene(**LONG, crystal_ppm=0.5, snr_db=35)
     error_ns, in_sigmas = errors(measure(job, center_frequency_hz=None), truth_ns)
     assert 0 < np.abs(in_sigmas[np.abs(error_ns) > 150]).max() < 3
 
 
-def test_parts_that_scatter_beyond_their_noise_widen_their_mean(monkeypatch):
-    """Two lags are a microsecond apart in one part, and the other way round in the other."""
-    parts = []
-    monkeypatch.setattr(search, "combined", lambda found: parts.extend(found) or combined(found))
+def test_disagreement_between_chunks_increases_the_variance_of_the_mean_lag(monkeypatch):
+    """Lags of +0.5 µs in one chunk and -0.5 µs in the other give a sigma of 0.5 µs, far above their noise."""
+    parts = record_parts(monkeypatch)
     measure(scene()[0])
-    one = replace(parts[0], noise_s2=np.full(3, 1e-16), bias_s2=np.zeros(3))
-    mean = combined([replace(one, lag_s=sign * np.array([5e-7, -5e-7, 0])) for sign in (1, -1)])
+    part = replace(parts[0], noise_s2=np.full(3, 1e-16), bias_s2=np.zeros(3))
+    mean = combined([replace(part, lag_s=sign * np.array([5e-7, -5e-7, 0])) for sign in (1, -1)])
     assert np.sqrt(mean.variance_s2) == pytest.approx([5e-7, 5e-7, 1e-8 / np.sqrt(2)], rel=0.01)
 
 
 @pytest.mark.parametrize(("between", "is_second"), [(0.49, False), (0.05, True)])
-def test_two_receivers_that_each_hear_another_of_the_references_signals(between, is_second):
-    """Their closure is real. One transmitter would give them at least the product of their coherences with it."""
+def test_low_coherence_between_two_receivers_reveals_a_second_transmitter(between, is_second):
+    """A second transmitter is detected from coherence magnitudes even if the closure phase is zero.
+
+    With one transmitter, the coherence between two receivers is at least the product of their coherences with the
+    reference receiver.
+    """
     coherence = np.tile(np.array([[1, 0.7, 0.7], [0.7, 1, between], [0.7, between, 1]], complex), (8, 1, 1))
     spectra = SimpleNamespace(coherence=coherence, values=np.full(8, 200.0))
     assert has_second_transmitter(spectra, np.ones((3, 3)), np.ones((8, 3, 3))) == is_second
@@ -108,32 +133,32 @@ def test_two_receivers_that_each_hear_another_of_the_references_signals(between,
     ids=["car", "short wave"],
 )
 @pytest.mark.slow
-def test_fading_is_not_taken_for_a_second_transmitter(situation):
-    """Rarely, it is said to be either."""
+def test_fading_is_not_mistaken_for_a_second_transmitter(situation):
+    """Fading never gives the `two_transmitters` warning, and only rarely `fading_or_two_transmitters`."""
     found = codes(situation, 8)
-    assert {code for one in found for code in one} <= {"fading_or_two_transmitters"}
+    assert {code for warnings in found for code in warnings} <= {"fading_or_two_transmitters"}
     assert sum(map(bool, found)) <= 2
 
 
 @pytest.mark.slow
-def test_two_transmitters_are_named_on_steady_paths_and_suspected_on_fading_ones():
-    """Only the first warning advises a search."""
-    for one in codes(replace(CAR, fading=None, second_transmitter=True), 6):
-        assert "--all" in one["two_transmitters"]
-    for one in codes(replace(MODES, second_transmitter=True), 6):
-        assert "--all" not in one["fading_or_two_transmitters"]
+def test_second_transmitter_warning_is_definite_only_without_fading():
+    """The `two_transmitters` warning suggests `--all`, but `fading_or_two_transmitters` does not."""
+    for warnings in codes(replace(CAR, fading=None, second_transmitter=True), 6):
+        assert "--all" in warnings["two_transmitters"]
+    for warnings in codes(replace(MODES, second_transmitter=True), 6):
+        assert "--all" not in warnings["fading_or_two_transmitters"]
 
 
-def test_the_sky_waves_ellipse_holds_with_heights_that_differ_widely():
-    """By up to 60 km, 30 km on average; and it is of some use."""
+def test_sky_wave_ellipse_keeps_its_coverage_when_reflection_heights_vary():
+    """With reflection heights up to 60 km apart, ellipses contain the transmitter and remain usefully small."""
     found = located(replace(SKY, sky_wave_m=60e3), 60)
-    assert np.mean([accuracy.covers(fix, one.transmitters[0], 0.95) for one, fix in found]) >= 0.9
+    assert np.mean([accuracy.covers(fix, simulated.transmitters[0], 0.95) for simulated, fix in found]) >= 0.9
     assert np.median([fix.ellipse.semi_major_m for _, fix in found]) < 400e3
 
 
 @pytest.mark.parametrize(("pulse", "words"), [(1.0, "too short to correlate"), (0.0, "the transmitter was on")])
-def test_a_clean_short_pulse_is_refused_as_such(pulse, words):
-    """Noise alone is not."""
+def test_strong_short_pulse_is_rejected_as_too_short_to_correlate(pulse, words):
+    """A pulse that is too short to correlate gives a different error message than pure noise."""
     made = simulate(Situation(receivers=4, hearing=0, snr_db=40, duration_s=0.2), np.random.default_rng(0))
     time_s = scipy.fft.fftfreq(made.capture.length, 48e3 / made.capture.length)
     pulses = np.exp(-np.square((np.roll(time_s, 4000) - made.delays_s[:, None]) / 1e-4))
@@ -141,10 +166,12 @@ def test_a_clean_short_pulse_is_refused_as_such(pulse, words):
         heimdall.locate(replace(made.capture, samples=(made.capture.array() + 0.1 * pulse * pulses).astype("c8")))
 
 
-def test_a_stretch_that_the_lags_cannot_decide_widens_their_variances(monkeypatch):
-    """With the prior chance of a third, the lags move by a third of it, and 2/9 of its square is their doubt."""
-    parts = []
-    monkeypatch.setattr(search, "combined", lambda found: parts.extend(found) or combined(found))
+def test_undetermined_sample_clock_offset_increases_the_lag_variances(monkeypatch):
+    """If the data cannot confirm a time scaling, its prior probability of 1/3 is used.
+
+    The lags then shift by a third of the full correction, and their variance grows by 2/9 of its square.
+    """
+    parts = record_parts(monkeypatch)
     measure(scene()[0])
     count = len(parts[0].rows)
     vague = parts[0].blocks._replace(

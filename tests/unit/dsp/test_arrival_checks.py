@@ -1,4 +1,4 @@
-"""The search on signals and accidents that once gave wrong delays with small sigmas."""
+"""Regression tests for signals and recording faults that used to give wrong delays with small sigmas."""
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -28,7 +28,7 @@ LORA = {"waveform": waveforms.lora, "sample_rate_hz": 250e3, "frequency_hz": 868
 
 
 def wander(samples, rng):
-    """Each oscillator's phase makes a random walk of one radian."""
+    """Add a random phase walk of about one radian to each receiver's samples, in place."""
     samples *= np.exp(1j * rng.standard_normal(samples.shape).cumsum(axis=-1) / np.sqrt(samples.shape[-1]))
 
 
@@ -37,14 +37,14 @@ def wander(samples, rng):
     [(HOPPING, 5), (HOPPING | {"accident": wander}, 150), (FT8, 15_000), (LORA | {"duration_s": 0.128}, 15)],
     ids=["hopping", "hopping with wandering oscillators", "FT8", "LoRa"],
 )
-def test_a_signal_whose_frequency_moves_has_small_errors_within_its_sigmas(signal, within_ns):
-    """The limits for steady oscillators are about five times the Cramér-Rao bound of the whole band."""
+def test_delays_are_accurate_for_hopping_fsk_and_chirp_signals(signal, within_ns):
+    """With stable oscillators, delay errors stay below about five times the Cramér-Rao bound of the whole band."""
     for job, truth in (scene(seed, **signal) for seed in range(4)):
         assert_right(measure(job), truth, within_ns)
 
 
-def test_a_steady_station_among_the_hops_is_left_out():
-    """It comes from elsewhere, so its phases would contradict the hops'."""
+def test_continuous_interferer_among_frequency_hops_is_excluded():
+    """A continuous signal from another position does not bias the delays of a frequency hopper."""
     job, truth = scene(**HOPPING)
     station = 0.006 * noise(1, (1, 32_000), 1_500)[0] * tone(1_200.0, job.samples)
     assert_right(measure(job, samples=job.samples + [np.roll(station, lag) for lag in (0, 20, 45)]), truth, 10)
@@ -58,8 +58,8 @@ def test_a_steady_station_among_the_hops_is_left_out():
     ],
     ids=["LoRa preamble", "radar"],
 )
-def test_a_signal_that_repeats_is_ambiguous(signal):
-    """Its sigmas reach to the other peaks."""
+def test_periodic_signal_is_flagged_as_ambiguous(signal):
+    """The sigmas of a periodic signal are large enough to cover its secondary correlation peaks."""
     job, truth = scene(**signal)
     measured = measure(job)
     assert Fault.AMBIGUOUS in measured.faults.values()
@@ -68,7 +68,7 @@ def test_a_signal_that_repeats_is_ambiguous(signal):
 
 @pytest.mark.parametrize(("at", "lost"), [(2_000, 3), (6_000, 1), (10_000, 10)])
 def test_only_the_signal_before_lost_samples_is_used(at, lost):
-    """The time stamp belongs to the first sample, so the earlier side is right even if it is the shorter."""
+    """The part before lost samples is used even if it is shorter, because the timestamp refers to the start."""
     job, truth = scene()
     job.samples[1, at:] = np.roll(job.samples[1, at:], -lost)
     measured = measure(job)
@@ -78,22 +78,22 @@ def test_only_the_signal_before_lost_samples_is_used(at, lost):
 
 
 def bursts(job, starts):
-    """The job's samples, with the transmitter on for 1,500 samples from each start."""
+    """Return the job's samples, gated into bursts of 1,500 samples that begin at `starts`, plus noise."""
     on = np.isin(np.arange(job.samples.shape[-1]), np.add.outer(starts, np.arange(1_500)))
     return job.samples * on + 0.005 * noise(1, job.samples.shape)
 
 
 def test_all_bursts_of_a_transmitter_are_used():
-    """They are too far apart to count as one. Four halve the sigma."""
+    """Four widely spaced bursts give about half the sigma of a single burst."""
     job, truth = scene(duration_s=1, snr_db=60)
-    one, four = (measure(job, samples=bursts(job, starts)) for starts in ([0], [0, 15_000, 30_000, 46_500]))
+    single, four = (measure(job, samples=bursts(job, starts)) for starts in ([0], [0, 15_000, 30_000, 46_500]))
     assert_right(four, truth, within_ns=1_500)
     assert four.signal.duration_s == 1
-    assert four.columns["arrival_sigma_ns"].mean() < 0.7 * one.columns["arrival_sigma_ns"].mean()
+    assert four.columns["arrival_sigma_ns"].mean() < 0.7 * single.columns["arrival_sigma_ns"].mean()
 
 
-def test_a_burst_at_the_very_end_is_found_beside_a_spur():
-    """The spur lies within its band, and must not make the pause before it look like signal."""
+def test_burst_at_the_end_of_the_recording_is_found_despite_a_spur():
+    """An in-band spur does not make the silence before a burst look like signal."""
     job, _ = scene(receivers=7)
     iq = noise(1, (7, 96_000)) + 8
     iq[:, -4_800:] += 10 * noise(2, (1, 4_800), 9_000)
@@ -102,8 +102,8 @@ def test_a_burst_at_the_very_end_is_found_beside_a_spur():
     assert measured.signal.start_s == pytest.approx(1.9, abs=0.02)
 
 
-def test_the_burst_of_another_transmitter_is_not_used():
-    """It comes long after the first, which is longer."""
+def test_later_burst_from_another_transmitter_is_excluded():
+    """Of two well-separated bursts from different transmitters, only the first and longer one is measured."""
     (job, truth), (other, _) = (scene(seed, duration_s=1, snr_db=60) for seed in (0, 1))
     measured = measure(job, samples=bursts(job, [0, 1_500]) + bursts(other, [40_000]))
     assert_right(measured, truth, within_ns=2_000)
@@ -111,8 +111,8 @@ def test_the_burst_of_another_transmitter_is_not_used():
     assert not measured.second_transmitter
 
 
-def test_a_copy_is_noticed_whatever_clock_errors_are_stated():
-    """Neither of the two can be trusted."""
+def test_duplicated_channel_is_detected_despite_different_clock_errors():
+    """Two receivers with identical samples are both flagged and get very large sigmas."""
     job = with_clock_error(scene()[0], 0, 5)
     job.samples[2] = job.samples[0]
     measured = measure(job)
@@ -121,16 +121,16 @@ def test_a_copy_is_noticed_whatever_clock_errors_are_stated():
 
 
 @pytest.mark.parametrize("levels", [3, 20, 30_000])
-def test_coarse_samples_are_not_taken_for_clipped(levels):
-    """FM has many values at its amplitude."""
+def test_coarsely_quantised_samples_are_not_flagged_as_clipped(levels):
+    """Quantised FM is not mistaken for clipping, although many of its samples lie at the peak amplitude."""
     job, _ = scene(snr_db=60)
     rounded = np.rint(job.samples.view(np.float32) * (levels / 0.05)).view(np.complex64) / 32_768
     assert not any(Fault.CLIPPED in fault for fault in measure(job, samples=rounded).faults.values())
 
 
 @pytest.mark.parametrize("off_centre", [False, True])
-def test_a_receiver_with_swapped_i_and_q_is_left_out(off_centre):
-    """At the centre frequency, FM correlates a little with its mirror image."""
+def test_receiver_with_swapped_i_and_q_is_excluded(off_centre):
+    """Swapped I and Q are detected even at the centre frequency, where FM correlates weakly with its mirror image."""
     job, truth = scene(receivers=4, off_centre=off_centre, accident=accidents.swap_iq)
     measured = measure(job)
     (swapped,) = np.flatnonzero(measured.columns["arrival_heard"] == 0)
@@ -138,14 +138,23 @@ def test_a_receiver_with_swapped_i_and_q_is_left_out(off_centre):
     assert np.abs(errors(measured, truth)[0]).max() < 700
 
 
-def test_the_windows_of_a_job_share_a_budget(monkeypatch):
-    """Each of 32 receivers has three signals of its own, so that every test fails."""
+def test_windows_of_a_batch_job_share_one_search_budget(monkeypatch):
+    """The search of each window is cut short when a job has many windows.
+
+    Each of the 32 receivers records three unrelated signals, so no candidate correlates and the search never ends
+    early.
+    """
     job, _ = scene(receivers=32, duration_s=0.03, frequency_hz=900e6)
     shape = job.samples.shape
     own = sum(noise(k, shape, 5_000) * tone(15_000.0 * (k - 1), job.samples) for k in range(3))
     job = replace(job, samples=0.05 * own + 0.001 * noise(3, shape))
     cells, detect = [], Ambiguity.detect
-    monkeypatch.setattr(Ambiguity, "detect", lambda self, *given: cells.append(self.cells) or detect(self, *given))
+
+    def counting_detect(self, *arguments):
+        cells.append(self.cells)
+        return detect(self, *arguments)
+
+    monkeypatch.setattr(Ambiguity, "detect", counting_detect)
     assert not measure(job).faults
     alone = sum(cells)
     assert measure(job, windows=100).faults[0] == Fault.NOT_SEARCHED
@@ -153,11 +162,16 @@ def test_the_windows_of_a_job_share_a_budget(monkeypatch):
 
 
 def test_threads_do_not_change_the_result(monkeypatch):
-    """Parts are made small here."""
+    """Processing the chunks of a recording in a thread pool gives the same result as processing them serially."""
     job, _ = scene(duration_s=4)
     monkeypatch.setattr(recordings, "PART_SAMPLES", 1 << 16)
     mapped = []
-    with ThreadPoolExecutor(3) as pool, mapping_parts(lambda *given: mapped.append(given) or pool.map(*given)):
+
+    def recording_map(*arguments):
+        mapped.append(arguments)
+        return pool.map(*arguments)
+
+    with ThreadPoolExecutor(3) as pool, mapping_parts(recording_map):
         threaded = measure(job)
     assert len(mapped) == 2
     np.testing.assert_equal(threaded.columns, measure(job).columns)

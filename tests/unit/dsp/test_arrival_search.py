@@ -1,4 +1,4 @@
-"""The search for the signal, through the columns that a model gets."""
+"""Tests for the automatic signal search, checked through the arrival-time features passed to the model."""
 
 import tracemalloc
 from dataclasses import replace
@@ -22,11 +22,11 @@ THREE = Situation(receivers=3, duration_s=0.25)
 
 
 def scene(seed=0, **changes):
-    """A job, and the true delays in nanoseconds."""
-    made = simulate(replace(THREE, **changes), np.random.default_rng(seed))
-    capture = made.capture
+    """Simulate a scene, and return its job and the true delays in nanoseconds."""
+    simulated = simulate(replace(THREE, **changes), np.random.default_rng(seed))
+    capture = simulated.capture
     return TimingJob(capture.samples, capture.sample_rate, capture.receivers, capture.center_frequency), (
-        made.delays_s * 1e9
+        simulated.delays_s * 1e9
     )
 
 
@@ -36,7 +36,7 @@ def measure(job, timing=AUTO, **changes):
 
 
 def errors(measured, truth_ns):
-    """Errors of the receivers that hear, in nanoseconds and in their sigmas."""
+    """Return the delay errors of the receivers that detect the signal, in nanoseconds and in units of sigma."""
     heard = measured.columns["arrival_heard"] > 0
     error_ns, sigma_ns = (measured.columns["arrival_ns"] - truth_ns)[heard], measured.columns["arrival_sigma_ns"][heard]
     error_ns -= np.average(error_ns, weights=sigma_ns**-2)
@@ -44,7 +44,7 @@ def errors(measured, truth_ns):
 
 
 def assert_right(measured, truth_ns, within_ns=700):
-    """All hear, and the errors are small and within their sigmas."""
+    """Assert that all receivers detect the signal, with errors below `within_ns` and below four sigmas."""
     assert measured.columns["arrival_heard"].all()
     error_ns, in_sigmas = errors(measured, truth_ns)
     assert np.abs(error_ns).max() < within_ns
@@ -52,32 +52,32 @@ def assert_right(measured, truth_ns, within_ns=700):
 
 
 def heard(measured):
-    """Number of receivers that hear."""
+    """Return the number of receivers that detect the signal."""
     return measured.columns["arrival_heard"].sum()
 
 
 def tone(frequency_hz, samples):
-    """A tone as long as the samples."""
+    """Return a complex tone of the same length as `samples`."""
     return np.exp(2j * np.pi * np.multiply.outer(frequency_hz, np.arange(samples.shape[-1])) / RATE_HZ).astype("c8")
 
 
 def noise(seed, shape, band_hz=RATE_HZ):
-    """Noise of power 1 within a band around 0 Hz."""
+    """Return unit-power noise that is limited to a band centred on 0 Hz."""
     white = np.random.default_rng(seed).standard_normal((*shape, 2)) @ [1, 1j]
     limited = np.fft.ifft(np.fft.fft(white) * (np.abs(np.fft.fftfreq(shape[-1], 1 / RATE_HZ)) <= band_hz / 2))
     return (limited / limited.std()).astype("c8")
 
 
 def with_clock_error(job, row, samples):
-    """The job as recorded by a receiver whose clock is ahead, and that says so."""
+    """Return the job with one receiver's clock ahead by `samples`, and its `time_error_ns` set to match."""
     iq, receivers = job.samples.copy(), list(job.receivers)
     iq[row] = np.roll(iq[row], samples)
     receivers[row] = receivers[row].model_copy(update={"time_error_ns": samples / RATE_HZ * 1e9})
     return replace(job, samples=iq, receivers=receivers)
 
 
-def test_finds_band_and_offsets():
-    """A signal 12.5 kHz off centre, with each oscillator at the limit of 1 ppm."""
+def test_search_finds_the_signal_band_and_frequency_offsets():
+    """A signal 12.5 kHz off centre is found, and oscillator offsets at the limit of ±1 ppm are measured."""
     job, truth = scene()
     offsets_hz = np.array([145.0, -145.0, 0.0])
     measured = measure(job, samples=job.samples * tone(12_500 + offsets_hz, job.samples))
@@ -90,8 +90,8 @@ def test_finds_band_and_offsets():
 
 
 @pytest.mark.parametrize("start", [0, 9_000, 22_800])
-def test_finds_a_burst(start):
-    """5 % of the recording, also at its very start and end."""
+def test_search_finds_a_short_burst(start):
+    """A burst that fills 5 % of the recording is found at the start, in the middle or at the end."""
     job, truth = scene(duration_s=0.5, snr_db=60)
     on = (np.arange(24_000) >= start) & (np.arange(24_000) < start + 1_200)
     measured = measure(job, samples=job.samples * on + 0.005 * noise(1, job.samples.shape))
@@ -100,8 +100,8 @@ def test_finds_a_burst(start):
     assert measured.signal.duration_s == pytest.approx(0.025, abs=0.01)
 
 
-def test_finds_a_burst_that_the_mean_spectrum_does_not_show():
-    """1 % of the recording at 10 dB, beside a steady tone that all receivers have."""
+def test_search_finds_a_burst_that_is_invisible_in_the_average_spectrum():
+    """A 10 dB burst that fills 1 % of the recording is found despite a continuous tone at all receivers."""
     job, _ = scene()
     shape = (3, 48_000)
     iq = noise(1, shape) + 3 * tone(-9_000.0, np.empty(shape))
@@ -112,16 +112,16 @@ def test_finds_a_burst_that_the_mean_spectrum_does_not_show():
 
 
 @pytest.mark.parametrize("snr_db", [40, 20, 0])
-def test_sigmas_are_honest(snr_db):
-    """The errors have the size that the sigmas say, from weak signals to strong ones."""
+def test_reported_sigmas_match_the_actual_errors(snr_db):
+    """The reported sigmas match the RMS delay error at SNRs from 0 to 40 dB."""
     scenes = [scene(seed, receivers=5, duration_s=0.1, snr_db=snr_db, oscillator_hz=100) for seed in range(12)]
     in_sigmas = np.concatenate([errors(measure(job), truth)[1] for job, truth in scenes])
     assert len(in_sigmas) == 60
     assert 0.7 < np.sqrt(np.mean(in_sigmas**2) * 5 / 4) < 1.3
 
 
-def test_equal_windows_have_similar_sigmas():
-    """Signal and noise fall off at a filter's edges, and one receiver is much noisier: no tilt passes for an echo."""
+def test_windows_of_a_stationary_signal_have_similar_sigmas():
+    """Filter roll-off combined with one noisy receiver is not mistaken for multipath in any window."""
     job, _ = scene()
     shape = (3, 8 * 6_000)
     edges = 10 ** (-np.clip(np.abs(np.fft.fftfreq(shape[1], 1 / RATE_HZ)) - 3_800, 0, 700) / 250)
@@ -131,29 +131,29 @@ def test_equal_windows_have_similar_sigmas():
     assert (sigmas_ns.max(axis=0) < 2 * sigmas_ns.min(axis=0)).all()
 
 
-def test_echoes_widen_the_sigmas():
-    """Echoes move the lags by many times their noise."""
+def test_multipath_increases_the_sigmas():
+    """The sigmas account for multipath errors that are many times larger than the errors due to noise."""
     found = [(measure(job), truth) for job, truth in (scene(s, receivers=5, echo_s=(2e-6, 2e-5)) for s in range(8))]
-    error_ns, in_sigmas = np.concatenate([errors(*one) for one in found], axis=1)
+    error_ns, in_sigmas = np.concatenate([errors(*pair) for pair in found], axis=1)
     assert error_ns.std() > 1_000
     assert 0.5 < in_sigmas.std() < 1.3
-    assert all(one.echo_ns > 500 and not one.second_transmitter for one, _ in found)
+    assert all(measured.echo_ns > 500 and not measured.second_transmitter for measured, _ in found)
 
 
-def test_notices_a_second_transmitter():
-    """Three receivers leave no residual that would show it."""
+def test_second_transmitter_is_detected():
+    """A second transmitter is detected even with three receivers, where no position residual could reveal it."""
     assert sum(measure(scene(seed, second_transmitter=True)[0]).second_transmitter for seed in range(10)) >= 9
 
 
-def test_two_transmitters_in_turn_give_one_of_them_or_wide_sigmas():
-    """They are 4 km apart, so that each half correlates well at the other's lags."""
+def test_two_consecutive_transmitters_give_delays_consistent_with_one_of_them():
+    """The delays are within three sigmas of one transmitter, although the correlation peaks of the two overlap."""
     job, truth = scene()
     step_ns = np.array([0.0, 12_000.0, -9_000.0])
     later = np.fft.ifft(
         np.fft.fft(job.samples) * np.exp(-2j * np.pi * np.outer(step_ns, np.fft.fftfreq(12_000, 1e9 / RATE_HZ)))
     )
     measured = measure(job, samples=np.hstack([job.samples[:, :6_000], later[:, 6_000:]]).astype("c8"))
-    assert min(np.abs(errors(measured, one)[1]).max() for one in (truth, truth + step_ns)) < 3
+    assert min(np.abs(errors(measured, delays_ns)[1]).max() for delays_ns in (truth, truth + step_ns)) < 3
 
 
 def _clicks(iq):
@@ -175,8 +175,8 @@ NO_COMMON_SIGNAL = {
 
 
 @pytest.mark.parametrize("name", NO_COMMON_SIGNAL)
-def test_nobody_hears(name):
-    """What receivers have in common without a transmission is not taken for one."""
+def test_nothing_is_detected_without_a_common_signal(name):
+    """Spurs, carriers, clicks and filter shapes shared by the receivers are not mistaken for a transmission."""
     job, _ = scene()
     measured = measure(job, samples=0.003 * NO_COMMON_SIGNAL[name](noise(3, job.samples.shape)))
     assert heard(measured) == 0
@@ -184,31 +184,31 @@ def test_nobody_hears(name):
 
 
 @pytest.mark.parametrize(("receivers", "hearing"), [(3, 2), (6, 2), (6, 4)])
-def test_says_who_hears(receivers, hearing):
-    """The others record noise."""
+def test_result_marks_which_receivers_detect_the_signal(receivers, hearing):
+    """Receivers that record only noise have `arrival_heard` set to 0."""
     job, _ = scene(receivers=receivers, hearing=hearing, duration_s=0.1, off_centre=True)
     np.testing.assert_array_equal(measure(job).columns["arrival_heard"], job.samples.std(axis=-1) > 0.02)
 
 
 @pytest.mark.parametrize("rows", [[0], [0, 1]], ids=["one", "two"])
-def test_a_strong_interferer_does_not_capture_the_search(rows):
-    """It is 30 dB above the signal, on another channel, and at fewer than three receivers."""
+def test_strong_local_interferer_is_ignored(rows):
+    """An interferer 30 dB above the signal on another channel is ignored if fewer than three receivers see it."""
     job, truth = scene()
     iq = job.samples / 30
     iq[rows] += scene(5, snr_db=80)[0].samples[0] * tone(-15_000.0, iq)
     assert_right(measure(job, samples=iq), truth)
 
 
-def test_spurs_within_the_band_are_cut_out():
-    """A DC spur at every receiver and a tone at one, each 20 dB above the signal."""
+def test_in_band_spurs_are_removed():
+    """Delays stay correct with a DC spur at every receiver and a tone at one, each 20 dB above the signal."""
     job, truth = scene()
     iq = job.samples * tone(1_500.0, job.samples) + 0.5
     iq[1] += 0.5 * tone(2_345.0, iq)
     assert_right(measure(job, samples=iq), truth)
 
 
-def test_a_narrow_signal_within_the_receivers_filters():
-    """The noise of the pass band looks like a signal that is twenty times as wide."""
+def test_narrow_signal_is_found_within_a_wider_receiver_passband():
+    """The search picks the narrow signal, although the filtered noise resembles a signal twenty times as wide."""
     job, _ = scene()
     shape = (3, 24_000)
     iq = (
@@ -219,23 +219,23 @@ def test_a_narrow_signal_within_the_receivers_filters():
     assert 2_000 < measured.signal.band_hz[0] < 4_000 < measured.signal.band_hz[1] < 6_000
 
 
-def test_a_signal_below_the_noise_that_fills_the_band():
-    """No spectrum shows it."""
+def test_full_band_signal_below_the_noise_floor_is_found():
+    """Correlation finds a weak wideband signal that is not visible in any spectrum."""
     job, _ = scene()
     iq = 0.4 * noise(1, (1, 12_000)) + noise(2, (3, 12_000))
     assert_right(measure(job, samples=0.05 * iq), np.zeros(3), within_ns=2_000)
 
 
-def test_a_slow_chirp_gets_wide_sigmas():
-    """Nothing tells a lag from a frequency offset in it."""
+def test_slow_chirp_gets_large_sigmas():
+    """A single chirp gets large sigmas, because its delay cannot be distinguished from a frequency offset."""
     job, _ = scene()
     chirp = np.exp(1j * np.pi * 40_000 * np.square(np.arange(-6_000, 6_000) / RATE_HZ))
     measured = measure(job, samples=(0.05 * chirp + 0.005 * noise(2, (3, 12_000))).astype("c8"))
     assert measured.columns["arrival_sigma_ns"].mean() > 1e5
 
 
-def test_a_stated_band_wins():
-    """Of two stations on different channels, the stronger is found and the weaker can be asked for."""
+def test_specified_band_overrides_the_automatic_search():
+    """The search picks the stronger of two stations unless the band of the weaker one is specified."""
     job, strong = scene()
     weak = np.array([-1.0, 0.0, 1.0]) * 1e9 / RATE_HZ
     sent = 0.02 * noise(1, (1, 12_000), 8_000)[0] * tone(15_000.0, job.samples)
@@ -247,8 +247,8 @@ def test_a_stated_band_wins():
 
 
 @pytest.mark.parametrize("band_hz", [(-6_000, 6_000), (-500, 500), (10_000, 20_000)])
-def test_fixed_bands_hold_whatever_is_stated(band_hz):
-    """An annotated recording gets the answer that it got before annotations were read."""
+def test_fixed_bands_of_a_model_override_the_band_specified_in_the_job(band_hz):
+    """A model with fixed bands gives the same result with or without a band annotation."""
     job, _ = scene()
     stated = measure(job, FIXED, transmitter=Transmitter(band_hz=band_hz))
     assert stated.signal.source == "contract"
@@ -257,8 +257,8 @@ def test_fixed_bands_hold_whatever_is_stated(band_hz):
 
 @pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
 @pytest.mark.parametrize("samples", [240, -2_400])
-def test_aligns_by_a_stated_clock_error(timing, samples):
-    """5 and 50 ms are far beyond the range of lags."""
+def test_recordings_are_aligned_using_the_known_clock_error(timing, samples):
+    """Known clock errors of 5 and 50 ms are corrected, although they are far outside the lag search range."""
     job, truth = scene()
     late = with_clock_error(job, 1, samples)
     assert_right(measure(late, timing), truth)
@@ -266,16 +266,16 @@ def test_aligns_by_a_stated_clock_error(timing, samples):
     assert heard(measure(with_clock_error(job, 1, 20_000), timing)) == 0
 
 
-def test_uncertain_clocks_widen_the_range_of_lags():
-    """The clock is 20 ms off without knowing it, and says that it may be."""
+def test_uncertain_clocks_widen_the_lag_search_range():
+    """An unknown clock offset of 20 ms is found if the receivers specify a large enough `time_sigma_ns`."""
     job, truth = scene()
-    receivers = [one.model_copy(update={"time_sigma_ns": 1e7}) for one in job.receivers]
+    receivers = [rx.model_copy(update={"time_sigma_ns": 1e7}) for rx in job.receivers]
     iq = with_clock_error(job, 2, 960).samples
     assert_right(measure(job, samples=iq, receivers=receivers), truth + np.array([0, 0, 2e7]))
 
 
-def test_a_result_depends_neither_on_other_jobs_nor_on_the_level():
-    """Levels in milliwatts are a millionth of full scale."""
+def test_result_is_independent_of_batching_and_signal_level():
+    """A job gives the same delays alone, in a batch, or scaled down by 2**24. Huge amplitudes are rejected."""
     jobs = [scene(seed, duration_s=0.1, hearing=(3, 0, 2)[seed % 3], oscillator_hz=40)[0] for seed in range(5)]
     for timing in (AUTO, FIXED, FIXED.model_copy(update={"max_offset_hz": 100, "weighting": "phat"})):
         for job, together in zip(jobs, measure_arrivals(jobs, timing), strict=True):
@@ -287,8 +287,8 @@ def test_a_result_depends_neither_on_other_jobs_nor_on_the_level():
 
 
 @pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
-def test_a_long_recording_is_measured_in_parts(timing, monkeypatch):
-    """Parts are made small here. They give the accuracy of the whole, in memory that depends only on their size."""
+def test_long_recording_is_processed_in_chunks(timing, monkeypatch):
+    """Chunked processing is as accurate as processing the whole recording, and its memory use is bounded."""
     job, truth = scene(duration_s=4.0, clock_sigma_ns=0)
     job = with_clock_error(job, 0, 480)
     whole = measure(job, timing)

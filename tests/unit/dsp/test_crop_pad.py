@@ -16,7 +16,7 @@ from heimdall.dsp.crop_pad import crop_or_pad, kept
     ],
 )
 def test_crop_keeps_the_start_or_the_centre(available, length, place, want):
-    """Of an odd surplus, the extra element is removed from the end."""
+    """When a centred crop removes an odd number of elements, the extra one is removed from the end."""
     assert crop_or_pad(np.arange(available), length, place, "zeros").tolist() == want
 
 
@@ -29,16 +29,16 @@ def test_crop_keeps_the_start_or_the_centre(available, length, place, want):
         ("centre", "reflect", [2, 1, 2, 3, 2, 1]),
     ],
 )
-def test_pad_fills_as_the_mode_says(place, mode, want):
-    """Padding is added at the end or at both ends; with an odd number, the extra element is last."""
+def test_padding_uses_the_requested_mode(place, mode, want):
+    """Padding goes at the end or at both ends. If it cannot be split evenly, the extra element goes at the end."""
     assert crop_or_pad(np.array([1, 2, 3]), 6, place, mode).tolist() == want
 
 
 @given(
     st.integers(1, 9), st.integers(1, 40), st.sampled_from(["start", "centre"]), st.sampled_from(["reflect", "edge"])
 )
-def test_any_length_can_be_reached(available, length, place, mode):
-    """Length and dtype are as requested for any signal, and no other values appear."""
+def test_output_always_has_the_requested_length(available, length, place, mode):
+    """The output has the requested length and the input's dtype, and contains only values from the input."""
     x = np.arange(1, available + 1, dtype=np.complex64).reshape(1, -1)
     fitted = crop_or_pad(x, length, place, mode)
     assert fitted.shape == (1, length)
@@ -47,15 +47,15 @@ def test_any_length_can_be_reached(available, length, place, mode):
 
 
 @given(st.integers(1, 50), st.integers(1, 50), st.sampled_from(["start", "centre"]))
-def test_kept_is_what_a_crop_keeps(available, length, place):
-    """The slice selects the elements that survive a crop, or all if there are too few."""
+def test_kept_returns_the_slice_that_survives_a_crop(available, length, place):
+    """`kept` selects the elements that survive a crop, or the whole input if it is too short to crop."""
     x = np.arange(available)
     survivors = x[kept(available, length, place)]
     cropped = crop_or_pad(x, length, place, "zeros") if length <= available else x
     np.testing.assert_array_equal(survivors, cropped)
 
 
-def test_length_below_one_is_refused():
+def test_length_below_one_is_rejected():
     """The length must be positive."""
     with pytest.raises(ValueError, match="length"):
         crop_or_pad(np.arange(3), 0, "start", "zeros")

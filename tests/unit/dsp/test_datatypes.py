@@ -17,7 +17,7 @@ INTEGERS = [name for name in NAMES if name[1] != "f"]
 
 
 def component_value(code: float, datatype: Datatype) -> float:
-    """Value of one component, in float64."""
+    """Convert one raw I or Q value to its scaled float64 value."""
     bits = 8 * datatype.component_bytes
     if datatype.kind == "i":
         return code / 2 ** (bits - 1)
@@ -27,14 +27,14 @@ def component_value(code: float, datatype: Datatype) -> float:
 
 
 def interleave(codes: list[list[tuple[float, float]]], datatype: Datatype) -> bytes:
-    """Encode codes[channel][sample] = (I, Q), sample by sample."""
+    """Serialise `codes[channel][sample] = (I, Q)` with the channels interleaved."""
     flat = [part for sample in zip(*codes, strict=True) for pair in sample for part in pair]
     return np.array(flat, datatype.numpy_name).tobytes()
 
 
 @st.composite
 def recordings(draw: st.DrawFn):
-    """Generate a datatype with codes of some channels and samples."""
+    """Draw a random datatype and raw sample values for a few channels."""
     datatype = Datatype.parse(draw(st.sampled_from(NAMES)))
     if datatype.kind == "f":
         code = st.floats(allow_nan=False, allow_infinity=False, width=32)
@@ -48,7 +48,7 @@ def recordings(draw: st.DrawFn):
 
 @given(recordings())
 def test_decode_inverts_interleaving(recording):
-    """Every component of every channel has its scaled value, for all datatypes and byte orders."""
+    """Decoding gives the correctly scaled I and Q of every channel, for all datatypes and byte orders."""
     datatype, codes = recording
     iq = decode(interleave(codes, datatype), datatype, len(codes))[0]
     want = [[[component_value(part, datatype) for part in pair] for pair in channel] for channel in codes]
@@ -60,8 +60,8 @@ def test_decode_inverts_interleaving(recording):
 
 @given(recordings(), st.data())
 @settings(max_examples=60)
-def test_truncated_body_is_malformed_and_nothing_else(recording, data):
-    """A truncated dataset has whole samples, or is refused as malformed with both lengths."""
+def test_body_truncated_in_mid_sample_is_rejected_as_malformed(recording, data):
+    """A truncated body decodes if it ends on a sample boundary. Otherwise the error reports its length."""
     datatype, codes = recording
     body = interleave(codes, datatype)
     cut = data.draw(st.integers(0, len(body) - 1))
@@ -75,7 +75,7 @@ def test_truncated_body_is_malformed_and_nothing_else(recording, data):
 
 @pytest.mark.parametrize("name", INTEGERS)
 def test_integer_limits_map_to_unit_range(name):
-    """The lowest code is -1; the highest is 1 for unsigned types, and one step below for signed ones."""
+    """The lowest integer maps to -1. The highest maps to 1 if unsigned, and to one step below 1 if signed."""
     datatype = Datatype.parse(name)
     limits = np.iinfo(datatype.numpy_name)
     iq = decode(np.array([limits.min, limits.max], datatype.numpy_name).tobytes(), datatype, 1)[0]
@@ -84,7 +84,7 @@ def test_integer_limits_map_to_unit_range(name):
 
 
 def test_weak_cu32_signal_keeps_its_resolution():
-    """Codes next to the centre of cu32 stay distinct, although float32 cannot represent the codes themselves."""
+    """Values near the midpoint of cu32 stay distinct, although float32 cannot represent the raw integers."""
     codes = np.array([2**31 - 1, 2**31, 2**31 + 1, 2**31 + 2], "<u4")
     iq = decode(codes.tobytes(), Datatype.parse("cu32_le"), 1)[0]
     np.testing.assert_allclose(iq.view(np.float32)[0] * (2**31 - 0.5), [-0.5, 0.5, 1.5, 2.5], rtol=1e-6)
@@ -92,8 +92,8 @@ def test_weak_cu32_signal_keeps_its_resolution():
 
 @pytest.mark.parametrize("name", ["cf32_le", "cf32_be", "cf64_le", "cf64_be"])
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -np.inf])
-def test_non_finite_value_is_named_by_channel_and_sample(name, bad):
-    """The error locates NaN or infinity in Q of channel 2, sample 3."""
+def test_non_finite_value_is_reported_with_its_channel_and_sample(name, bad):
+    """The error for a NaN or infinity gives the channel and the sample index."""
     datatype = Datatype.parse(name)
     codes = np.zeros((5, 3, 2), datatype.numpy_name)  # sample, channel, I/Q
     codes[3, 2, 1] = bad
@@ -101,15 +101,15 @@ def test_non_finite_value_is_named_by_channel_and_sample(name, bad):
         decode(codes.tobytes(), datatype, 3)
 
 
-def test_cf64_beyond_float32_is_non_finite():
-    """A cf64 value beyond float32 is refused like infinity, without a warning."""
+def test_cf64_value_that_overflows_float32_is_rejected():
+    """A cf64 value outside the float32 range is rejected like infinity, without a NumPy warning."""
     body = np.array([0.0, 0.0, 1e39, 0.0], "<f8").tobytes()
     with np.errstate(all="raise"), pytest.raises(NonFiniteIq, match="channel 0, sample 1 "):
         decode(body, Datatype.parse("cf64_le"), 1)
 
 
 @pytest.mark.parametrize("name", ["cf32_le", "ci16_le", "cu8"])
-def test_decoded_array_is_its_own(name):
+def test_decoded_array_does_not_share_memory_with_the_body(name):
     """The result can be modified without changing the body."""
     body = bytearray(Datatype.parse(name).sample_bytes * 4)
     iq = decode(memoryview(body), Datatype.parse(name), 1)[0]
@@ -117,15 +117,15 @@ def test_decoded_array_is_its_own(name):
     assert not any(body)
 
 
-def test_body_may_start_at_an_odd_address():
-    """A slice of a larger buffer is decoded like a copy."""
+def test_unaligned_buffer_is_decoded_correctly():
+    """A buffer that starts at an odd address decodes to the same samples as an aligned copy."""
     datatype = Datatype.parse("cf32_le")
     body = np.arange(12, dtype="<f4").tobytes()
     np.testing.assert_array_equal(decode(memoryview(b"x" + body)[1:], datatype, 2)[0], decode(body, datatype, 2)[0])
 
 
-def test_fewer_than_one_channel_is_a_callers_mistake():
-    """Zero channels raise ValueError, because the publisher's data is not at fault."""
+def test_zero_channels_raises_value_error():
+    """A channel count of zero is a programming error rather than bad data, so it raises `ValueError`."""
     with pytest.raises(ValueError, match="channels"):
         decode(b"", Datatype.parse("cu8"), 0)
 
@@ -133,7 +133,7 @@ def test_fewer_than_one_channel_is_a_callers_mistake():
 @pytest.mark.parametrize("name", INTEGERS)
 @pytest.mark.parametrize("limit", ["min", "max"])
 def test_samples_at_either_limit_count_as_full_scale(name, limit):
-    """One component at the highest or lowest code marks its sample; two mark it once."""
+    """A sample counts once as full scale if its I, its Q or both are at an integer limit."""
     datatype = Datatype.parse(name)
     limits = np.iinfo(datatype.numpy_name)
     codes = np.full((8, 2), (int(limits.min) + int(limits.max)) // 2, datatype.numpy_name)
@@ -143,8 +143,8 @@ def test_samples_at_either_limit_count_as_full_scale(name, limit):
 
 
 @pytest.mark.parametrize("name", ["ci16_le", "ci16_be", "ci8", "cu16_le", "cu8"])
-def test_one_code_below_the_limits_is_not_full_scale(name):
-    """The second highest code, of either sign, is not clipped."""
+def test_values_one_step_inside_the_limits_are_not_full_scale(name):
+    """A value one step below full scale, of either sign, does not count as clipped."""
     datatype = Datatype.parse(name)
     limits = np.iinfo(datatype.numpy_name)
     lowest = int(limits.min) + (2 if datatype.kind == "i" else 1)
@@ -152,28 +152,28 @@ def test_one_code_below_the_limits_is_not_full_scale(name):
     assert full_scale_fraction(decode(codes.tobytes(), datatype, 1)[0], datatype) == 0.0
 
 
-def test_floating_point_is_full_scale_from_one():
-    """cf32 samples count from a magnitude of 1.0 in I or Q."""
+def test_float_samples_count_as_full_scale_from_magnitude_1():
+    """A cf32 sample counts as full scale if the magnitude of I or Q is at least 1.0."""
     datatype = Datatype.parse("cf32_le")
     iq = decode(np.array([0.99, 0, 1, 0, 0, -1.5, 0.9, 0.9], "<f4").tobytes(), datatype, 1)[0]
     assert full_scale_fraction(iq, datatype) == 0.5
 
 
-def test_no_samples_are_not_clipped():
-    """An empty recording has a fraction of zero."""
+def test_empty_recording_is_not_clipped():
+    """The fraction of full-scale samples in an empty recording is zero."""
     datatype = Datatype.parse("cu8")
     assert full_scale_fraction(decode(b"", datatype, 2)[0], datatype) == 0.0
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_signalling_nan_is_refused_without_a_warning():
-    """Converting one to double precision for the message would put a warning into the log for each such job."""
+def test_signalling_nan_is_rejected_without_a_warning():
+    """Formatting a signalling NaN for the error message does not trigger a NumPy warning."""
     with pytest.raises(NonFiniteIq, match=r"sample 0 is \(nan\+0j\)"):
         decode(bytes.fromhex("0100807f00000000"), Datatype.parse("cf32_le"), 1)
 
 
-def test_a_long_body_is_decoded_in_parts_to_the_same_samples(monkeypatch):
-    """Samples and clipping do not depend on where the parts end."""
+def test_decoding_in_chunks_gives_the_same_samples(monkeypatch):
+    """The samples and the clipped fraction do not depend on the chunk size."""
     codes = np.random.default_rng(0).integers(-128, 128, 3 * 2 * 101, dtype=np.int8).tobytes()
     whole, clipped = decode(codes, Datatype.parse("ci8"), 3)
     monkeypatch.setattr(datatypes, "_PART_SAMPLES", 30)
@@ -183,7 +183,7 @@ def test_a_long_body_is_decoded_in_parts_to_the_same_samples(monkeypatch):
 
 
 def test_checking_an_array_neither_copies_nor_changes_it(monkeypatch):
-    """A caller's array may be hundreds of megabytes, and stays theirs."""
+    """Validation neither copies nor modifies the caller's array, which may be hundreds of megabytes."""
     monkeypatch.setattr(datatypes, "_PART_SAMPLES", 8)
     iq = np.full((2, 10), 0.5 + 0j, np.complex64)
     iq[1, 9] = 1

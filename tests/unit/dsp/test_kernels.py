@@ -1,4 +1,4 @@
-"""Each compiled kernel computes what its numpy twin does, and survives any argument."""
+"""Tests that each compiled kernel matches its NumPy implementation and handles invalid arguments safely."""
 
 import re
 from collections import defaultdict
@@ -40,19 +40,22 @@ SITUATIONS = [
     {"accident": accidents.lose_samples},
 ]
 TOLERANCE = 1e-3
-"""Of an array's largest value. Weights such as g²/(1 - g²) magnify the rounding of single precision a thousandfold."""
+"""Allowed difference between a kernel and its NumPy implementation, relative to the array's largest value.
+
+Weights such as g²/(1 - g²) magnify single-precision rounding errors a thousandfold.
+"""
 
 
 @pytest.fixture(params=BUILDS)
 def build(request):
-    """Runs a test with each build."""
+    """Run the test once with each build of the kernels."""
     with using(request.param):
         yield request.param
 
 
 @pytest.fixture(scope="module")
 def calls():
-    """For each kernel: the function, and the arguments that it gets in seeded jobs of many kinds and sizes."""
+    """Record the kernel calls made by a variety of jobs, as (function, arguments) pairs keyed by kernel name."""
     seen, rng = defaultdict(list), np.random.default_rng(1)
 
     def record(name, module, arguments):
@@ -71,26 +74,26 @@ def calls():
 
 
 def noise(rng, *shape):
-    """Complex samples."""
+    """Return complex64 Gaussian noise of the given shape."""
     return rng.standard_normal((*shape, 2), np.float32).view(np.complex64)[..., 0]
 
 
 def assert_close(got, expected, tolerance, label=""):
-    """Type, shape and values agree."""
+    """Assert that two arrays have the same dtype and shape, and nearly equal values."""
     got, expected = np.asarray(got), np.asarray(expected)
     assert (got.dtype, got.shape) == (expected.dtype, expected.shape), label
     np.testing.assert_allclose(got, expected, rtol=0, atol=tolerance * float(np.abs(expected).max()), err_msg=label)
 
 
-def test_every_twin_has_a_kernel_and_is_exercised(calls):
-    """A twin without C would fail wherever the kernels are built."""
+def test_every_kernel_function_has_a_c_implementation_and_is_tested(calls):
+    """Every `@kernel` function needs a C implementation, or it would fail wherever the kernels are compiled."""
     sources = "".join(path.read_text("utf-8") for path in Path(heimdall.__file__).parent.rglob("*.py"))
     assert sorted(re.findall(r"@kernel\ndef (\w+)", sources)) == sorted(calls) == NAMES
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_kernel_agrees_with_its_twin(build, calls, name):
-    """In its results, and in what it writes into its arguments."""
+def test_compiled_kernel_matches_its_numpy_implementation(build, calls, name):
+    """The C and NumPy versions return the same results and make the same in-place changes to their arguments."""
     for function, arguments in calls[name]:
         ours, theirs = deepcopy(arguments), deepcopy(arguments)
         got, expected = function(*ours), function.__wrapped__(*theirs)
@@ -104,15 +107,15 @@ def test_a_kernel_agrees_with_its_twin(build, calls, name):
 
 
 def test_the_fft_is_accurate_at_any_length(build):
-    """Against double precision, for folded and unfolded rows, every radix, and large prime factors."""
+    """The FFT matches NumPy's float64 FFT for short and long rows, every radix, and large prime factors."""
     rng = np.random.default_rng(2)
     for n_fft in [*range(1, 150), 343, 945, 1009, 1331, 2048, 13 * 17 * 8, 49_152, 253_125]:
         iq = noise(rng, int(rng.integers(1, 11 if n_fft < 5000 else 2)), int(rng.integers(n_fft // 2, n_fft)) + 1)
         assert_close(padded_fft(iq, n_fft), np.fft.fft(iq.astype(complex), n_fft).astype(np.complex64), 3e-6)
 
 
-def test_pooled_power_agrees_for_overlapping_and_strided_frames(build):
-    """The survey's own frames neither overlap nor leave gaps."""
+def test_pooled_power_matches_numpy_for_overlapping_and_strided_frames(build):
+    """`pooled_power` is correct for frames that overlap or have gaps, which normal jobs do not exercise."""
     rng = np.random.default_rng(3)
     for n_fft, hop, pooled in rng.integers(1, (300, 300, 6), (30, 3)).tolist():
         arguments = noise(rng, 3, 4000)[::-1, ::2], rng.random(n_fft, np.float32), hop, pooled
@@ -121,8 +124,8 @@ def test_pooled_power_agrees_for_overlapping_and_strided_frames(build):
 
 @pytest.mark.parametrize("datatype", ["cu8", "ci8", "ci16_le"])
 @pytest.mark.parametrize(("channels", "offset"), [(1, 0), (7, 0), (2, 1)])
-def test_decoding_gives_the_same_bits(build, datatype, channels, offset):
-    """All models read decoded samples, and some are compared strictly. A body may begin at an odd address."""
+def test_compiled_decoding_is_bit_identical_to_numpy(build, datatype, channels, offset):
+    """Decoding is bit-exact, even from an unaligned buffer, because every model depends on the decoded samples."""
     body = memoryview(bytes(offset) + np.arange(1 << 16, dtype="<u2").tobytes() * channels)[offset:]
     samples, clipped = decode(body, Datatype.parse(datatype), channels)
     with using("numpy"):
@@ -131,7 +134,7 @@ def test_decoding_gives_the_same_bits(build, datatype, channels, offset):
 
 
 def damaged(argument, rng):
-    """An argument with absurd values, or of another shape or type."""
+    """Return a corrupted copy of an argument, with extreme values or a wrong shape or type."""
     if isinstance(argument, int | float):
         return [0, -1, 1, argument + 1, argument - 1, 3 * argument, 1 << 31, 1 << 70, np.nan, None][rng.integers(10)]
     array = np.array(argument)
@@ -145,8 +148,8 @@ def damaged(argument, rng):
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_damaged_arguments_give_a_result_or_an_exception(build, calls, name):
-    """A wrong index would crash the process, or be reported by the sanitizers."""
+def test_corrupted_arguments_do_not_crash_a_kernel(build, calls, name):
+    """A kernel either returns or raises. An out-of-bounds access would crash or be caught by the sanitisers."""
     rng, returned, attempts = np.random.default_rng(4), 0, 100
     smallest = sorted(calls[name], key=lambda call: np.size(call[1][0]))[:3]
     for _ in range(attempts):
@@ -169,26 +172,26 @@ def test_damaged_arguments_give_a_result_or_an_exception(build, calls, name):
         ((np.ones((2, 8), "F"), 8, 8), TypeError, "takes only 2 arguments"),
     ],
 )
-def test_a_wrong_argument_is_named(build, arguments, error, message):
-    """With the kernel that refuses it."""
+def test_invalid_kernel_argument_is_named_in_the_error(build, arguments, error, message):
+    """The error message gives the name of the kernel and what is wrong with its arguments."""
     with pytest.raises(error, match=f"padded_fft: {message}"):
         padded_fft(*arguments)
 
 
 def test_a_failed_allocation_raises_memory_error(build):
-    """The surface would need 512 TiB, which is asked for while the GIL is released."""
+    """An allocation of 512 TiB that fails while the GIL is released raises `MemoryError`."""
     with pytest.raises(MemoryError, match="ambiguity_peaks"):
         ambiguity.ambiguity_peaks(np.ones((1, 1 << 14), "F"), np.ones(1), 0, 1 << 14, 1, 1, 1 << 16, 1 << 30)
 
 
-def test_constants_come_from_python(build, calls, monkeypatch):
-    """So they are tuned in one place."""
+def test_kernels_read_their_constants_from_python(build, calls, monkeypatch):
+    """Changing a Python constant affects the compiled kernel, so each constant is defined only once."""
     function, arguments = calls["fit_pairs"][0]
     monkeypatch.setattr(pair_fit, "_MIN_SNR", 1e12)
     assert function(*arguments).weight == pytest.approx(2e12)
 
 
-def test_threads_get_the_same_result(build):
+def test_concurrent_kernel_calls_give_identical_results(build):
     """Kernels run without the GIL, and share no state."""
     job, _ = scene()
     with ThreadPoolExecutor(4) as pool:
@@ -197,8 +200,8 @@ def test_threads_get_the_same_result(build):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("changes", SITUATIONS)
-def test_fixes_agree_within_a_hundredth_of_a_sigma(build, changes):
-    """With the same flags and warnings."""
+def test_compiled_and_numpy_fixes_agree_within_a_hundredth_of_a_sigma(build, changes):
+    """The compiled kernels give the same position, covariance, flags and warnings as NumPy."""
     capture = simulate(Situation(**changes), np.random.default_rng(5)).capture
     got = heimdall.locate(capture)
     with using("numpy"):
@@ -214,8 +217,8 @@ def test_fixes_agree_within_a_hundredth_of_a_sigma(build, changes):
 
 
 @pytest.mark.slow
-def test_absurd_recordings_get_a_fix_or_a_refusal(build):
-    """Silence, overflow and underflow in random parts of a job reach the kernels through the whole estimator."""
+def test_extreme_sample_values_give_a_finite_fix_or_a_clean_error(build):
+    """Silence, overflow and underflow in random parts of a recording never cause a crash or a NaN covariance."""
     rng, locator, outcomes = np.random.default_rng(6), heimdall.Locator(), set()
     capture = simulate(Situation(receivers=4), rng).capture
     for _ in range(200):
@@ -233,26 +236,26 @@ def test_absurd_recordings_get_a_fix_or_a_refusal(build):
 
 
 def choice(monkeypatch, value):
-    """What a new process would choose."""
+    """Return the kernels that a new process would select with `HEIMDALL_KERNELS` set to `value`."""
     monkeypatch.setenv(kernels.VARIABLE, value)
     return kernels.chosen_kernels.__wrapped__()
 
 
-def test_the_variable_turns_the_kernels_off_and_refuses_other_words(monkeypatch):
-    """Asking for numpy is no fallback."""
+def test_environment_variable_selects_numpy_and_rejects_unknown_values(monkeypatch):
+    """Selecting NumPy explicitly is not reported as a fallback."""
     assert choice(monkeypatch, "numpy") == ("numpy", None, None)
     with pytest.raises(heimdall.HeimdallError, match="HEIMDALL_KERNELS must be auto, compiled or numpy, not 'off'"):
         choice(monkeypatch, "off")
 
 
 def test_a_processor_without_avx2_gets_the_portable_build(monkeypatch):
-    """The other build would crash it."""
+    """The portable build is selected on a CPU without AVX2, where the optimised build would crash."""
     monkeypatch.setattr(library_of("portable"), "cpu_has_avx2", lambda: False)
     assert choice(monkeypatch, "auto").name == "portable"
 
 
 def test_an_outdated_build_is_not_used(monkeypatch):
-    """As after `git pull` in an editable installation."""
+    """A build is ignored if its sources have changed, for example after `git pull` in an editable installation."""
     monkeypatch.setattr(library_of("portable"), "source_checksum", "other")
     assert "sources have changed" in choice(monkeypatch, "auto").fallback_reason
     with pytest.raises(kernels.KernelsUnavailable, match="sources have changed"):

@@ -72,7 +72,7 @@ VARIANTS = [
 
 @pytest.mark.parametrize("spec", VARIANTS)
 def test_every_option_agrees_with_a_float64_reference(spec):
-    """Each field changes the result as defined, within 1e-4."""
+    """Every variant of the specification matches the reference implementation to within 1e-4."""
     iq = recording(3, 900)
     got = LogMel(spec)(iq)
     assert got.dtype == np.float32
@@ -80,8 +80,8 @@ def test_every_option_agrees_with_a_float64_reference(spec):
     np.testing.assert_allclose(got, reference.log_mel(spec, iq), rtol=0, atol=1e-4)
 
 
-def test_localization_net_agrees_with_a_float64_reference():
-    """Upstream's preprocessing is reproduced, with statistics before the centre crop to 32 frames."""
+def test_localization_net_features_match_a_float64_reference():
+    """LocalizationNet's preprocessing is reproduced, with normalisation before the centre crop to 32 frames."""
     iq = recording(3, 24_000)
     np.testing.assert_allclose(LogMel(LOCALIZATION_NET)(iq), reference.log_mel(LOCALIZATION_NET, iq), rtol=0, atol=1e-4)
 
@@ -90,18 +90,18 @@ def test_localization_net_agrees_with_a_float64_reference():
 @pytest.mark.parametrize("floor_value", [1e-10, 1e-6])
 @pytest.mark.parametrize("normalise", ["per_receiver", "per_sample", "fixed"])
 @pytest.mark.slow
-def test_any_level_agrees_with_a_float64_reference(level_db, floor_value, normalise):
-    """The normalised result is within 1e-4, however far the recording is below the floor."""
+def test_features_match_a_float64_reference_at_any_signal_level(level_db, floor_value, normalise):
+    """Normalised features are accurate to 1e-4, even for a recording far below the power floor."""
     spec = replace(IQ, normalise=normalise, floor_value=floor_value)
-    if normalise == "fixed":  # Of a model that was trained at this level.
+    if normalise == "fixed":  # Use the statistics of a model trained at this level.
         logs = reference.log_mel(replace(spec, normalise="none"), recording(3, 900) * 10 ** (level_db / 20))
         spec = replace(spec, mean=float(logs.mean()), std=float(logs.std()))
     iq = np.complex64(10 ** (level_db / 20)) * recording(3, 900)
     np.testing.assert_allclose(LogMel(spec)(iq), reference.log_mel(spec, iq), rtol=0, atol=1e-4)
 
 
-def test_levels_of_neighbours_do_not_matter():
-    """A loud item or receiver does not change any bit of a faint one."""
+def test_strong_batch_item_does_not_affect_a_weak_one():
+    """A weak recording gives bit-identical features on its own and in a batch with strong recordings."""
     for normalise in ("per_receiver", "per_sample"):
         log_mel = LogMel(replace(IQ, normalise=normalise, floor_value=1e-6))
         items = np.stack([recording(2, 900), np.complex64(1e-6) * recording(2, 900), recording(2, 900)])
@@ -113,7 +113,7 @@ def test_levels_of_neighbours_do_not_matter():
 @pytest.mark.slow
 @pytest.mark.parametrize(("scale", "norm"), list(product(["htk", "slaney"], ["slaney", "none"])))
 def test_real_signals_agree_with_librosa(scale, norm):
-    """Without centring, librosa.feature.melspectrogram of the envelope agrees within a relative 1e-5."""
+    """The envelope's features match `librosa.feature.melspectrogram(center=False)` to a relative error of 1e-5."""
     iq = recording(1, 8192)
     spec = replace(
         LOCALIZATION_NET,
@@ -146,8 +146,8 @@ def test_real_signals_agree_with_librosa(scale, norm):
 @pytest.mark.parametrize(
     "spec", [IQ, replace(IQ, normalise="per_sample"), LOCALIZATION_NET], ids=["iq", "z", "upstream"]
 )
-def test_bits_do_not_depend_on_what_is_computed_beside(spec):
-    """An item has the same bits first, last, repeated, among other shapes, and written into a larger tensor."""
+def test_output_does_not_depend_on_previous_calls(spec):
+    """Features are bit-identical after calls with other shapes, and when written into a larger tensor."""
     item, other, longer = recording(3, 20_000), 9 * recording(3, 20_000), recording(5, 30_000)
     first = LogMel(spec)(item)
     log_mel = LogMel(spec)
@@ -161,15 +161,15 @@ def test_bits_do_not_depend_on_what_is_computed_beside(spec):
 
 @pytest.mark.parametrize("n_samples", [600, 3000, 20_000])
 @pytest.mark.parametrize("spec", VARIANTS)
-def test_items_together_have_the_bits_of_each_alone(spec, n_samples):
-    """There are so many that receivers are transformed in groups, of which the last is smaller."""
+def test_batched_output_is_bit_identical_to_unbatched_output(spec, n_samples):
+    """Batching is exact even if the batch is large enough to be transformed in groups of unequal size."""
     items = np.stack([recording(3, n_samples) * np.float32(1 + i) for i in range(7)])
     log_mel = LogMel(spec)
     np.testing.assert_array_equal(log_mel(items), np.stack([log_mel(item) for item in items]))
 
 
-def test_bits_of_a_receiver_do_not_depend_on_the_others():
-    """Without statistics over the sample, a receiver has the same bits alone and with others."""
+def test_features_of_one_receiver_do_not_depend_on_other_receivers():
+    """Without normalisation across receivers, each receiver's features are the same alone and with others."""
     iq = recording(5, 3000)
     together = LogMel(IQ)(iq)
     for receiver in range(5):
@@ -177,8 +177,8 @@ def test_bits_of_a_receiver_do_not_depend_on_the_others():
 
 
 @pytest.mark.parametrize(("offset", "above"), [(0.2, True), (-0.2, False)])
-def test_tones_land_on_their_side_of_the_middle(offset, above):
-    """A tone above the centre frequency is in the upper half of the bands, one below it in the lower."""
+def test_tone_appears_on_the_correct_side_of_the_centre_frequency(offset, above):
+    """A positive frequency peaks in the upper half of the mel bands, and a negative one in the lower half."""
     tone = np.exp(2j * np.pi * offset * np.arange(2000)).astype(np.complex64)[None]
     bands = LogMel(IQ)(tone)[0].argmax(axis=0)
     assert (bands >= IQ.n_mels // 2).all() if above else (bands < IQ.n_mels // 2).all()
@@ -186,13 +186,13 @@ def test_tones_land_on_their_side_of_the_middle(offset, above):
 
 @pytest.mark.parametrize("normalise", ["per_sample", "per_receiver"])
 def test_silence_normalises_to_zeros(normalise):
-    """A constant spectrogram has no deviation to divide by, and becomes exactly zero."""
+    """A constant spectrogram normalises to exactly zero, although its standard deviation is zero."""
     silence = np.zeros((2, 1000), np.complex64)
     assert not LogMel(replace(IQ, normalise=normalise))(silence).any()
 
 
-def test_per_receiver_levels_vanish_and_per_sample_levels_stay():
-    """Statistics over the sample keep level differences between receivers; statistics per receiver remove them."""
+def test_only_per_sample_normalisation_keeps_level_differences_between_receivers():
+    """`per_sample` normalisation keeps level differences between receivers, whereas `per_receiver` removes them."""
     iq = recording(2, 3000)
     by_sample = LogMel(replace(IQ, normalise="per_sample"))(iq).mean(axis=(1, 2))
     by_receiver = LogMel(replace(IQ, normalise="per_receiver"))(iq).mean(axis=(1, 2))
@@ -203,7 +203,7 @@ def test_per_receiver_levels_vanish_and_per_sample_levels_stay():
 @given(st.integers(128, 700), st.integers(1, 20))
 @settings(max_examples=30)
 def test_cropping_before_and_after_the_transform_agree(samples, n_frames):
-    """With fixed normalisation, cropped frames are not computed, and the result is the same."""
+    """Skipping the frames that will be cropped gives the same result as computing all frames and cropping."""
     iq = recording(2, samples, np.random.default_rng(samples))
     everything = LogMel(IQ)(iq)
     cropped = LogMel(replace(IQ, n_frames=n_frames, place="centre"))(iq)
@@ -215,7 +215,7 @@ def test_cropping_before_and_after_the_transform_agree(samples, n_frames):
 
 
 def test_the_shortest_recording_gives_one_frame():
-    """n_fft samples give one frame; one less is refused."""
+    """`n_fft` samples give one frame, and a shorter recording is rejected."""
     assert LogMel(IQ)(recording(1, IQ.n_fft)).shape[-1] == 1
     with pytest.raises(ValueError, match="127 samples"):
         LogMel(IQ)(recording(1, IQ.n_fft - 1))
@@ -224,8 +224,8 @@ def test_the_shortest_recording_gives_one_frame():
 @pytest.mark.filterwarnings("ignore:Empty filters")
 @pytest.mark.parametrize(("rate", "n_mels", "empty"), [(48_000, 64, 1), (2_400_000, 256, 130)])
 @pytest.mark.slow
-def test_the_band_of_an_empty_filter_is_at_the_floor(rate, n_mels, empty):
-    """As in librosa, also where all filters of one product are empty."""
+def test_empty_mel_filter_outputs_the_floor_value(rate, n_mels, empty):
+    """Empty filters give the same output as in librosa, even if a whole block of filters is empty."""
     spec = replace(ENVELOPE, n_fft=512, n_mels=n_mels, sample_rate_hz=rate, fmax_hz=rate / 2, floor="clamp")
     iq = recording(1, 2000)
     power = librosa.feature.melspectrogram(
@@ -250,8 +250,8 @@ def test_the_band_of_an_empty_filter_is_at_the_floor(rate, n_mels, empty):
     ],
 )
 @pytest.mark.filterwarnings("error")
-def test_a_specification_out_of_range_is_refused(change):
-    """The error names the invalid number when the specification is created."""
+def test_out_of_range_spec_value_is_rejected(change):
+    """Creating an invalid `LogMelSpec` raises an error that mentions the offending field."""
     with pytest.raises(ValueError, match=next(iter(change))):
         replace(IQ, **change)
 
@@ -260,8 +260,8 @@ def test_a_specification_out_of_range_is_refused(change):
 @pytest.mark.parametrize(("boundary", "pad_mode"), [("centre_zeros", "constant"), ("centre_reflect", "reflect")])
 @pytest.mark.parametrize(("signal", "part"), [("envelope", np.abs), ("real", np.real)])
 @pytest.mark.slow
-def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal, part):
-    """Their number too, whether or not the recording is a whole number of hops."""
+def test_centred_frames_match_librosa(samples, boundary, pad_mode, signal, part):
+    """Frame values and frame count match librosa, whether or not the length is a multiple of the hop."""
     spec, iq = replace(ENVELOPE, signal=signal, boundary=boundary), recording(2, samples)
     power = librosa.feature.melspectrogram(
         y=part(iq), sr=50_000, n_fft=256, hop_length=48, n_mels=16, pad_mode=pad_mode, htk=True, norm=None
@@ -274,8 +274,8 @@ def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal
 @pytest.mark.parametrize(("top_db", "subtract"), [(15, False), (15, True), (None, True)])
 @pytest.mark.parametrize(("normalise", "mean", "std"), [("none", 0, 1), ("fixed", -30, 12)])
 @pytest.mark.slow
-def test_the_peak_is_used_as_by_librosa(of, top_db, subtract, normalise, mean, std):
-    """It is found in all frames, also those that are cropped, and never in another item."""
+def test_peak_relative_scaling_matches_librosa(of, top_db, subtract, normalise, mean, std):
+    """The peak is taken over all frames of a batch item, including cropped frames, but never across items."""
     items = np.stack([recording(3, 2000), 0.01 * recording(3, 2000)])
     items[..., -300:] *= 3
     plain = replace(ENVELOPE, floor="clamp")

@@ -13,7 +13,7 @@ SCALES = ["htk", "slaney", "linear"]
 @pytest.mark.parametrize("scale", ["htk", "slaney"])
 @pytest.mark.parametrize("norm", ["slaney", "none"])
 @pytest.mark.parametrize(("n_fft", "n_mels", "band_hz"), [(2048, 128, (0, 24_000)), (1024, 40, (300, 9_000))])
-def test_one_sided_filters_are_librosas(scale, norm, n_fft, n_mels, band_hz):
+def test_one_sided_filters_match_librosa(scale, norm, n_fft, n_mels, band_hz):
     """Weights agree with librosa.filters.mel on both scales and norms."""
     ours = mel_filterbank(
         sample_rate_hz=48_000,
@@ -39,8 +39,8 @@ def test_one_sided_filters_are_librosas(scale, norm, n_fft, n_mels, band_hz):
 
 
 @given(st.floats(-1e6, 1e6), st.sampled_from(SCALES))
-def test_scales_invert_and_are_odd(hz, scale):
-    """Converting to mel and back changes nothing, and keeps the sign."""
+def test_mel_conversion_round_trips_and_is_an_odd_function(hz, scale):
+    """Converting to mels and back restores the frequency, and negating the frequency negates the mel value."""
     mel = float(hz_to_mel(hz, scale))
     assert float(mel_to_hz(mel, scale)) == pytest.approx(hz, rel=1e-9, abs=1e-9)
     assert float(hz_to_mel(-hz, scale)) == -mel
@@ -48,7 +48,7 @@ def test_scales_invert_and_are_odd(hz, scale):
 
 @pytest.mark.parametrize("scale", SCALES)
 def test_two_sided_bands_mirror_about_the_centre_frequency(scale):
-    """In a symmetric band, filter i at +f is filter n_mels-1-i at -f; only the bin at -fs/2 has no mirror."""
+    """In a symmetric band, filter i is the mirror image of filter n_mels-1-i, apart from the bin at -fs/2."""
     filters = mel_filterbank(
         sample_rate_hz=50_000,
         n_fft=512,
@@ -62,7 +62,7 @@ def test_two_sided_bands_mirror_about_the_centre_frequency(scale):
     np.testing.assert_allclose(filters[:, 1:], filters[::-1, :0:-1], atol=1e-6)
 
 
-def test_two_sided_linear_filters_peak_where_they_should():
+def test_two_sided_linear_filters_have_equally_spaced_peaks():
     """Linear filters over ±fs/2 peak at equally spaced frequencies in ascending order."""
     filters = mel_filterbank(
         sample_rate_hz=64, n_fft=64, n_mels=7, fmin_hz=-32, fmax_hz=32, scale="linear", norm="none", sides="two"
@@ -91,7 +91,7 @@ def test_slaney_norm_gives_unit_area(sides):
 @pytest.mark.parametrize(("scale", "empty"), [("slaney", 47), ("htk", 42)])
 @pytest.mark.filterwarnings("ignore:Empty filters")
 @pytest.mark.slow
-def test_empty_filters_are_those_of_librosa(scale, empty):
+def test_empty_filters_match_librosa(scale, empty):
     """At RF rates, low mel filters may fall between two bins."""
     band = {"sample_rate_hz": 2_400_000, "fmin_hz": 0, "fmax_hz": 1_200_000}
     filters = mel_filterbank(**band, n_fft=1024, n_mels=128, scale=scale, norm="none", sides="one")
@@ -104,8 +104,8 @@ def test_empty_filters_are_those_of_librosa(scale, empty):
     ("fmin", "fmax", "sides"),
     [(-1, 100, "one"), (0, 501, "one"), (-501, 100, "two"), (100, 100, "two"), (float("nan"), 100, "one")],
 )
-def test_a_band_outside_the_spectrum_is_refused(fmin, fmax, sides):
-    """The band must ascend, and be within the spectrum."""
+def test_band_outside_the_spectrum_is_rejected(fmin, fmax, sides):
+    """`fmin_hz` must be below `fmax_hz`, and both must lie within the spectrum."""
     with pytest.raises(ValueError, match="must ascend and lie within"):
         mel_filterbank(
             sample_rate_hz=1000,
@@ -119,7 +119,7 @@ def test_a_band_outside_the_spectrum_is_refused(fmin, fmax, sides):
         )
 
 
-def test_no_filters_are_refused():
+def test_zero_mel_filters_is_rejected():
     """n_mels must be positive."""
     with pytest.raises(ValueError, match="n_mels"):
         mel_filterbank(

@@ -12,8 +12,8 @@ def complex_noise(rng: np.random.Generator, *shape: int) -> np.ndarray:
 
 
 @pytest.mark.parametrize("samples", [10_000, 8192, 1001, 7, 1])
-def test_features_follow_the_formulas(samples):
-    """All three agree with the formulas, computed in float64 with a sort."""
+def test_features_match_their_defining_formulas(samples):
+    """SNR, peak PSD and frequency offset match a direct float64 computation."""
     rng = np.random.default_rng(samples)
     iq = (complex_noise(rng, 4, samples) * [[1], [1e-1], [1e-2], [1e-3]]).astype(np.complex64)
     got = receiver_features(iq, RATE_HZ)
@@ -25,15 +25,15 @@ def test_features_follow_the_formulas(samples):
         assert got.freq_offset_hz[r] == np.fft.fftfreq(samples, 1 / RATE_HZ)[power.argmax()]
 
 
-def test_noise_alone_reads_seven_point_nine_decibel():
-    """The formula has a bias: pure noise does not have 0 dB."""
+def test_pure_noise_gives_an_snr_of_7_9_db():
+    """The SNR formula is biased, so pure noise gives 7.9 dB rather than 0 dB."""
     snr_db = receiver_features(complex_noise(np.random.default_rng(1), 20, 10_000).astype(np.complex64), RATE_HZ).snr_db
     assert snr_db.mean() == pytest.approx(-10 * np.log10(-np.log(0.85)), abs=0.1)
 
 
 @pytest.mark.parametrize("offset_hz", [12_500.0, -12_500.0, 0.0])
-def test_a_full_scale_tone_has_its_offset_and_power(offset_hz):
-    """A tone at full scale has its signed offset, and its whole power is in one bin of fs/N."""
+def test_frequency_offset_and_psd_of_a_full_scale_tone_are_correct(offset_hz):
+    """A full-scale tone gives the correct signed offset, with all its power in one bin of width fs/N."""
     tone = np.exp(2j * np.pi * offset_hz / RATE_HZ * np.arange(1000)).astype(np.complex64)[None]
     features = receiver_features(tone, RATE_HZ)
     assert features.freq_offset_hz[0] == offset_hz
@@ -50,20 +50,20 @@ def test_silence_has_finite_features():
     assert np.isfinite(features.psd_dbm_hz).all()
 
 
-def test_a_constant_has_finite_features():
-    """A signal whose noise floor is exactly zero has a large, finite ratio."""
+def test_constant_signal_has_finite_features():
+    """A signal whose noise floor is exactly zero gets a large but finite SNR."""
     features = receiver_features(np.ones((1, 64), np.complex64), RATE_HZ)
     assert np.isfinite(features.snr_db[0])
     assert features.snr_db[0] > 100
 
 
-def test_no_samples_are_refused():
-    """An empty signal has no features."""
+def test_empty_signal_is_rejected():
+    """Computing the features of an empty signal raises `ValueError`."""
     with pytest.raises(ValueError, match="at least one sample"):
         receiver_features(np.zeros((2, 0), np.complex64), RATE_HZ)
 
 
-def test_mean_power_ranks_receivers():
-    """Mean power is that of |x|², per receiver."""
+def test_mean_power_is_computed_per_receiver():
+    """`mean_power` returns the mean of |x|² for each receiver."""
     iq = np.array([[3 + 4j, 0], [1, 1j], [0, 0]], np.complex64)
     assert mean_power(iq).tolist() == [12.5, 1.0, 0.0]

@@ -18,7 +18,7 @@ CASES = {
 
 
 def samples_of(name: str) -> tuple[np.ndarray, Datatype]:
-    """Read a real recording, or skip the test and name the path."""
+    """Read a real recording, or skip the test if the file is missing."""
     path = real_data(f"iq/{name}")
     datatype = Datatype.parse(CASES[name])
     return decode(path.read_bytes(), datatype, 1)[0], datatype
@@ -41,7 +41,7 @@ def test_real_recordings_give_finite_features(name):
     assert np.isfinite(receiver_features(iq, 1.0).snr_db).all()
 
 
-def test_dcf77_stands_at_the_centre_of_the_kiwi_recording():
+def test_dcf77_carrier_is_at_the_centre_of_the_kiwisdr_recording():
     """The carrier of the 77.5 kHz time signal is within 20 Hz of the tuned frequency."""
     iq, _ = samples_of("kiwi-dcf77-2020/dcf77_JO51xl.sigmf-data")
     features = receiver_features(iq[:, :120_000], 12_001.0256)
@@ -50,7 +50,7 @@ def test_dcf77_stands_at_the_centre_of_the_kiwi_recording():
 
 
 def test_adsb_pulses_stand_out_of_the_noise():
-    """Mode S pulses of the RTL-SDR recording exceed its median magnitude many times, without the offset of cu8."""
+    """Decoded Mode S pulses are over ten times the median magnitude, and the cu8 DC offset is removed."""
     iq, _ = samples_of("adsb-1090/modes1.cu8")
     magnitude = np.abs(iq[0])
     assert magnitude.max() > 10 * np.median(magnitude)

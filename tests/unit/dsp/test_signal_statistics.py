@@ -1,4 +1,4 @@
-"""Figures that describe the signals of a job."""
+"""Tests for the summary statistics that characterise the signals in a job."""
 
 import numpy as np
 import pytest
@@ -9,7 +9,7 @@ SAMPLES = 16 * SEGMENT
 
 
 def figures(samples: np.ndarray) -> dict[str, float]:
-    """Compute the figures of one receiver by name."""
+    """Compute the statistics of one receiver's samples, keyed by name."""
     return dict(zip(FIGURES, signal_figures(samples.astype(np.complex64)[np.newaxis])[0].tolist(), strict=True))
 
 
@@ -23,8 +23,8 @@ def signals() -> dict[str, np.ndarray]:
 
 
 @pytest.mark.parametrize("name", ["carrier", "fm", "noise"])
-def test_entropy_and_correlation_are_those_of_their_formulas(name: str) -> None:
-    """The linear figures must not change: contracts contain their means."""
+def test_entropy_and_correlation_match_their_formulas(name: str) -> None:
+    """The definitions must stay fixed, because model contracts store the means of these statistics."""
     segments = signals()[name].reshape(-1, SEGMENT)
     density = (np.abs(np.fft.fft(segments)) ** 2).mean(axis=0)
     share = density / density.sum()
@@ -37,8 +37,8 @@ def test_entropy_and_correlation_are_those_of_their_formulas(name: str) -> None:
     assert found["decorrelation_db"] == pytest.approx(10 * np.log10(1 - correlation), abs=0.05)
 
 
-def test_a_carrier_is_far_from_narrow_band_fm_in_decibels() -> None:
-    """Both correlations are nearly 1, but in decibels they differ by over 10."""
+def test_decorrelation_in_db_distinguishes_a_carrier_from_narrowband_fm() -> None:
+    """A carrier and narrowband FM both have a correlation near 1, but their decorrelations differ by over 10 dB."""
     carrier, fm = figures(signals()["carrier"]), figures(signals()["fm"])
     assert carrier["correlation"] == pytest.approx(fm["correlation"], abs=0.03)
     assert carrier["decorrelation_db"] < fm["decorrelation_db"] - 10

@@ -1,4 +1,4 @@
-"""Locate a real transmitter by times of arrival, from files to a fix; the recordings are not part of the project."""
+"""End-to-end tests that locate DCF77 from real KiwiSDR recordings, which are not stored in the repository."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.support.real_data import real_data
 
 
 def test_the_built_in_model_locates_dcf77():
-    """With no option, the fix is within 2 km, every ellipse holds, and equal windows have similar ellipses."""
+    """With default options the fix is within 2 km, and all windows give similar ellipses that contain DCF77."""
     results = list(locate(real_data(RECORDINGS)).values())
     assert accuracy.error_m(results[0], TRANSMITTER) < 2_000
     assert all(accuracy.covers(result, TRANSMITTER, 0.95) for result in results)
@@ -21,7 +21,7 @@ def test_the_built_in_model_locates_dcf77():
 
 @pytest.mark.parametrize(("weighting", "limit_m"), [("phat", 1_000), ("none", 2_000)])
 def test_a_model_with_fixed_bands_locates_dcf77(tmp_path, weighting, limit_m):
-    """The bands leave out the carrier."""
+    """DCF77 is located from its sidebands, using fixed bands that exclude the carrier."""
     fixed = {"bands": [(-400, -5), (5, 400)], "max_lag_s": 3e-3, "max_offset_hz": 0}
     model = write_solver(tmp_path / "model.onnx", weighting=weighting, **fixed)
     capture = load(real_data(RECORDINGS), WINDOWS["all 29 s"])
@@ -31,15 +31,15 @@ def test_a_model_with_fixed_bands_locates_dcf77(tmp_path, weighting, limit_m):
 
 
 def test_the_command_writes_a_map(tmp_path, capsys):
-    """It finds the recordings by HEIMDALL_DATA."""
+    """The example finds its recordings through `HEIMDALL_DATA` and writes an HTML map."""
     real_data(RECORDINGS)
     assert main(["--map", str(tmp_path / "map.html")]) == 0
     assert capsys.readouterr().out.count("inside") == len(WINDOWS)
     assert "all 29 s" in (tmp_path / "map.html").read_text()
 
 
-def test_the_command_says_where_the_recordings_belong(tmp_path, monkeypatch, capsys):
-    """They are not part of the project."""
+def test_missing_recordings_give_a_pointer_to_the_documentation(tmp_path, monkeypatch, capsys):
+    """Without the recordings, the example exits with code 2 and refers to docs/data.md."""
     monkeypatch.setenv("HEIMDALL_DATA", str(tmp_path))
     assert main([]) == 2
     assert "docs/data.md" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The lower bound on the error of localisation by power."""
+"""Tests for the MMSE lower bound on the error of localisation by received power."""
 
 import numpy as np
 import pytest
@@ -8,8 +8,8 @@ from heimdall.simulation.network import NETWORKS, NORTHWEST
 from heimdall.simulation.propagation import SHADOWING_SIGMA_DB, TRANSMITTED_SIGMA_DB, draw_scenes, mean_received_dbm
 
 
-def test_log_likelihood_is_the_gaussian_of_its_covariance() -> None:
-    """The closed form equals the dense one for the receivers present, up to a constant."""
+def test_log_likelihood_matches_the_dense_gaussian_formula() -> None:
+    """The closed-form log-likelihood equals the full-covariance computation, up to a constant."""
     scenes = draw_scenes(NORTHWEST, 5, np.random.default_rng(1))
     expected_dbm = mean_received_dbm(NORTHWEST, grid_m(NORTHWEST, 40))
     fast = log_likelihood(scenes, expected_dbm)
@@ -22,7 +22,7 @@ def test_log_likelihood_is_the_gaussian_of_its_covariance() -> None:
 
 
 @pytest.mark.parametrize(("name", "median_km"), [("torino", 2.5), ("northwest", 14.8)])
-def test_bound_of_the_networks(name: str, median_km: float) -> None:
-    """The bound that the model cards quote (simulated)."""
+def test_error_bound_of_each_network_matches_its_model_card(name: str, median_km: float) -> None:
+    """The simulated bound on the median error matches the value quoted in the model card."""
     scenes = draw_scenes(NETWORKS[name], 2_000, np.random.default_rng(2))
     assert np.median(errors_m(NETWORKS[name], scenes)) / 1e3 == pytest.approx(median_km, rel=0.08)

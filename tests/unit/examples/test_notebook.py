@@ -10,7 +10,7 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 
 @pytest.mark.slow
 def test_the_notebook_runs(tmp_path):
-    """In a real kernel, its cells show a map, a short text, a table with dates, and the aircraft's speed."""
+    """The notebook runs in a real Jupyter kernel and shows a map, a summary, a table and the aircraft's speed."""
     shutil.copytree(EXAMPLES / "tables", tmp_path / "tables")
     for file in EXAMPLES.glob("scene.sigmf-*"):
         shutil.copy(file, tmp_path)

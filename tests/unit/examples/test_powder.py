@@ -1,4 +1,4 @@
-"""The POWDER example with made-up data: files, folds, training, graph and IQ; `make powder` has the real results."""
+"""Tests for the POWDER example, using synthetic data. `make powder` produces the results on real data."""
 
 import json
 import re
@@ -40,7 +40,7 @@ CAMPUS = Campus(
 
 
 def invented(count: int, seed: int = 0) -> Samples:
-    """Make up powers that fall with distance; a fifth of the receivers is absent."""
+    """Generate received powers that decrease with distance, with about a fifth of the receivers missing."""
     rng = np.random.default_rng(seed)
     sites_km = CAMPUS.to_enu_m(CAMPUS.latitude_deg, CAMPUS.longitude_deg) / 1e3
     truth_km = rng.uniform(-0.4, 0.4, (count, 2))
@@ -62,7 +62,7 @@ def trained() -> SimpleNamespace:
 
 @pytest.fixture(scope="module")
 def model(trained: SimpleNamespace, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Write its model file."""
+    """Export the trained locator and return the path of the ONNX file."""
     return export(trained.locator, CAMPUS, {"data": "invented"}, tmp_path_factory.mktemp("model") / "model.onnx")
 
 
@@ -73,7 +73,7 @@ def write_csv(path: Path, *rows: str, columns: str = "tx_x_coord,tx_y_coord") ->
 
 
 def test_reads_samples_with_latitude_first(tmp_path: Path) -> None:
-    """`tx_x_coord` is the latitude, -101 means absent, and moving receivers and missing columns are skipped."""
+    """`tx_x_coord` is read as latitude and -101 as no measurement. Mobile receivers are skipped."""
     path = write_csv(tmp_path / "tx.csv", "2022-11-23 13:24:40,-101,-50,-72.5,40.765,-111.835")
     survey = read_survey(path, ["roof-1", "roof-0", "roof-7"])
     assert (survey.latitude_deg.tolist(), survey.longitude_deg.tolist()) == ([40.765], [-111.835])
@@ -90,8 +90,8 @@ def test_reads_samples_with_latitude_first(tmp_path: Path) -> None:
         ("t,-101,-50,-80,40.7,-111.8", "latitude,longitude", "columns timestamp, tx_x_coord, tx_y_coord"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, row: str, columns: str, message: str) -> None:
-    """The message names the file and the place, and shows valid content."""
+def test_invalid_survey_file_is_reported_by_name(tmp_path: Path, row: str, columns: str, message: str) -> None:
+    """The error gives the file name and describes the invalid value or missing column."""
     path = write_csv(tmp_path / "tx.csv", row, columns=columns)
     with pytest.raises(SurveyError, match=r"tx\.csv") as caught:
         read_survey(path, ["roof-0", "roof-1"])
@@ -99,7 +99,7 @@ def test_a_wrong_file_is_named(tmp_path: Path, row: str, columns: str, message: 
 
 
 def test_reads_sites_and_noise_floors(tmp_path: Path) -> None:
-    """Moving receivers have no position; a receiver without noise samples gets the median of the others."""
+    """Mobile receivers are omitted, and a receiver without noise data gets the median noise floor."""
     sites, noise = tmp_path / "sites.json", tmp_path / "noise.json"
     sites.write_text('{"bus-1": None, "roof-0": (40.7, -111.8), "roof-1": (40.8, -111.9),}')
     noise.write_text(json.dumps({"t": {"rx_data": [[-90.0, 0, 0, "roof-0"], [-70.0, 0, 0, "bus-1"]]}}))
@@ -109,22 +109,22 @@ def test_reads_sites_and_noise_floors(tmp_path: Path) -> None:
         read_sites(tmp_path / "missing.json")
 
 
-def test_folds_hold_out_whole_cells() -> None:
-    """All samples of a cell are in one fold, and folds have about equal size."""
+def test_cross_validation_folds_hold_out_whole_grid_cells() -> None:
+    """All samples in a grid cell belong to the same fold, and the folds are about equal in size."""
     rng = np.random.default_rng(3)
     places_m = rng.uniform(-1_000.0, 1_000.0, (3_000, 2))
     fold = folds_of(places_m, 150.0, np.random.default_rng(5))
     cell = cells_of(places_m, 150.0, np.random.default_rng(5).uniform(0.0, 150.0, 2))
-    assert all(np.unique(fold[cell == one]).size == 1 for one in range(cell.max() + 1))
+    assert all(np.unique(fold[cell == index]).size == 1 for index in range(cell.max() + 1))
     assert np.bincount(fold).size == FOLDS
     assert np.ptp(np.bincount(fold)) < 100
 
 
-def test_slope_of_the_loss_is_its_derivative() -> None:
+def test_loss_gradient_matches_finite_differences() -> None:
     """Backpropagation agrees with finite differences for every weight, at double precision."""
     rng = np.random.default_rng(2)
     nets = Ensemble.fresh(2, 6, 4, 2, rng)
-    arrays = [one.astype(np.float64) for one in nets.parameters]
+    arrays = [array.astype(np.float64) for array in nets.parameters]
     entering, anchor, truth = (
         rng.standard_normal((2, 3, 6)),
         rng.standard_normal((2, 3, 2)),
@@ -132,8 +132,8 @@ def test_slope_of_the_loss_is_its_derivative() -> None:
     )
 
     def rebuilt(flat: np.ndarray) -> Ensemble:
-        ends = np.cumsum([one.size for one in arrays])[:-1]
-        parts = [part.reshape(one.shape) for part, one in zip(np.split(flat, ends), arrays, strict=True)]
+        ends = np.cumsum([array.size for array in arrays])[:-1]
+        parts = [part.reshape(array.shape) for part, array in zip(np.split(flat, ends), arrays, strict=True)]
         return Ensemble(parts[:3], parts[3:])
 
     def loss(flat: np.ndarray) -> float:
@@ -141,16 +141,16 @@ def test_slope_of_the_loss_is_its_derivative() -> None:
         squared = (found.whitened(truth) ** 2).sum(axis=-1)
         return float(np.sum(np.log(found.factor[..., 0] * found.factor[..., 2]) + squared / 2))
 
-    flat = np.concatenate([one.ravel() + 0.3 * rng.standard_normal(one.size) for one in arrays])
+    flat = np.concatenate([array.ravel() + 0.3 * rng.standard_normal(array.size) for array in arrays])
     raw, *record = rebuilt(flat).trace(entering)
     value, slope = loss_and_slope(raw, anchor, truth)
-    found = np.concatenate([one.ravel() for one in rebuilt(flat).gradients(slope, *record)])
+    found = np.concatenate([gradient.ravel() for gradient in rebuilt(flat).gradients(slope, *record)])
     assert value.sum() == pytest.approx(loss(flat), rel=1e-5)
     assert np.allclose(found, approx_fprime(flat, loss, 1e-6), rtol=1e-3, atol=1e-3)
 
 
-def test_mixture_has_the_moments_of_its_draws() -> None:
-    """Mean and covariance of one group agree with 400,000 draws from the mixture."""
+def test_mixture_moments_match_monte_carlo_samples() -> None:
+    """The mixture's mean and covariance agree with 400,000 random draws from it."""
     rng = np.random.default_rng(4)
     found = Gaussians(np.array([[[0.0, 1.0]], [[2.0, -1.0]]]), np.array([[[1.0, 0.4, 0.5]], [[0.3, -0.2, 0.8]]]))
     draws = []
@@ -163,8 +163,8 @@ def test_mixture_has_the_moments_of_its_draws() -> None:
     assert np.allclose(factor @ factor.T, np.cov(np.concatenate(draws).T), atol=0.02)
 
 
-def test_spread_between_groups_is_left_out() -> None:
-    """The covariance of two groups that disagree is the mean of their covariances."""
+def test_mixture_covariance_excludes_the_spread_between_groups() -> None:
+    """Combining two groups of Gaussians averages their covariances, even if their means disagree."""
     found = Gaussians(
         np.array([[[0.0, 0.0]], [[0.0, 0.0]], [[9.0, 9.0]], [[9.0, 9.0]]]), np.tile([1.0, 0.0, 1.0], (4, 1, 1))
     )
@@ -173,7 +173,7 @@ def test_spread_between_groups_is_left_out() -> None:
 
 
 def test_augmentation_never_leaves_too_few_receivers() -> None:
-    """At any dropout rate, samples have as many receivers as the model needs, and absent ones stay absent."""
+    """Receiver dropout keeps the minimum number of receivers and never restores a missing one."""
     samples = invented(500)
     _, present = augmented(samples, Recipe(dropout=0.9), np.random.default_rng(6))
     assert present.sum(axis=1).min() >= MIN_PRESENT
@@ -181,8 +181,8 @@ def test_augmentation_never_leaves_too_few_receivers() -> None:
     assert present.sum() < samples.present.sum()
 
 
-def test_training_learns_and_calibrates(trained: SimpleNamespace) -> None:
-    """Unseen samples are located better than by the strongest receiver; 90 % ellipses hold 90 %."""
+def test_trained_model_beats_the_baseline_and_is_calibrated(trained: SimpleNamespace) -> None:
+    """On held-out samples, the model beats picking the strongest receiver, and its 90 % ellipses cover 90 %."""
     samples, unseen = trained.samples, trained.unseen
     strongest = np.where(samples.present > 0, samples.level_db, -1e3).argmax(axis=1)
     error_km = np.linalg.norm(unseen.mean - samples.truth_km, axis=1)
@@ -196,11 +196,11 @@ def test_training_is_reproducible() -> None:
     """The same seed gives the same weights."""
     samples, recipe = invented(100), Recipe(seeds=1, hidden=8, layers=1, steps=20, batch=16)
     once, again = (train(samples, recipe, np.random.default_rng(1))[0].ensemble.parameters for _ in range(2))
-    assert all(np.array_equal(one, other) for one, other in zip(once, again, strict=True))
+    assert all(np.array_equal(first, second) for first, second in zip(once, again, strict=True))
 
 
-def test_iq_has_the_measured_power() -> None:
-    """Each receiver has exactly its measured power in the 6 kHz filter, and only noise if no more was measured."""
+def test_synthesised_iq_has_the_measured_power() -> None:
+    """The IQ has the measured power in the 6 kHz filter, and is pure noise if that power is below the floor."""
     power_db = np.array([-30.0, -80.0, -97.0, -99.0])
     iq = receive(power_db, np.full(4, -97.0), np.random.default_rng(8))
     assert np.allclose(10 * np.log10(band_power(iq)), power_db, atol=1e-6)
@@ -210,15 +210,15 @@ def test_iq_has_the_measured_power() -> None:
     assert total_db[0] - power_db[0] < 1.0
 
 
-def test_a_worker_takes_the_model(model: Path, tmp_path: Path) -> None:
+def test_model_passes_worker_validation(model: Path, tmp_path: Path) -> None:
     """Digest, contract, graph and golden vectors pass the worker's checks."""
     (tmp_path / "model.onnx").write_bytes(model.read_bytes())
     record = VersionRecord("powder", "1", "production", file_digest(tmp_path / "model.onnx"), "", None, 0)
     assert len(load_version(tmp_path, record, LoadOptions(2)).model.contract.golden) == 2
 
 
-def test_graph_answers_from_iq_what_the_locator_says_of_the_powers(trained: SimpleNamespace, model: Path) -> None:
-    """Quantised IQ, preprocessed by the worker, gives the same fix within the effect of half a decibel per receiver."""
+def test_exported_model_on_iq_matches_the_locator_on_powers(trained: SimpleNamespace, model: Path) -> None:
+    """The ONNX model gives nearly the same fix from quantised IQ as the trained locator does from the powers."""
     samples = trained.samples.rows(np.arange(60))
     rng, scenes = np.random.default_rng(9), []
     for level_db, present in zip(samples.level_db, samples.present > 0, strict=True):
@@ -233,8 +233,8 @@ def test_graph_answers_from_iq_what_the_locator_says_of_the_powers(trained: Simp
     assert np.median(np.abs(cholesky / expected.factor - 1.0)[:, [0, 2]]) < 0.1
 
 
-def test_recordings_carry_truth_and_cell(tmp_path: Path) -> None:
-    """Each is a SigMF recording of the receivers present; samples with too few are skipped."""
+def test_recordings_are_labelled_with_ground_truth_and_grid_cell(tmp_path: Path) -> None:
+    """Each survey sample becomes a SigMF recording, unless too few receivers measured it."""
     power_db = np.full((3, RECEIVERS), -60.0)
     power_db[0, 2], power_db[1, 1:] = ABSENT_DB, ABSENT_DB
     survey = Survey(["a", "b", "c"], np.full(3, 40.767), np.array([-111.84, -111.84, -111.83]), power_db, "")
@@ -243,12 +243,12 @@ def test_recordings_carry_truth_and_cell(tmp_path: Path) -> None:
     assert (first.labels[0].truth.longitude, first.labels[0].truth.latitude) == (-111.84, 40.767)
     assert first.labels[0].block != second.labels[0].block
     capture = load(first.path).capture
-    assert [one.id for one in capture.receivers] == [name for name in CAMPUS.ids if name != "roof-2"]
+    assert [rx.id for rx in capture.receivers] == [name for name in CAMPUS.ids if name != "roof-2"]
     assert np.allclose(10 * np.log10(band_power(capture.array().astype(complex))), -60.0, atol=0.05)
 
 
-def test_committed_models_say_what_they_have_not_seen() -> None:
-    """Each fold's model names its held-out part; all were trained on one file, and the final model on all of it."""
+def test_each_committed_model_records_its_held_out_fold() -> None:
+    """All models were trained on the same file. Each fold's model omits its fold, and the final model omits none."""
     final = read_contract(FINAL)["card"]
     cards = {part: read_contract(part.model)["card"] for part in PARTS}
     assert final["held_out"] is None
@@ -259,15 +259,15 @@ def test_committed_models_say_what_they_have_not_seen() -> None:
         assert sum(left) == final["training_samples"]
 
 
-def test_final_model_knows_its_receivers_and_floors() -> None:
-    """Another file can be evaluated with the model file alone."""
+def test_final_model_stores_its_receivers_and_noise_floors() -> None:
+    """The model file contains all the receiver data needed to evaluate another survey."""
     campus = campus_of(read_contract(FINAL))
     assert len(campus.ids) == 29
     assert (campus.noise_db < -85.0).all()
 
 
-def test_card_says_what_is_real_and_where_the_figures_are_from() -> None:
-    """It has results with intervals, the source, the licence notice, and says what is synthetic."""
+def test_model_card_gives_results_and_data_provenance() -> None:
+    """The card gives results with intervals, the data source and licence, and says which data are synthetic."""
     figures = {name: {"value": 0.9, "low": 0.8, "high": 0.95} for name in METRICS[2:]}
     near = {"n": 4_184, "failed": 0, "figures": figures | {"median_m": {"value": 112.4, "low": 101.2, "high": 123.9}}}
     page = markdown(read_contract(FINAL)["card"], near, near)
@@ -277,7 +277,7 @@ def test_card_says_what_is_real_and_where_the_figures_are_from() -> None:
 
 
 def test_committed_card_is_complete() -> None:
-    """It has the licence notice of the data, and its pictures exist."""
+    """The committed model card includes the data licence, and all its images exist."""
     text = CARD.read_text("utf-8")
     pictures = re.findall(r"!\[[^]]*\]\(([^)]+)\)", text)
     assert "Permission is hereby granted, free of charge" in text

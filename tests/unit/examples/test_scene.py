@@ -1,4 +1,4 @@
-"""The committed scene, and writing scenes to files."""
+"""Tests for the example scene in the repository and for writing scenes to files."""
 
 import hashlib
 import json
@@ -12,8 +12,8 @@ from heimdall.wire.sigmf import SigmfMetadata
 COMMITTED = Path(scene.__file__).parent / "scene"
 
 
-def test_a_scene_is_written_as_a_recording_that_names_its_truth(tmp_path: Path) -> None:
-    """The data are the job's body; the metadata are the job's with digest and true position."""
+def test_scene_is_written_as_sigmf_with_its_true_position(tmp_path: Path) -> None:
+    """The data file contains the job's body, and the metadata includes its digest and the true position."""
     fresh = next(fresh_scenes(TORINO, 1, 1, "ci8"))
     scene.write(fresh, tmp_path / "one")
     metadata = json.loads((tmp_path / "one.sigmf-meta").read_text("utf-8"))
@@ -22,8 +22,8 @@ def test_a_scene_is_written_as_a_recording_that_names_its_truth(tmp_path: Path) 
     assert f"latitude {fresh.latitude_deg:.5f}" in metadata["global"]["core:description"]
 
 
-def test_the_committed_scene_is_what_its_command_writes() -> None:
-    """If the simulator changes, the example must be written again."""
+def test_committed_scene_is_up_to_date_with_the_simulator() -> None:
+    """The example scene must be regenerated if the simulator changes."""
     fresh = next(fresh_scenes(TORINO, 1, scene.SEED, "ci8"))
     metadata = json.loads(COMMITTED.with_suffix(".sigmf-meta").read_text("utf-8"))
     assert SigmfMetadata.model_validate(metadata).global_.receivers

@@ -1,4 +1,4 @@
-"""The timing models of the simulated networks."""
+"""Tests for the example time-of-arrival models of the simulated receiver networks."""
 
 import json
 from pathlib import Path
@@ -25,8 +25,8 @@ from heimdall.simulation.simulator import SAMPLE_RATE_HZ, Conditions, with_echoe
 from heimdall.solver.solver import VOICE, build
 
 
-def test_an_echo_does_what_the_simulator_says() -> None:
-    """Rayleigh amplitudes of -6 dB mean power: the power of many rows grows by a quarter, and without none is added."""
+def test_simulated_reflection_adds_a_quarter_of_the_signal_power() -> None:
+    """A Rayleigh-faded reflection at -6 dB increases the mean power by 25 %."""
     rng = np.random.default_rng(1)
     noise = rng.standard_normal((2000, 256)) + 1j * rng.standard_normal((2000, 256))
     grown = np.mean(np.abs(with_echoes(noise, 30e-6, rng)) ** 2) / np.mean(np.abs(noise) ** 2)
@@ -35,17 +35,17 @@ def test_an_echo_does_what_the_simulator_says() -> None:
     assert str(Conditions(clock_sigma_s=1e-6)) == "clocks 1000 ns, no echoes"
 
 
-def test_clocks_are_stated_in_the_recording() -> None:
-    """What the scene was simulated with is what its receivers say."""
+def test_simulated_clock_sigma_is_written_to_the_metadata() -> None:
+    """Each receiver's `time_sigma_ns` equals the clock sigma used in the simulation."""
     scene = next(fresh_scenes(TORINO, 1, 1, conditions=Conditions(clock_sigma_s=20e-9)))
-    stated = {one["time_sigma_ns"] for one in scene.metadata["global"]["heimdall:receivers"]}
+    stated = {rx["time_sigma_ns"] for rx in scene.metadata["global"]["heimdall:receivers"]}
     assert stated == {20.0}
     assert "clocks 20 ns, no echoes" in scene.metadata["global"]["core:description"]
     assert 500 < rms_bandwidth_hz(scene) < SAMPLE_RATE_HZ / 4
 
 
-def test_clocks_given_to_a_recording_move_its_fix_as_their_sigma_says() -> None:
-    """Scenes of exact clocks are located to some metres, and to hundreds with clocks of a microsecond."""
+def test_added_clock_errors_increase_the_position_error_as_expected() -> None:
+    """Position errors are a few metres with perfect clocks, and hundreds of metres with 1 µs clock errors."""
     exact = list(fresh_scenes(TORINO, 12, 8, conditions=Conditions(clock_sigma_s=0.0)))
     rng = np.random.default_rng(1)
     model = load(MODELS / "torino-timing.onnx")
@@ -57,14 +57,14 @@ def test_clocks_given_to_a_recording_move_its_fix_as_their_sigma_says() -> None:
 
 @pytest.fixture(scope="module", params=NETWORKS.values(), ids=NETWORKS.keys())
 def model(request: pytest.FixtureRequest) -> tuple[Network, Model]:
-    """The committed model of a network."""
+    """Return each receiver network together with its example timing model."""
     network: Network = request.param
     loaded = OnnxSession(MODELS / f"{network.name}-timing.onnx", SessionOptions())
     return network, Model.of(ModelContract.model_validate_json(loaded.metadata[METADATA_KEY]), loaded)
 
 
-def test_committed_models_are_what_their_command_writes(model: tuple[Network, Model]) -> None:
-    """The contract to the letter but for the golden vectors, and the graph to the bit."""
+def test_committed_models_are_up_to_date_with_their_generator(model: tuple[Network, Model]) -> None:
+    """Rebuilding a model gives an identical graph and, apart from the golden vectors, an identical contract."""
     network, loaded = model
     document = json.loads(loaded.session.metadata[METADATA_KEY])
     assert json.loads(json.dumps(contract(network))) == {k: v for k, v in document.items() if k != "golden"}
@@ -75,8 +75,8 @@ def test_committed_models_are_what_their_command_writes(model: tuple[Network, Mo
     )
 
 
-def test_fresh_scenes_are_located_to_some_tens_of_metres(model: tuple[Network, Model]) -> None:
-    """Clocks of 100 ns and an echo per receiver: from recordings, through the worker's own preprocessing."""
+def test_new_scenes_are_located_to_within_tens_of_metres(model: tuple[Network, Model]) -> None:
+    """Recordings with 100 ns clock errors and multipath are located accurately using the worker's preprocessing."""
     network, loaded = model
     errors, covered = [], []
     for scene in fresh_scenes(network, 40, 5, conditions=Conditions(echo_s=0.3e-6)):
@@ -91,8 +91,8 @@ def test_fresh_scenes_are_located_to_some_tens_of_metres(model: tuple[Network, M
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.title)
-def test_every_fault_makes_a_job_that_the_model_takes(fault: Any) -> None:
-    """Other signals, other clocks: still a recording of the network."""
+def test_model_accepts_a_job_with_each_simulated_fault(fault: Any) -> None:
+    """A scene with an unusual signal or faulty clocks is still a valid job for the model."""
     scene = next(fresh_scenes(TORINO, 1, 3, conditions=fault.conditions))
     tampered = scene if fault.tamper is None else fault.tamper(scene, np.random.default_rng(1))
     assert fault.tamper is None or tampered.metadata != scene.metadata
@@ -104,8 +104,8 @@ def test_every_fault_makes_a_job_that_the_model_takes(fault: Any) -> None:
     assert read.read(read.run(read.features(item)), [item.rows.origin]).faults == (None,)
 
 
-def test_the_built_in_model_is_drawn_beside_a_bound_that_it_nearly_reaches(tmp_path: Path) -> None:
-    """At 20 dB its median error is that of the bound, as far as 20 scenes can tell."""
+def test_built_in_model_nearly_reaches_the_theoretical_error_bound(tmp_path: Path) -> None:
+    """At 20 dB SNR the median error over 20 scenes is close to the bound, and the comparison can be plotted."""
     medians = efficiency.measure(efficiency.SITUATION, 20)
     assert 0.6 < medians.measured_m / medians.bound_m < 1.7
     efficiency.draw({clock: [medians] * len(efficiency.SNRS_DB) for clock in efficiency.CLOCKS_NS}, tmp_path / "b.png")

@@ -1,4 +1,7 @@
-"""The shortcut of training against whole recordings; runs where PyTorch is installed."""
+"""Tests for the training code, which uses a bank of precomputed signals in place of full recordings.
+
+These tests are skipped unless PyTorch is installed.
+"""
 
 import json
 
@@ -19,8 +22,8 @@ from heimdall.wire.labels import TRUTH, Annotation  # noqa: E402
 from worker.feedback.kept import KeptJob  # noqa: E402
 
 
-def test_levels_from_the_bank_are_those_of_recordings() -> None:
-    """Both differ from the true power by the gain error alone: mean 0, spread 0.3 dB."""
+def test_levels_from_the_training_bank_match_those_from_recordings() -> None:
+    """Precomputed and recorded levels both differ from the true power only by the 0.3 dB gain error."""
     scenes, _ = fresh_draws(TORINO, 30, 1)
     tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(fresh_scenes(TORINO, 30, 1))
     recorded = model.received_level(model.BandPowers()(torch.from_numpy(tensors["log_mel"]))).numpy()
@@ -32,8 +35,8 @@ def test_levels_from_the_bank_are_those_of_recordings() -> None:
         assert error_db.std() == pytest.approx(0.3, abs=0.05)
 
 
-def test_faint_signals_spread_alike_in_bank_and_recordings() -> None:
-    """As strong as its noise, a level spreads by noise and cross terms; the bank adds its gain error."""
+def test_weak_signal_levels_scatter_equally_in_training_bank_and_recordings() -> None:
+    """At 0 dB SNR, precomputed levels scatter as much as recorded levels, plus the simulated gain error."""
     rng = np.random.default_rng(2)
     count = 400
     scenes = Scenes(np.zeros((count, 2)), np.full((count, 16), -125.0), np.ones((count, 16), bool))
@@ -45,8 +48,8 @@ def test_faint_signals_spread_alike_in_bank_and_recordings() -> None:
     assert banked.std() == pytest.approx(np.hypot(recorded.std(), train.GAIN_ERROR_SIGMA_DB), rel=0.05)
 
 
-def test_mixture_of_gaussians_has_their_total_covariance() -> None:
-    """Mean of covariances plus covariance of means."""
+def test_mixture_covariance_follows_the_law_of_total_covariance() -> None:
+    """A mixture's covariance is the mean of the covariances plus the covariance of the means."""
     rng = np.random.default_rng(3)
     means, factors = rng.normal(size=(3, 4, 2)), np.abs(rng.normal(size=(3, 4, 3))) + 0.5
     _, cholesky = model.mixture(torch.from_numpy(means), torch.from_numpy(factors))
@@ -58,8 +61,8 @@ def test_mixture_of_gaussians_has_their_total_covariance() -> None:
     assert np.allclose(cholesky.numpy(), np.stack([got[:, 0, 0], got[:, 1, 0], got[:, 1, 1]], axis=-1))
 
 
-def test_negative_log_likelihood_is_the_gaussians() -> None:
-    """Against numpy's determinant and inverse, without the constant 2π."""
+def test_negative_log_likelihood_matches_the_gaussian_formula() -> None:
+    """The loss matches a direct NumPy computation that omits the constant log(2π)."""
     mean, factor, truth = torch.tensor([1.0, 2.0]), torch.tensor([2.0, 0.5, 1.5]), torch.tensor([2.0, 0.0])
     lower = np.array([[2.0, 0.0], [0.5, 1.5]])
     error = np.array([1.0, -2.0])
@@ -69,15 +72,15 @@ def test_negative_log_likelihood_is_the_gaussians() -> None:
 
 
 def test_the_same_seed_gives_the_same_model() -> None:
-    """Two short trainings agree to the bit."""
+    """Two short training runs with the same seed give bit-identical weights."""
     first, second = (train.train(TORINO, 5, steps=3) for _ in range(2))
     assert first[1] == second[1]
     for a, b in zip(first[0].state_dict().values(), second[0].state_dict().values(), strict=True):
         assert torch.equal(a, b)
 
 
-def test_kept_recordings_are_trained_on(tmp_path) -> None:
-    """Those with a truth are measured as the worker measures them, and change the model."""
+def test_saved_recordings_with_ground_truth_are_used_for_training(tmp_path) -> None:
+    """Labelled recordings are preprocessed as in the worker, and adding them changes the trained weights."""
     scenes = list(fresh_scenes(TORINO, 3, 1))
     for number, scene in enumerate(scenes):
         truth = Annotation.model_validate({TRUTH: {"coordinates": (scene.longitude_deg, scene.latitude_deg)}})
@@ -88,5 +91,5 @@ def test_kept_recordings_are_trained_on(tmp_path) -> None:
     tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(scenes[:1])
     assert torch.equal(recorded.level, model.received_level(model.BandPowers()(torch.from_numpy(tensors["log_mel"]))))
     assert 1e3 * recorded.truth.numpy() == pytest.approx(fresh_draws(TORINO, 3, 1)[0].truth_m[:1], abs=1)
-    with_them, without = (train.train(TORINO, 5, 2, one)[0].locator.geometry.weights[0] for one in (recorded, None))
+    with_them, without = (train.train(TORINO, 5, 2, extra)[0].locator.geometry.weights[0] for extra in (recorded, None))
     assert not torch.equal(with_them, without)

@@ -45,7 +45,9 @@ def cut_at_antimeridian(ring: NDArray[np.float64], winding: int, decimals: int) 
 
 
 def bounding_box(ring: NDArray[np.float64], winding: int) -> list[float]:
-    """Bounding box of a ring that crosses ±180° (west > east) or contains a pole (all longitudes, up to the pole).
+    """Return the bounding box of a ring that crosses ±180° or contains a pole.
+
+    Across ±180°, west is greater than east. Around a pole, the box covers all longitudes and extends to the pole.
 
     See RFC 7946, sections 5.2 and 5.3.
 
@@ -72,7 +74,7 @@ def bounding_box(ring: NDArray[np.float64], winding: int) -> list[float]:
 
 
 def enclosing_box(boxes: Sequence[list[float]], longitude_deg: float) -> list[float]:
-    """Smallest box around boxes that have a longitude in common (RFC 7946, section 5).
+    """Return the smallest box that encloses several boxes with a longitude in common (RFC 7946, section 5).
 
     Args:
         boxes: at least one; each west, south, east, north.
@@ -93,7 +95,10 @@ def enclosing_box(boxes: Sequence[list[float]], longitude_deg: float) -> list[fl
 
 
 def _stretch(ring: NDArray[np.float64], winding: int) -> tuple[float, float, float]:
-    """Factors for longitude and latitude, and the latitude that stays fixed. No factor stretches beyond half a turn."""
+    """Return the longitude and latitude factors that enlarge a ring for cutting, and the latitude to scale about.
+
+    The enlarged ring never extends beyond 180°.
+    """
     reach_deg = float((_HALF_TURN_DEG - np.abs(ring[:, 0])).max())
     longitude_factor = 1.0 if winding else max(1.0, _STRETCHED_DEG / reach_deg)
     middle_deg = POLE_DEG * winding if winding else float(ring[:, 1].mean())
@@ -101,12 +106,12 @@ def _stretch(ring: NDArray[np.float64], winding: int) -> tuple[float, float, flo
 
 
 def _scale_from_antimeridian(longitude_deg: NDArray[np.float64], factor: float) -> NDArray[np.float64]:
-    """Scale the distance from ±180° (P,) on both sides."""
+    """Multiply each longitude's distance from ±180° by `factor`."""
     return np.copysign(_HALF_TURN_DEG - (_HALF_TURN_DEG - np.abs(longitude_deg)) * factor, longitude_deg)
 
 
 def _cut_stretched(ring: NDArray[np.float64], winding: int) -> list[NDArray[np.float64]]:
-    """Exterior rings of the pieces, each (P, 2)."""
+    """Cut an enlarged ring at the antimeridian, and return the exterior ring of each piece."""
     shape = antimeridian.fix_shape(
         {"type": "Polygon", "coordinates": [ring.tolist()]},
         force_north_pole=winding > 0,
@@ -119,7 +124,7 @@ def _cut_stretched(ring: NDArray[np.float64], winding: int) -> list[NDArray[np.f
 
 
 def _signed_area(ring: NDArray[np.float64]) -> float:
-    """Shoelace area of a closed ring, positive if counter-clockwise."""
+    """Return the area of a closed ring by the shoelace formula. It is positive if the ring is counter-clockwise."""
     x, y = (ring - ring[0]).T
     return float(np.dot(x[:-1], y[1:]) - np.dot(x[1:], y[:-1])) / 2
 

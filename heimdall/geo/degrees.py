@@ -1,4 +1,4 @@
-"""Latitudes and longitudes as people write them: `46.4994 N`, `N 46° 29.964'`, `46°29'57.8"N`, `46 29 57.8`."""
+"""Parse latitudes and longitudes such as `46.4994 N`, `N 46° 29.964'`, `46°29'57.8"N` and `46 29 57.8`."""
 
 import re
 from typing import Final, Literal
@@ -19,15 +19,16 @@ _ANGLE: Final = re.compile(
     re.ASCII,
 )
 _NMEA: Final = {"latitude": re.compile(r"(\d\d)(\d\d[.,]\d+)"), "longitude": re.compile(r"(\d\d\d)(\d\d[.,]\d+)")}
-"""GNSS receivers write degrees and minutes without a space: 4629.964 N."""
+"""Patterns for the NMEA format, which joins degrees and minutes without a separator, as in 4629.964 N."""
 _SIXTY: Final = 60
 
 
 def parse_degrees(text: str, axis: Axis) -> float:
-    """Degrees north or east, from degrees with optional minutes, seconds and hemisphere.
+    """Parse an angle with optional minutes, seconds and hemisphere into decimal degrees north or east.
 
     Raises:
-        ValueError: it is no such angle, or one of the other axis. The message continues a sentence about the text.
+        ValueError: the text is not a valid angle for this axis. The message is worded to follow the text, as in "is not
+            a latitude".
     """
     match = _ANGLE.fullmatch(" ".join(text.replace("\N{MINUS SIGN}", "-").split()))
     if match is None or (match["before"] and match["after"]):

@@ -19,7 +19,7 @@ from numpy.typing import ArrayLike, NDArray
 from heimdall.wire.job import MAX_CONFIDENCE
 
 Covariance = tuple[tuple[float, float], tuple[float, float]]
-"""Square metres: ((ee, en), (ne, nn))."""
+"""A 2 x 2 east-north covariance matrix in square metres: ((ee, en), (ne, nn))."""
 
 # Rounding can give a singular matrix 1 - correlation² of up to 3.5 epsilon, so values below 4 epsilon count as
 # singular.
@@ -52,7 +52,7 @@ class PrincipalAxes(NamedTuple):
 
 
 def chi_square_scale(confidence: ArrayLike) -> NDArray[np.float64]:
-    """Factor k from the 1-sigma axes to the axes of the ellipse for a confidence.
+    """Return the factor k that scales a one-sigma ellipse to the given confidence level.
 
     In two dimensions, the squared Mahalanobis distance follows a chi-square distribution with two degrees of freedom.
     Its quantile has the closed form k² = -2 ln(1 - p). One sigma (k = 1) covers 39.35 %, not 68 %.
@@ -73,7 +73,7 @@ def chi_square_scale(confidence: ArrayLike) -> NDArray[np.float64]:
 
 
 def is_positive_definite(covariance_m2: Covariance) -> bool:
-    """Whether a covariance is finite, symmetric and positive definite, and thus describes an ellipse.
+    """Return whether a covariance is finite, symmetric and positive definite, and thus describes an ellipse.
 
     A matrix counts as singular if its correlation is ±1 within the precision of float64, or if a variance is subnormal.
     """
@@ -110,13 +110,13 @@ def principal_axes(covariance_m2: Covariance) -> PrincipalAxes:
 
 
 def sigma_area_m2(covariance_m2: Covariance) -> float:
-    """Area of the 1-sigma ellipse of a positive definite covariance, in square metres: π √det."""
+    """Return the area of the one-sigma ellipse of a positive definite covariance, which is π √det."""
     (ee, en), (ne, nn) = covariance_m2
     return math.pi * math.sqrt(max(ee * nn - en * ne, 0.0))
 
 
 def error_ellipses(axes: PrincipalAxes, confidences: Sequence[float]) -> list[ErrorEllipse]:
-    """The error ellipse of a fix for each confidence, in the given order.
+    """Return a fix's error ellipse for each confidence level, in the given order.
 
     Args:
         axes: 1-sigma axes of the fix.
@@ -135,7 +135,7 @@ def _scale(confidence: float) -> float:
 
 
 def ellipse_members(ellipse: ErrorEllipse) -> dict[str, float]:
-    """An ellipse as `heimdall.wire.result.Ellipse` describes it."""
+    """Convert an ellipse to a dictionary with the fields of `heimdall.wire.result.Ellipse`."""
     return {
         "semi_major_m": ellipse.semi_major_m,
         "semi_minor_m": ellipse.semi_minor_m,

@@ -25,7 +25,7 @@ _FIX_STYLE: Final = {"marker-color": "#e31a1c", "marker-size": "small"}
 
 
 class FixIdentity(NamedTuple):
-    """What identifies a fix on a map: job, index of the sample within the job, and origin."""
+    """The properties that identify a fix in GeoJSON. `sample` is the fix's index within a batch job."""
 
     job_id: str
     sample: int
@@ -41,17 +41,19 @@ def feature_collections(
     ellipses: Sequence[Sequence[ErrorEllipse]],
     every: Sequence[int] = (),
 ) -> list[dict[str, Any]]:
-    """One FeatureCollection per fix: its ellipses, largest first so that small ones are drawn on top, then the fix.
+    """Build one FeatureCollection per fix, containing its ellipses and its position.
 
-    Of ellipses with the same confidence, only one is drawn. A fix and its ellipses have the same number of decimals: 6,
+    The largest ellipse comes first, so that smaller ones are drawn on top.
+
+    Only one ellipse is drawn for each confidence level. A fix and its ellipses have the same number of decimals: 6,
     or more if the smallest ellipse needs them to keep its shape.
 
     Args:
-        identities: B fixes.
-        latitude_deg: (B,), in [-90, 90].
-        longitude_deg: (B,), any finite longitude.
-        ellipses: B lists, each with at least one ellipse of that fix.
-        every: step between the drawn points of each fix's rings (B,), see `Ring`; by default all are drawn.
+        identities: the identity of each of the B fixes.
+        latitude_deg: their latitudes, from -90 to 90.
+        longitude_deg: their longitudes, which may have any finite value.
+        ellipses: at least one ellipse for each fix.
+        every: for each fix, the step between the outline points to draw (see `Ring`). By default, all are drawn.
 
     Returns:
         B documents. Their rings are arrays, which orjson serialises with `OPT_SERIALIZE_NUMPY`.
@@ -78,7 +80,7 @@ def _largest_first(ellipses: Sequence[ErrorEllipse]) -> list[ErrorEllipse]:
 
 
 def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEllipse], every: int) -> list[Ring]:
-    """The rings of one fix, whose smallest ellipse comes last."""
+    """Return the rings that outline one fix's ellipses. The smallest ellipse must come last."""
     if not (abs(latitude_deg) <= POLE_DEG and math.isfinite(longitude_deg) and ellipses):
         raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
     decimals = coordinate_decimals(ellipses[-1].semi_minor_m)
@@ -88,7 +90,7 @@ def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEl
 def _collection(
     identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Iterator[Outline]
 ) -> dict[str, Any]:
-    """The document of one fix, from its longitude and latitude and its ellipses, for which it takes the next shapes."""
+    """Build the FeatureCollection of one fix, consuming one outline from `shapes` per ellipse."""
     job_id, sample, session_id, capture_time, version = identity
     name = f"{job_id}/{sample}"
     about = {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
@@ -108,5 +110,5 @@ def _collection(
 
 @lru_cache(maxsize=256)
 def _percent(confidence: float) -> str:
-    """95 for 0.95, 99.5 for 0.995. Decimal arithmetic gives different confidences different ids."""
+    """Format a confidence level as an exact percentage for a feature id, such as "99.5" for 0.995."""
     return f"{(Decimal(str(confidence)) * 100).normalize():f}"

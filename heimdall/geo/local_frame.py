@@ -1,7 +1,8 @@
-"""Local metres, as in the plan of a hall: x east, y north, z up.
+"""Local coordinates in metres, as on a floor plan: x is east, y is north, and z is up.
 
-Jobs and models know only places on Earth. So the frame lies at 0° N 0° E, where degrees are proportional to metres, and
-z is the height above the ellipsoid. Within 10 km of the origin, lengths on the ground are right to 1.3 ppm.
+Jobs and models support only geographic positions. The local frame is therefore placed at 0° N 0° E, where degrees are
+proportional to metres, with z as the height above the ellipsoid. Within 10 km of the origin, horizontal lengths are
+accurate to 1.3 ppm.
 """
 
 import math
@@ -14,13 +15,13 @@ from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
 _EAST_M_PER_DEG: Final = math.radians(SEMI_MAJOR_AXIS_M)
 _NORTH_M_PER_DEG: Final = _EAST_M_PER_DEG * (1 - ECCENTRICITY_SQUARED)
 _ORIGIN_DIGITS: Final = -4
-"""The origin is a multiple of 10 km: 0 for a building, and near the receivers for a national grid."""
+"""Rounds a frame's origin to 10 km, so that it is 0 for a building and near the receivers for a national grid."""
 _OPEN_SEA_DEG: Final = 3.0
-"""No land lies so near to 0° N 0° E."""
+"""Distance from 0° N 0° E within which there is no land, so that positions there must be local coordinates."""
 
 
 def is_local(latitude_deg: float, longitude_deg: float) -> bool:
-    """Whether a receiver's place must be one of a local frame, which a job does not state."""
+    """Return whether a position is so close to 0° N 0° E that it must represent local coordinates."""
     return max(abs(latitude_deg), abs(longitude_deg)) < _OPEN_SEA_DEG
 
 
@@ -33,19 +34,19 @@ class LocalFrame:
 
     @classmethod
     def around(cls, x_m: Sequence[float], y_m: Sequence[float]) -> Self:
-        """The frame whose origin is near these points."""
+        """Return a frame whose origin is near the given points."""
         return cls(round(sum(x_m) / len(x_m), _ORIGIN_DIGITS), round(sum(y_m) / len(y_m), _ORIGIN_DIGITS))
 
     def degrees(self, x_m: float, y_m: float) -> tuple[float, float]:
-        """Latitude and longitude of a point."""
+        """Convert local x and y to latitude and longitude."""
         return (y_m - self.origin_y_m) / _NORTH_M_PER_DEG, (x_m - self.origin_x_m) / _EAST_M_PER_DEG
 
     def metres(self, latitude_deg: float, longitude_deg: float) -> tuple[float, float]:
-        """A place's x and y."""
+        """Convert latitude and longitude to local x and y."""
         return self.origin_x_m + longitude_deg * _EAST_M_PER_DEG, self.origin_y_m + latitude_deg * _NORTH_M_PER_DEG
 
     def position_of(self, fix: Mapping[str, Any]) -> dict[str, float | None]:
-        """The member `local_position`, from the other members of a fix's JSON."""
+        """Compute the `local_position` field from the other JSON fields of a fix."""
         x_m, y_m = self.metres(fix["position"]["latitude"], fix["position"]["longitude"])
         path = fix.get("path") or {}
         return {"x_m": x_m, "y_m": y_m, "z_m": path.get("height_m") if path.get("propagation") != "sky" else None}

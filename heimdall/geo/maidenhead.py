@@ -1,6 +1,6 @@
-"""Maidenhead locators, by which radio amateurs state a place: JN35ub is a cell of 5' of longitude by 2.5' of latitude.
+"""Convert between positions and Maidenhead locators, the grid squares used by radio amateurs.
 
-Each pair of characters divides the cell before it, the longitude first.
+Each pair of characters subdivides the previous cell, longitude first. JN35ub is 5' of longitude by 2.5' of latitude.
 """
 
 import math
@@ -11,11 +11,11 @@ from heimdall.geo.paths import MEAN_RADIUS_M
 
 _PAIRS: Final = (ascii_uppercase[:18], digits, ascii_lowercase[:24], digits, ascii_lowercase[:24])
 _SHORTEST: Final = 4
-"""Two letters alone name a region of 20° by 10°, and more often something else."""
+"""Minimum length of a locator. Two letters would cover 20° by 10°, and are unlikely to be meant as a locator."""
 
 
 class Cell(NamedTuple):
-    """The area that a locator names: its centre, and its degrees of latitude. It has twice as many of longitude."""
+    """A Maidenhead grid cell, given by its centre and its height in degrees. Its width is twice its height."""
 
     latitude_deg: float
     longitude_deg: float
@@ -23,7 +23,7 @@ class Cell(NamedTuple):
 
     @property
     def sigma_m(self) -> float:
-        """Standard deviation of a place anywhere in the cell, along a random direction."""
+        """The standard deviation of a position that is uniformly distributed in the cell, averaged over direction."""
         north_m = MEAN_RADIUS_M * math.radians(self.size_deg)
         east_m = 2 * north_m * math.cos(math.radians(self.latitude_deg))
         # An even spread over a length has the variance length²/12; a random direction gets the mean of both.
@@ -31,7 +31,7 @@ class Cell(NamedTuple):
 
 
 def locator(latitude_deg: float, longitude_deg: float, characters: int = 6) -> str:
-    """The locator of a place, with 4, 6, 8 or 10 characters."""
+    """Return the Maidenhead locator of a position, with 4, 6, 8 or 10 characters."""
     pairs = _PAIRS[: characters // 2]
     cells = math.prod(map(len, pairs))
     east = int((longitude_deg + 180) / 360 * cells) % cells
@@ -44,7 +44,7 @@ def locator(latitude_deg: float, longitude_deg: float, characters: int = 6) -> s
 
 
 def cell_of(text: str) -> Cell:
-    """The cell that a locator names. Capitals do not matter.
+    """Return the grid cell of a Maidenhead locator, ignoring case.
 
     Raises:
         ValueError: it is not a locator of 4 to 10 characters.

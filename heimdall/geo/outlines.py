@@ -16,17 +16,20 @@ from heimdall.geo.ring import Ring, antimeridian_crossings, bounding_boxes, elli
 _HALF_TURN_DEG: Final = 180.0
 
 Outline = tuple[dict[str, Any], list[float]]
-"""A geometry, and its west, south, east and north in degrees; west > east if it crosses ±180°."""
+"""A GeoJSON geometry with its bounding box (west, south, east, north). Across ±180°, west exceeds east."""
 
 
 def outlines(rings: Sequence[Ring]) -> list[Outline]:
-    """The outline of each ring; at least one must be given."""
+    """Return the GeoJSON geometry and bounding box of each ring. At least one ring is required."""
     points = ellipse_rings(rings)
     return list(map(_outline, rings, points[:, np.newaxis], bounding_boxes(points).tolist()))
 
 
 def _outline(ring: Ring, points: NDArray[np.float64], box: list[float]) -> Outline:
-    """The outline of one ring, from all its points (1, P, 2) and their bounding box."""
+    """Build one ring's GeoJSON geometry and bounding box, cutting it at the antimeridian if necessary.
+
+    `points` has shape (1, points, 2), and `box` is their plain bounding box.
+    """
     if box[2] - box[0] > _HALF_TURN_DEG:  # True of every ring that crosses ±180°.
         [crosses], [winding] = antimeridian_crossings(points)
         if crosses:

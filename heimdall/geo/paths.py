@@ -1,8 +1,8 @@
-"""The speed of a signal, Earth-centred coordinates, and the length and travel time of a signal's path.
+"""Compute the length and travel time of a signal's path, and Earth-centred coordinates.
 
-These are the definitions for everything outside the solver's graph, which computes the same (docs/methods.md,
-"Solver"). With the chord c between two places on the WGS84 ellipsoid and the angle 2φ between their normals, a path of
-n straight legs between heights h₁ and h₂ has the length
+The solver's ONNX graph implements the same formula separately (see "Solver" in docs/methods.md). Let c be the chord
+between two positions on the WGS84 ellipsoid, and 2φ the angle between their normals. A path of n straight legs between
+the heights h₁ and h₂ has the length
 
     d² = rise² + (n·sin(φ/n) / sin φ)² · (c + 2·h₁·sin φ) · (c + 2·h₂·sin φ)
 
@@ -27,24 +27,26 @@ Place = tuple[ArrayLike, ArrayLike, ArrayLike]
 """Latitude and longitude in degrees, and height above the ellipsoid in metres."""
 
 SPEED_OF_LIGHT_M_S: Final = 299_792_458.0
-"""In vacuum; exact by the definition of the metre."""
+"""The speed of light in vacuum, which is exact by the definition of the metre."""
 SEA_LEVEL_REFRACTIVITY: Final = 315e-6
 """Refractive index of air at sea level, minus 1: the reference atmosphere of Recommendation ITU-R P.453."""
 SCALE_HEIGHT_M: Final = 7350.0
-"""In that atmosphere, the refractivity falls by a factor of e over this height."""
+"""Height over which refractivity falls by a factor of e, in the reference atmosphere of ITU-R P.453."""
 LOWEST_AIR_M: Final = -1000.0
-"""Air is taken to be no denser than at this height, below all dry land, so that a wrong altitude cannot overflow."""
+"""Lowest height at which refractivity is evaluated, so that a wrong altitude cannot cause an overflow."""
 CLIMB_SHARE: Final = 0.2
-"""A path has the refractive index of the air at this share of its climb from the lower end.
+"""Fraction of the way from a path's lower end to its upper end at which the refractive index is evaluated.
 
-It is less than a half because the Earth's curvature keeps a long path low. For differences of paths to airliners, rays
-through the reference atmosphere give about a third. A fifth is fitted to the residuals of LocaRDS's real stamps, and
-adds 3 to 6 m per 100 km to such rays; `python -m bench.accuracy.aircraft` measures the errors that result."""
+It is below one half because the Earth's curvature keeps a long path low. For path differences to airliners, ray tracing
+through the reference atmosphere gives about a third. The value of a fifth was fitted to real timestamps from the
+LocaRDS data set, and adds 3 to 6 m per 100 km compared with ray tracing. `python -m bench.accuracy.aircraft` measures
+the resulting errors.
+"""
 SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
-"""At sea level."""
+"""The speed of radio waves in air at sea level."""
 
 SEMI_MAJOR_AXIS_M: Final = 6_378_137.0
-"""Of the WGS84 ellipsoid (EPSG:7030), like the flattening."""
+"""The equatorial radius of the WGS84 ellipsoid (EPSG:7030)."""
 FLATTENING: Final = 1 / 298.257223563
 ECCENTRICITY_SQUARED: Final = FLATTENING * (2 - FLATTENING)
 MEAN_RADIUS_M: Final = SEMI_MAJOR_AXIS_M * (1 - FLATTENING / 3)
@@ -52,7 +54,7 @@ MEAN_RADIUS_M: Final = SEMI_MAJOR_AXIS_M * (1 - FLATTENING / 3)
 
 
 def refractive_index(height_m: ArrayLike, other_height_m: ArrayLike) -> NDArray[np.float64]:
-    """Refractive index of air for a path between two heights."""
+    """Return the effective refractive index of air for a path between two heights."""
     typical_m = np.minimum(height_m, other_height_m) + CLIMB_SHARE * np.abs(np.subtract(height_m, other_height_m))
     return np.asarray(1 + SEA_LEVEL_REFRACTIVITY * np.exp(-np.maximum(typical_m, LOWEST_AIR_M) / SCALE_HEIGHT_M))
 
@@ -60,7 +62,7 @@ def refractive_index(height_m: ArrayLike, other_height_m: ArrayLike) -> NDArray[
 def earth_centred_m(
     latitude_deg: ArrayLike, longitude_deg: ArrayLike, height_m: ArrayLike = 0.0
 ) -> NDArray[np.float64]:
-    """Earth-centred, Earth-fixed coordinates on WGS84, with x, y and z on a new last axis."""
+    """Convert WGS84 positions to Earth-centred, Earth-fixed coordinates, with x, y and z on a new last axis."""
     normal = _normal(latitude_deg, longitude_deg)
     return np.asarray(_surface_m(normal) + np.asarray(height_m)[..., np.newaxis] * normal)
 
@@ -68,13 +70,13 @@ def earth_centred_m(
 def path_length_m(
     transmitter: Place, receiver: Place, propagation: Propagation = "ground", hops: ArrayLike = 1
 ) -> NDArray[np.float64]:
-    """Geometric length of a signal's path, by the table of this module.
+    """Return the geometric length of a signal's path, using the formula in the module docstring.
 
     Args:
-        transmitter: for a sky wave, its height is that of the reflection.
-        receiver: for a sky wave, its height is ignored.
-        propagation: along the ground, in a straight line, or by reflections at the ionosphere.
-        hops: the number of reflections of a sky wave.
+        transmitter: the transmitter's position. For a sky wave, give the reflection height as its height.
+        receiver: the receiver's position. For a sky wave, its height is ignored.
+        propagation: ground wave, line of sight, or sky wave.
+        hops: the number of ionospheric reflections of a sky wave.
     """
     start, end = _normal(*transmitter[:2]), _normal(*receiver[:2])
     chord_m = np.linalg.norm(_surface_m(start) - _surface_m(end), axis=-1)
@@ -91,14 +93,16 @@ def path_length_m(
 def travel_time_s(
     transmitter: Place, receiver: Place, propagation: Propagation = "ground", hops: ArrayLike = 1
 ) -> NDArray[np.float64]:
-    """Time that a signal takes through air along the path of `path_length_m`, which has the same arguments."""
+    """Return a signal's travel time through air. See `path_length_m` for the arguments."""
     index = refractive_index(*_heights_m(transmitter, receiver, propagation))
     return np.asarray(path_length_m(transmitter, receiver, propagation, hops) * index / SPEED_OF_LIGHT_M_S)
 
 
 def _heights_m(transmitter: Place, receiver: Place, propagation: Propagation) -> tuple[NDArray[np.float64], ...]:
-    """h₁ and h₂ of the table."""
-    return tuple(np.asarray(one, np.float64) for one in (transmitter[2], 0.0 if propagation == "sky" else receiver[2]))
+    """Return the heights of the two ends of a path. For a sky wave, these are the reflection height and 0."""
+    return tuple(
+        np.asarray(height, np.float64) for height in (transmitter[2], 0.0 if propagation == "sky" else receiver[2])
+    )
 
 
 def _normal(latitude_deg: ArrayLike, longitude_deg: ArrayLike) -> NDArray[np.float64]:
@@ -107,6 +111,6 @@ def _normal(latitude_deg: ArrayLike, longitude_deg: ArrayLike) -> NDArray[np.flo
 
 
 def _surface_m(normal: NDArray[np.float64]) -> NDArray[np.float64]:
-    """The point on the ellipsoid that has this normal."""
+    """Return the Earth-centred coordinates of the point on the ellipsoid that has the given normal."""
     prime_vertical_m = SEMI_MAJOR_AXIS_M / np.sqrt(1 - ECCENTRICITY_SQUARED * normal[..., 2:] ** 2)
     return np.asarray(prime_vertical_m * normal * [1, 1, 1 - ECCENTRICITY_SQUARED])

@@ -1,6 +1,6 @@
-"""How well receivers determine a position: dilution of precision, azimuthal gap, a second position. Pure.
+"""Assess the receivers' geometry: dilution of precision, azimuthal gap, and ambiguous second solutions.
 
-What runs for every fix uses Python's floats: on a handful of receivers, each call of numpy would take longer.
+Functions that run for every fix use Python floats, which are faster than numpy for a handful of receivers.
 """
 
 import math
@@ -21,22 +21,21 @@ Floats = NDArray[np.float64]
 Pairs = Sequence[Sequence[float]] | Floats
 
 _UNKNOWNS: Final = 3
-"""East, north and the time of transmission."""
+"""Number of unknowns in a fix: east, north and the time of transmission."""
 _SINGULAR: Final = 1e-9
-"""A relative size that only rounding can cause."""
+"""Relative size below which a value is treated as rounding error."""
 _TURN_DEG: Final = 360.0
 _UNLIKELY: Final = -2 * np.log(0.05)
-"""Sum of squares, in sigmas, at which a position is a twentieth as likely as the fix; also the limit of its 95 %
-ellipse."""
+"""The χ² at which a position is 1/20 as likely as the fix. This is also the boundary of the 95 % ellipse."""
 
 
 def directions(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -> Floats:
-    """`unit_vectors` as an array (n, 2)."""
+    """Return the east-north unit vectors from a fix to the given positions, as an array of shape (n, 2)."""
     return np.array(unit_vectors(latitude_deg, longitude_deg, places_deg)).reshape(-1, 2)
 
 
 def unit_vectors(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -> list[tuple[float, float]]:
-    """Unit vectors, east and north, from a fix to places given as latitude and longitude.
+    """Return the east-north unit vectors from a fix to positions given as (latitude, longitude).
 
     Computed in the tangent plane at the fix, which is within a degree of the true azimuth up to 300 km.
     """
@@ -51,7 +50,7 @@ def unit_vectors(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -
 
 
 def longest_baseline_m(places_deg: Sequence[tuple[float, float]]) -> float:
-    """Greatest distance between two places, given as latitude and longitude; on a sphere, so good to 0.5 %."""
+    """Return the largest distance between any two (latitude, longitude) positions, accurate to 0.5 %."""
     chord = max(starmap(math.dist, combinations(starmap(_on_unit_sphere, places_deg), 2)), default=0.0)
     return 2 * SEMI_MAJOR_AXIS_M * math.asin(min(chord / 2, 1.0))
 
@@ -63,11 +62,10 @@ def _on_unit_sphere(latitude_deg: float, longitude_deg: float) -> tuple[float, f
 
 
 def dilution(units: Pairs) -> float | None:
-    """Dilution of precision for differences of arrival: sqrt(tr((Uᵀ(I - 11ᵀ/n)U)⁻¹)), with unit vectors U (n, 2).
+    """Return the TDOA dilution of precision, or None if the receivers cannot determine a position.
 
-    Returns:
-        Ratio of the position's sigma to the sigma of one arrival's distance; None if the receivers determine no
-        position.
+    This is the ratio of the position's sigma to one receiver's range sigma. With the n unit vectors to the receivers as
+    the rows of U, it equals sqrt(tr((Uᵀ(I - 11ᵀ/n)U)⁻¹)).
     """
     if len(units) < _UNKNOWNS:
         return None
@@ -82,7 +80,7 @@ def dilution(units: Pairs) -> float | None:
 
 
 def azimuthal_gap_deg(units: Pairs) -> float | None:
-    """Greatest angle without a receiver, seen from the fix (seismology's azimuthal gap); None without receivers."""
+    """Return the largest angle between adjacent receivers as seen from the fix, or None if there are no receivers."""
     azimuths = sorted(starmap(math.atan2, units))
     if not azimuths:
         return None
@@ -92,13 +90,13 @@ def azimuthal_gap_deg(units: Pairs) -> float | None:
 def second_position(
     latitude_deg: float, longitude_deg: float, covariance_m2: Covariance, places_deg: Floats
 ) -> tuple[float, float] | None:
-    """Find another position that differences of arrival cannot tell from a fix.
+    """Find another position that gives the same time differences of arrival as a fix.
 
     The hyperbolas of three receivers may intersect twice. If all receivers are on a line, every position has a mirror
     image.
 
     Args:
-        covariance_m2: of the fix (2, 2), east and north.
+        covariance_m2: the east-north covariance of the fix.
         places_deg: latitude and longitude of the receivers (n, 2).
 
     Returns:
@@ -126,7 +124,7 @@ def covariance_at(
     covariance_m2: Covariance,
     places_deg: Floats,
 ) -> Covariance | None:
-    """The covariance that a fix's arrivals would give at another position; None if they determine none there."""
+    """Return the covariance that a fix would have at the position `other_deg`, or None if the geometry is singular."""
     units = directions(*other_deg, places_deg)
     dop = dilution(directions(latitude_deg, longitude_deg, places_deg))
     if dop is None or dilution(units) is None:
@@ -137,7 +135,9 @@ def covariance_at(
 
 
 def _other_intersection_m(units: Floats, distances_m: Floats) -> Floats | None:
-    """East and north of the point where all distances differ from those at the fix by most nearly the same amount.
+    """Return the offset (east, north) from the fix to the hyperbolas' other intersection, or None.
+
+    With more than three receivers, this is the point whose range differences best match the fix's.
 
     On a unit sphere with the fix at its pole, a receiver in direction u at distance d is at (u·sin d, cos d). The point
     (y, z) is farther from it by s if y·u·tan d + sin s·tan d = cos s - z. So (y, sin s) is a multiple of the vector

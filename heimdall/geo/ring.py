@@ -43,7 +43,7 @@ class Ring(NamedTuple):
     Attributes:
         latitude_deg, longitude_deg: its centre.
         semi_major_m, semi_minor_m: its semi-axes.
-        azimuth_deg: of the major axis, clockwise from true north.
+        azimuth_deg: direction of the major axis, clockwise from true north.
         decimals: decimals of a degree to round to; see `coordinate_decimals`.
         every: step between the drawn points, a divisor of 64. Ignored on ±180° and unless the ring is `ordinary`,
             because it could then intersect itself.
@@ -59,25 +59,25 @@ class Ring(NamedTuple):
 
     @property
     def ordinary(self) -> bool:
-        """Whether it is neither near a pole nor larger than a province."""
+        """Whether the ellipse is small enough, and far enough from the poles, for fast approximate geodesy."""
         return self.semi_major_m <= NEAR_M and abs(self.latitude_deg) <= NEAR_LATITUDE_DEG
 
     @property
     def centre(self) -> tuple[float, float]:
-        """Longitude and latitude of the centre, rounded like the points."""
+        """The longitude and latitude of the centre, rounded to the same precision as the outline."""
         grid = 10.0**self.decimals
         return round(self.longitude_deg * grid) / grid, round(self.latitude_deg * grid) / grid
 
 
 def coordinate_decimals(semi_minor_m: float) -> int:
-    """Decimals of a degree to write an ellipse with: 6, or up to 13 if its semi-minor axis is below 5.6 m."""
+    """Return how many decimals an ellipse's coordinates need: 6, or up to 13 for semi-minor axes below 5.6 m."""
     if semi_minor_m >= _SMALL_M:
         return COORDINATE_DECIMALS
     return COORDINATE_DECIMALS + math.ceil(math.log10(_SMALL_M / max(semi_minor_m, MIN_SEMI_AXIS_M)))
 
 
 def round_degrees(degrees: NDArray[np.float64], grid: NDArray[np.float64] | float) -> NDArray[np.float64]:
-    """Round to the nearest decimal.
+    """Round angles to the nearest multiple of 1/`grid` degrees.
 
     Args:
         degrees: any shape that broadcasts with `grid`.
@@ -91,7 +91,7 @@ def round_degrees(degrees: NDArray[np.float64], grid: NDArray[np.float64] | floa
 
 
 def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
-    """Closed rings of error ellipses, counter-clockwise seen from above.
+    """Compute the outlines of error ellipses as closed, counter-clockwise rings.
 
     Each vertex lies at the geodesic azimuth and distance from the fix that it has in the tangent plane: a·cos t along
     the major axis, b·sin t to its left, t = 0 … 2π. All vertices are computed in one call. If all rings are ordinary,
@@ -114,7 +114,11 @@ def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
 
 
 def _figures(ring: Ring) -> tuple[float, ...]:
-    """Latitude, longitude and grid; then east of both semi-axes, and north, as far as straight edges can show them."""
+    """Return the parameters for drawing an ellipse, with its axes limited to drawable sizes.
+
+    They are the latitude, the longitude, the rounding factor, the east components of both semi-axes, and their north
+    components.
+    """
     latitude_deg, longitude_deg, major_m, minor_m, azimuth_deg, decimals, _ = ring
     if not MIN_SEMI_AXIS_M <= minor_m <= major_m <= MAX_SEMI_AXIS_M:
         major_m, minor_m = (min(max(axis_m, MIN_SEMI_AXIS_M), MAX_SEMI_AXIS_M) for axis_m in (major_m, minor_m))
@@ -128,13 +132,13 @@ def _figures(ring: Ring) -> tuple[float, ...]:
 
 
 def antimeridian_crossings(rings: NDArray[np.float64]) -> tuple[NDArray[np.bool_], NDArray[np.int64]]:
-    """Which rings cross ±180°, and which contain a pole.
+    """Determine which rings cross ±180°, and which contain a pole.
 
     An edge takes the shorter way around, so a step in longitude of more than half a turn is a crossing. A
     counter-clockwise ring that circles the world eastwards contains the north pole, and westwards the south pole.
 
     Args:
-        rings: (R, P, 2), closed.
+        rings: R closed rings of P points, with shape (R, P, 2).
 
     Returns:
         Crossing, bool (R,), and winding, int64 (R,): 1 for the north pole, -1 for the south pole, 0 for neither.
@@ -146,10 +150,10 @@ def antimeridian_crossings(rings: NDArray[np.float64]) -> tuple[NDArray[np.bool_
 
 
 def bounding_boxes(rings: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Bounding boxes of rings that do not cross ±180°: west, south, east, north (RFC 7946, section 5).
+    """Return (west, south, east, north) for rings that do not cross ±180° (RFC 7946, section 5).
 
     Args:
-        rings: (R, P, 2).
+        rings: R rings of P points, with shape (R, P, 2).
 
     Returns:
         (R, 4) in degrees.

@@ -1,4 +1,4 @@
-"""Distances between receivers, their middle, and which of them share a site. Pure.
+"""Compute the distances between receivers and their centroid, and find co-located receivers.
 
 These run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
 """
@@ -13,25 +13,33 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.geo import Point, Receiver
 
 UNAMBIGUOUS_RECEIVERS: Final = 3
-"""With fewer receivers, a position in the plane is ambiguous."""
+"""Minimum number of receivers needed to determine a position in the plane."""
 _M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
 _SITE_SHARE: Final = 1e-3
-"""Of the longest baseline. Receivers this close add a line of position a thousand times less sharp than the others."""
+"""Distance below which two receivers count as co-located, as a fraction of the longest baseline.
+
+Such a pair constrains the position a thousand times less than the other pairs do.
+"""
 _SITE_SIGMAS: Final = 1 / 3
-"""Receivers are also at one site if a signal crosses the gap within this share of their clocks' sigma…"""
+"""Signal travel time below which two receivers count as co-located, as a fraction of their clock sigma."""
 _LARGEST_SITE_M: Final = 30.0
-"""…unless the gap is wider than a roof: then the clocks are at fault, and the ellipse says so."""
+"""Largest distance at which imprecise clocks can make two receivers count as co-located.
+
+Beyond about the size of a roof, poor clocks simply give a large error ellipse.
+"""
 
 
 @lru_cache(maxsize=512)  # A job needs them before its run and after it.
 def separations_m(receivers: tuple[Receiver, ...]) -> tuple[float, ...]:
-    """The straight distance of each pair of receivers, in the order of `itertools.combinations`."""
-    return tuple(starmap(math.dist, combinations([_point_m(one.geolocation.coordinates) for one in receivers], 2)))
+    """Return the straight-line distance of each pair of receivers, in the order of `itertools.combinations`."""
+    return tuple(
+        starmap(math.dist, combinations([_point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
+    )
 
 
 @lru_cache(maxsize=512)
 def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
-    """The indices of the receivers at each site that has more than one."""
+    """Return the groups of two or more co-located receivers, as lists of indices."""
     apart_m = separations_m(receivers)
     near_m = _SITE_SHARE * max(apart_m, default=0.0)
     if min(apart_m, default=math.inf) > max(near_m, _LARGEST_SITE_M):
@@ -48,7 +56,7 @@ def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
 
 
 def centroid(places: Sequence[Point]) -> tuple[float, float]:
-    """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
+    """Return the mean latitude and longitude in degrees, correctly handling positions on both sides of ±180°."""
     first, east, north = places[0].longitude, 0.0, 0.0
     for place in places:
         east += (place.coordinates[0] - first + 180.0) % 360.0 - 180.0
@@ -57,12 +65,12 @@ def centroid(places: Sequence[Point]) -> tuple[float, float]:
 
 
 def count_sites(count: int, shared: Sequence[Sequence[int]]) -> int:
-    """The number of sites of so many receivers, given their `shared_sites`."""
+    """Return the number of distinct sites among `count` receivers, given the co-located groups in `shared`."""
     return count - sum(len(site) - 1 for site in shared)
 
 
 def describe_sites(receivers: Sequence[Receiver], shared: Sequence[Sequence[int]]) -> str:
-    """The `shared_sites` in words."""
+    """Return a message that names each group of co-located receivers."""
     groups = (", ".join(receivers[index].id for index in site) for site in shared)
     return "; ".join(f"{names} are at the same site, and count as one" for names in groups)
 

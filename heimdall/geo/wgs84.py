@@ -48,13 +48,13 @@ def normalise_longitude(longitude_deg: ArrayLike) -> NDArray[np.float64]:
 
 
 def wrap_longitude(longitude_deg: float) -> float:
-    """`normalise_longitude` for a single number."""
+    """Normalise a single longitude to [-180, 180)."""
     inside = -180 <= longitude_deg < 180  # noqa: PLR2004 - half a turn
     return longitude_deg if inside else float(normalise_longitude(longitude_deg))
 
 
 def destination(latitude_deg: float, longitude_deg: float, east_m: float, north_m: float) -> tuple[float, float]:
-    """`enu_to_wgs84` for a single point. Returns latitude and longitude in degrees."""
+    """Move one point by east and north offsets, like `enu_to_wgs84`, and return its new latitude and longitude."""
     azimuth_deg, length_m = math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m)
     longitude, latitude, _ = _geod().fwd(longitude_deg, latitude_deg, azimuth_deg, length_m, return_back_azimuth=False)
     return latitude, wrap_longitude(longitude)
@@ -87,11 +87,11 @@ def enu_to_wgs84_near(
     east_m: NDArray[np.float64],
     north_m: NDArray[np.float64],
 ) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Faster `enu_to_wgs84` for short distances, by Legendre's series to the fourth order.
+    """Approximate `enu_to_wgs84` for short distances, using Legendre's series to the fourth order.
 
-    Several times faster for many points. Within `NEAR_M` of an origin below `NEAR_LATITUDE_DEG`, both agree to 3 mm
-    (0.1 mm within 20 km). Source of the series: R. H. Rapp, Geometric Geodesy, Part II (Ohio State University, 1993),
-    section 1.4.
+    This is several times faster for many points. Within `NEAR_M` of an origin below `NEAR_LATITUDE_DEG`, both agree to
+    3 mm (0.1 mm within 20 km). Source of the series: R. H. Rapp, Geometric Geodesy, Part II (Ohio State University,
+    1993), section 1.4.
 
     Args:
         latitude_deg: origins, degrees north, not a pole.
@@ -122,10 +122,9 @@ def enu_to_wgs84_near(
 def wgs84_to_enu(
     origin_latitude_deg: ArrayLike, origin_longitude_deg: ArrayLike, latitude_deg: ArrayLike, longitude_deg: ArrayLike
 ) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Horizontal offsets of points from origins: the inverse of `enu_to_wgs84`.
+    """Return the east and north offsets of points from origins. This is the inverse of `enu_to_wgs84`.
 
-    Args:
-        latitude_deg: points, degrees north; all four broadcast against each other.
+    All four arguments broadcast against each other.
 
     Returns:
         East and north in metres, float64 of the broadcast shape.
@@ -139,10 +138,9 @@ def wgs84_to_enu(
 def geodesic_distance_m(
     latitude1_deg: ArrayLike, longitude1_deg: ArrayLike, latitude2_deg: ArrayLike, longitude2_deg: ArrayLike
 ) -> NDArray[np.float64]:
-    """Length of the shortest path between points on the ellipsoid (inverse problem).
+    """Return the length of the shortest path between points on the ellipsoid (the inverse geodesic problem).
 
-    Args:
-        latitude1_deg: degrees north; all four broadcast against each other.
+    All four arguments broadcast against each other.
 
     Returns:
         Metres, float64 of the broadcast shape.
@@ -152,12 +150,12 @@ def geodesic_distance_m(
 
 
 def distance_m(latitude1_deg: float, longitude1_deg: float, latitude2_deg: float, longitude2_deg: float) -> float:
-    """`geodesic_distance_m` for a single pair of points, in metres."""
+    """Return the geodesic distance between two points, in metres."""
     return float(_geod().inv(longitude1_deg, latitude1_deg, longitude2_deg, latitude2_deg)[2])
 
 
 def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Length of one degree of latitude and of longitude: M·π/180 and N·cos φ·π/180.
+    """Return the lengths of one degree of latitude and of longitude: M·π/180 and N·cos φ·π/180.
 
     M = a(1 - e²)/(1 - e² sin² φ)^1.5 and N = a/√(1 - e² sin² φ) are the WGS84 radii of curvature in the meridian and in
     the prime vertical. Use them to convert a small sigma from degrees to metres.
@@ -173,7 +171,7 @@ def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDA
 
 
 def degree_lengths_m(latitude_deg: float) -> tuple[float, float]:
-    """`metres_per_degree` for a single latitude."""
+    """Return the lengths of one degree of latitude and of longitude, at a single latitude."""
     latitude = math.radians(latitude_deg)
     w_squared = 1 - ECCENTRICITY_SQUARED * math.sin(latitude) ** 2
     prime_vertical_m = SEMI_MAJOR_AXIS_M / math.sqrt(w_squared)
@@ -191,8 +189,6 @@ def plane_to_wgs84(
     """Move an origin on a flat plane with constant metres per degree, for models trained on such a plane.
 
     Args:
-        latitude_deg: of the origin, degrees north.
-        longitude_deg: of the origin, degrees east.
         metres_per_degree_lat_lon: length of a degree of latitude and of longitude on that plane.
 
     Returns:

@@ -1,4 +1,4 @@
-"""Prepare results for the page: only what it shows on the map and in popups."""
+"""Convert results into the data that the live map needs for drawing and for popups."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -27,7 +27,7 @@ from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 @dataclass(frozen=True, slots=True)
 class Drawn:
-    """A fix as the page needs it.
+    """A fix, prepared for display on the live map.
 
     Attributes:
         key: `{job_id}/{sample}`.
@@ -39,7 +39,7 @@ class Drawn:
     _fields: dict[str, Any]
 
     def text(self, number: int, session: str) -> bytes:
-        """JSON with the number of the change that added the fix, and its session's identity."""
+        """Serialise the fix as JSON, adding its update sequence number and its session's id."""
         return orjson.dumps({"number": number, "session": session, **self._fields})
 
 
@@ -70,7 +70,7 @@ def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
 
 
 def drawn_receivers(fix: Located) -> dict[str, dict[str, Any]]:
-    """The receivers with known positions: id → `{id, at: [latitude, longitude], altitude_m}`."""
+    """Return the id, position and altitude of each of a fix's receivers that has a known position, keyed by id."""
     places = {}
     for receiver in fix.receivers_used:
         if receiver.geolocation is not None:
@@ -90,7 +90,7 @@ def _place(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) ->
 
 
 def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
-    """The error ellipses as GeoJSON geometries, largest first."""
+    """Return the error ellipses as GeoJSON geometries, largest first."""
     rings = []
     for feature in geojson.get("features", ()):
         geometry, properties = feature.get("geometry") or {}, feature.get("properties") or {}
@@ -100,7 +100,7 @@ def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
-    """The popup's rows, except capture time and age, which the page keeps up to date."""
+    """Return the rows of a fix's popup, except for capture time and age, which the browser keeps up to date."""
     motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
     rows = [("Warnings", "; ".join(doubts(fix))), ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

@@ -1,4 +1,4 @@
-"""What the map keeps, and the tables it is kept in: ordered by last update, and bounded for each publisher."""
+"""The records that the live map stores, and helpers that limit its tables by size and age."""
 
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from heimdall.wire.result import ModelReference
 
 @dataclass(frozen=True, slots=True)
 class KeptFix:
-    """A stored fix, and the number of the change that added it."""
+    """A stored fix, with the sequence number of the update that added it."""
 
     number: int
     key: str
@@ -28,7 +28,7 @@ class Published(Protocol):
 Entry = TypeVar("Entry", bound=Published)
 Key = TypeVar("Key")
 Named = tuple[str | None, str | None]
-"""Publisher and name."""
+"""A table key of the form (publisher, name)."""
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class Session:
     Attributes:
         identity: the session's id on the page; never reused.
         owner: the publisher.
-        name: None = fixes without a session.
+        name: the session's name, or None for fixes without a session.
     """
 
     identity: str
@@ -62,7 +62,7 @@ class Failure:
 
 @dataclass(slots=True)
 class ModelSeen:
-    """A model version with results."""
+    """A model version that has produced results, with their count and the time of the latest."""
 
     model: ModelReference
     owner: str | None = None
@@ -72,7 +72,7 @@ class ModelSeen:
 
 @dataclass(slots=True)
 class PlacedReceiver:
-    """A receiver, and where it stands."""
+    """A receiver and its position."""
 
     place: dict[str, Any]
     owner: str | None
@@ -80,7 +80,7 @@ class PlacedReceiver:
 
 
 def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
-    """Move an entry to the end. If the table is full, drop the oldest entry of the publisher with the most."""
+    """Mark an entry as most recent. If the table is full, evict the oldest entry of the largest publisher."""
     table.move_to_end(key)
     if len(table) > limit:
         [(most, _)] = Counter(entry.owner for entry in table.values()).most_common(1)
@@ -88,7 +88,7 @@ def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
 
 
 def forget(table: OrderedDict[Key, Entry], before_s: float) -> int:
-    """Drop the entries last updated before a time, which come first; returns how many."""
+    """Remove the entries that were last updated before `before_s`, and return how many were removed."""
     gone = 0
     while table and next(iter(table.values())).seen_s < before_s:
         table.popitem(last=False)

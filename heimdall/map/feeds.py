@@ -21,24 +21,24 @@ from heimdall.tasks import cancel_all
 logger = logging.getLogger(__name__)
 
 _RETRY_S: Final = 2.0
-_PATIENCE_S: Final = 5.0
+_RETRY_TIMEOUT_S: Final = 5.0
 """How long to try connecting before the page shows the error."""
 _FORGET_EVERY_S: Final = 1.0
 _PROBE_EVERY_S: Final = 2.0
 _PROBE_S: Final = 4.0
-"""How long the broker may take to answer a probe. AMQP's own heartbeat would take half a minute to notice."""
+"""Timeout for the broker to answer a liveness probe. AMQP heartbeats would take 30 s to detect a failure."""
 
 
 @dataclass(slots=True)
 class Feeds:
-    """Everything that the page shows.
+    """The data and the connection status that the live map shows.
 
     Attributes:
         url: the broker's URL, including the password.
-        lost: why no events arrive; None while connected.
-        silence: why the broker seems unresponsive; None while it answers.
-        ready_s: time since when events are received.
-        gap: why events before that time may be missing; None if they were never interrupted.
+        lost: the reason why no events arrive, or None while connected.
+        silence: the reason why the broker seems unresponsive, or None while it answers.
+        ready_s: the time at which the current subscription to events began.
+        gap: the reason for the last interruption of events, or None if there has been none.
     """
 
     url: str
@@ -51,7 +51,7 @@ class Feeds:
 
     @property
     def trouble(self) -> str | None:
-        """The reason why no events can arrive; None if they can."""
+        """A description of the current connection problem, or None if events can be received."""
         return self.silence or self.lost
 
     @property
@@ -60,13 +60,13 @@ class Feeds:
         return str(nodes_of(self.url))
 
     def now_s(self) -> float:
-        """The clock that all times here refer to."""
+        """Return the event loop's time, which is the clock for all times in the live map's state."""
         return asyncio.get_running_loop().time()
 
 
 @asynccontextmanager
 async def receiving(feeds: Feeds) -> AsyncIterator[None]:
-    """Receive events and replies while the block runs."""
+    """Run the live map's background tasks for the duration of an `async with` block."""
     tasks = [
         asyncio.create_task(task)
         for task in (_receive_events(feeds), _probe(feeds), ask_workers(feeds.url, feeds.workers), _forget(feeds))
@@ -86,7 +86,7 @@ async def _receive_events(feeds: Feeds) -> None:
 
     while not was_cancelled():  # The library may swallow it while it closes a connection.
         try:
-            async with aclosing(follow(feeds.url, patience_s=_PATIENCE_S, on_ready=ready, on_lost=lost)) as events:
+            async with aclosing(follow(feeds.url, patience_s=_RETRY_TIMEOUT_S, on_ready=ready, on_lost=lost)) as events:
                 async for event in events:
                     feeds.state.add(event, feeds.now_s())
         except BrokerUnreachable as error:
@@ -113,12 +113,12 @@ async def _probe(feeds: Feeds) -> None:
 
 
 async def _until_silent(connection: AbstractConnection, feeds: Feeds) -> str:
-    """Probe until the broker stops answering; returns the reason."""
+    """Probe the broker until it stops answering, and return a description of the failure."""
     try:
         channel = await connection.channel()
         while True:
             async with asyncio.timeout(_PROBE_S):
-                await channel.set_qos(prefetch_count=1)  # Every login may do this.
+                await channel.set_qos(prefetch_count=1)  # Every user may do this.
             feeds.silence = None
             await asyncio.sleep(_PROBE_EVERY_S)
     except TimeoutError:

@@ -25,7 +25,7 @@ _ANSWER_WITHIN_S: Final = 10.0
 _PANEL_EVERY_S: Final = 1.0
 _WORLD_ZOOM: Final = 2
 _OPTIONS: Final = {"preferCanvas": True, "zoomSnap": 0.5}
-"""Half zoom steps fit the data more closely, which matters on a phone."""
+"""Leaflet map options. Half zoom steps fit the data more closely, which matters on a phone."""
 _STYLE: Final = (_HERE / "static" / "map.css").read_text(encoding="utf-8")
 
 
@@ -34,7 +34,7 @@ class Tiles:
     """A tile server for the background; without one, the map shows only coasts and borders.
 
     Attributes:
-        url: with {z}, {x} and {y}; empty = no tiles.
+        url: a URL template with {z}, {x} and {y}, or an empty string for no tiles.
         attribution: the attribution that the server's owner requires.
     """
 

@@ -1,4 +1,4 @@
-"""The content of the panels beside the map, independent of the page."""
+"""Build the content of the live map's side panels, independently of the UI framework."""
 
 from typing import Any, Final
 
@@ -17,7 +17,7 @@ Row = dict[str, Any]
 
 
 def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
-    """Everything for the panels beside the map.
+    """Return the data for all side panels of the live map.
 
     Returns:
         `status`, `well`, `trouble`, `quiet_s` (seconds since the last news from the workers; None while disconnected),
@@ -41,16 +41,16 @@ def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
 
 
 def _escaped(value: Any) -> Any:
-    """Make every string in a value printable, because workers and publishers chose them."""
+    """Recursively escape unprintable characters, since the strings come from workers and publishers."""
     if isinstance(value, dict):
-        return {key: _escaped(one) for key, one in value.items()}
+        return {key: _escaped(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_escaped(one) for one in value]
+        return [_escaped(item) for item in value]
     return printable(value) if isinstance(value, str) else value
 
 
 def status(feeds: Feeds, now_s: float) -> tuple[str, bool]:
-    """The connection's status and traffic in one line, and whether all is well."""
+    """Return a one-line summary of the broker connection and traffic, and whether the connection is healthy."""
     if feeds.trouble is not None:
         return feeds.trouble, False
     state = feeds.state
@@ -59,7 +59,7 @@ def status(feeds: Feeds, now_s: float) -> tuple[str, bool]:
 
 
 def gap_note(feeds: Feeds, now_s: float) -> str:
-    """Says that results may be missing, for as long as they would have been shown; otherwise empty."""
+    """Return a warning that results may be missing after a recent disconnection, or an empty string."""
     ago_s = now_s - feeds.ready_s
     if feeds.gap is None or feeds.trouble or ago_s > feeds.state.limits.forget_s:
         return ""
@@ -68,20 +68,20 @@ def gap_note(feeds: Feeds, now_s: float) -> str:
 
 
 def worker_note(workers: Workers) -> str:
-    """Why no workers are listed; empty if there are some."""
+    """Return a note that explains why no workers are listed, or an empty string if some are."""
     if workers.refusal is not None:
         return f"Workers are known only from their results: {workers.refusal}"
     return "" if workers.seen else "No worker has responded yet"
 
 
 def worker_rows(workers: Workers, now_s: float) -> list[Row]:
-    """A row for each worker that answered."""
+    """Return a table row for each worker that has replied."""
     return [
         {
             "id": name,
             "worker": name,
             "state": f"silent (was {seen.reply.state})" if seen.silent(now_s) else seen.reply.state,
-            "serves": ", ".join(f"{one.alias} {one.version}" for one in seen.reply.serving) or "nothing",
+            "serves": ", ".join(f"{model.alias} {model.version}" for model in seen.reply.serving) or "nothing",
             "heard": _ago(now_s - seen.heard_s, step_s=1.5 * ASK_EVERY_S),
         }
         for name, seen in sorted(workers.seen.items())
@@ -89,7 +89,7 @@ def worker_rows(workers: Workers, now_s: float) -> list[Row]:
 
 
 def model_rows(state: LiveState, now_s: float) -> list[Row]:
-    """A row for each model version with results, latest first."""
+    """Return a table row for each model version that has produced results, most recent first."""
     return [
         {
             "id": "/".join(key),
@@ -102,7 +102,7 @@ def model_rows(state: LiveState, now_s: float) -> list[Row]:
 
 
 def error_rows(state: LiveState, now_s: float) -> list[Row]:
-    """The last errors, latest first."""
+    """Return table rows for the latest errors, most recent first."""
     return [_error_row(failure, now_s) for failure in list(reversed(state.failures.values()))[:_SHOWN]]
 
 
@@ -118,5 +118,5 @@ def _error_row(failure: Failure, now_s: float) -> Row:
 
 
 def _ago(seconds: float, step_s: float = 5.0) -> str:
-    """A rounded age. Rows that changed every second would be sent every second."""
+    """Format an age, rounded down to a multiple of `step_s` so that rows do not change every second."""
     return "now" if seconds < step_s else format_age(_MS_PER_S * step_s * (seconds // step_s)).replace(".0 ", " ")

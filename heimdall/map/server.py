@@ -22,7 +22,7 @@ from heimdall.options import DEFAULT_TIMEOUT_S
 
 _CLOSE_S: Final = 2
 _HISTORY: Final = 50
-"""Messages kept for a page that reconnects. A page that missed more is reloaded."""
+"""Number of messages kept for replay when a browser reconnects. A page that missed more is reloaded."""
 
 _RECONNECT_S: Final = 60.0
 """How long a page may be disconnected, such as on a sleeping phone, before it is reloaded and loses its state."""
@@ -39,10 +39,10 @@ _REFUSALS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """The address of the page.
+    """The address on which the map's server listens.
 
     Attributes:
-        port: port to listen on; 0 = any free port.
+        port: port to listen on, or 0 for any free port.
         names: allowed host names, in addition to `localhost`, IP addresses and `host`.
     """
 
@@ -63,7 +63,7 @@ async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[
     Raises:
         PortUnavailable: the address is not available.
         CaptureError: the broker's URL is not valid.
-        BrokerUnreachable: the broker is unreachable at startup, or refuses the login.
+        BrokerUnreachable: the broker is unreachable at startup, or rejects the credentials.
     """
     with listening(listen.host, listen.port) as listener:
         await _check_broker(feeds.url)
@@ -90,7 +90,7 @@ async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[
 
 
 def guarded(app: ASGIApp, listen: Listen) -> ASGIApp:
-    """Accept only `localhost`, IP addresses and the given names, because the page has no login."""
+    """Wrap the app to accept only `localhost`, IP addresses and the allowed host names, as it has no authentication."""
     return Guard(
         app,
         lambda host: host in ("localhost", listen.host.lower(), *listen.names) or _is_address(host),

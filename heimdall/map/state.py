@@ -28,7 +28,7 @@ COLOURS: Final = 10
 _RATE_S: Final = 10
 """Whole seconds over which the rate of results is averaged."""
 _FIXES_PER_UPDATE: Final = 500
-"""About 1.5 MB. A viewer that is further behind gets the rest with its next update."""
+"""Maximum number of fixes sent to a browser per update (about 1.5 MB). The rest follow in later updates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +41,17 @@ class MapLimits:
     failures: int = 100
     models: int = 20
     forget_s: float = 1800.0
-    """Entries without news for this long are dropped."""
+    """Time after which an entry that has not been updated is removed."""
 
 
 class LiveState:
-    """The state of the map.
-
-    Args:
-        limits: on the number and age of entries.
+    """The recent fixes, receivers, errors and models that the live map shows.
 
     Attributes:
-        sessions: by publisher and name, last updated at the end; name None = fixes without a session.
-        failures: by number, oldest first.
-        models: by name, version and alias, last updated at the end.
+        sessions: sessions keyed by publisher and name, most recently updated last. Fixes without a session use the name
+            None.
+        failures: errors keyed by sequence number, oldest first.
+        models: models keyed by name, version and alias, most recently updated last.
         results: number of results since the start.
         failed: number of errors since the start.
         heard_s: time of the last event.
@@ -101,10 +99,10 @@ class LiveState:
             self._changed()
 
     def since(self, seen: int) -> bytes | None:
-        """The changes that a viewer has not seen, as JSON.
+        """Return the changes that a viewer has not yet seen, as JSON.
 
         Args:
-            seen: `change` of the last update that the viewer received; 0 = none.
+            seen: the `change` number of the last update that the viewer received, or 0 at first.
 
         Returns:
             `{change, sessions: {identity: {first, colour, name, publisher}}, fixes: [...], receivers: [...] | null}`;
@@ -129,17 +127,17 @@ class LiveState:
         )
 
     def as_cot(self, numbers: Collection[int]) -> str:
-        """Stored fixes as Cursor on Target events, one per line, as `heimdall follow --cot` writes them."""
+        """Return the fixes with the given sequence numbers as Cursor on Target events, one per line."""
         found = (fix for session in self.sessions.values() for fix in session.fixes if fix.number in numbers)
         return "".join(f"{fix.cot}\n" for fix in found)
 
     def per_second(self, now_s: float) -> float:
-        """Results per second, over the last ten whole seconds."""
+        """Return the number of results per second, averaged over the last ten whole seconds."""
         this = int(now_s)
         return sum(count for second, count in self._per_second if this - _RATE_S <= second < this) / _RATE_S
 
     def _places(self) -> list[dict[str, Any]]:
-        """All receiver positions, without duplicates from different publishers."""
+        """Return all receiver positions, without duplicates from different publishers."""
         places: list[dict[str, Any]] = []
         for receiver in self._receivers.values():
             if receiver.place not in places:
@@ -189,7 +187,7 @@ class LiveState:
 
 
 def _newer(fixes: deque[KeptFix], seen: int) -> Iterator[KeptFix]:
-    """The fixes after a change, newest first."""
+    """Iterate over the fixes whose sequence number is above `seen`, newest first."""
     return takewhile(lambda fix: fix.number > seen, reversed(fixes))
 
 

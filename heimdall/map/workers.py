@@ -1,7 +1,7 @@
-"""Ask the workers regularly what they serve, if the login may send commands.
+"""Poll the workers for the models that they serve, if the broker user may send control commands.
 
-This uses the control command `info`, which changes nothing. However, a login that may send it may also pause the fleet,
-so most logins may not. The map then knows the workers only by their results.
+This uses the read-only command `info`. Most users lack the permission, because it would also let them pause the
+workers. The map then learns about workers only from their results.
 """
 
 import asyncio
@@ -28,16 +28,16 @@ class WorkerSeen:
     heard_s: float
 
     def silent(self, now_s: float) -> bool:
-        """Whether the worker missed two requests."""
+        """Return whether the worker has missed the last two polls."""
         return now_s - self.heard_s > SILENT_AFTER_S
 
 
 class Workers:
-    """The workers that replied, in bounded memory.
+    """A size-limited table of the workers that have replied to polls.
 
     Attributes:
-        seen: by instance, last reply at the end.
-        refusal: why the workers are not asked; None while they are.
+        seen: each worker's last reply, keyed by instance, most recent last.
+        refusal: the reason why polling was rejected, or None while it continues.
     """
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Workers:
         self.refusal: str | None = None
 
     def add(self, reply: CommandReply, now_s: float) -> None:
-        """Store a reply. An error means that the login may not ask, so asking stops."""
+        """Store a worker's reply. An error reply means that the user lacks permission, and stops the polling."""
         if not reply.ok:
             self.seen.clear()
             self.refusal = reply.detail
@@ -62,11 +62,7 @@ class Workers:
 
 
 async def ask_workers(url: str, workers: Workers) -> None:
-    """Ask until refused; reconnects after a lost connection.
-
-    Args:
-        workers: stores the replies.
-    """
+    """Poll the workers and store their replies until permission is denied, reconnecting as needed."""
     while workers.refusal is None and not was_cancelled():
         try:
             async with open_fleet(url, ASK_EVERY_S) as fleet:

@@ -1,1 +1,1 @@
-"""Results for people and for other programs: terminal text, streams, Cursor on Target."""
+"""Present results as terminal text, table rows and HTML reports."""

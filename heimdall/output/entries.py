@@ -1,4 +1,4 @@
-"""What all outputs take: a fix or a problem for each transmission, with its name."""
+"""The records that all output formats consume: a named fix or error for each transmission."""
 
 import math
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ class Mark(NamedTuple):
     at: Position
 
     def seen_from(self, fix: Fix) -> tuple[float, bool]:
-        """Its distance from a fix in metres, and whether the largest ellipse holds it."""
+        """Return the site's distance from a fix in metres, and whether the fix's largest ellipse contains the site."""
         line = Geodesic.WGS84.Inverse(fix.position.latitude, fix.position.longitude, *self.at)
         ellipse = largest_ellipse(fix)
         off_axis = math.radians(line["azi1"] - ellipse.azimuth_deg)
@@ -34,7 +34,7 @@ class Mark(NamedTuple):
         return line["s12"], line["s12"] * reach < major_m * minor_m
 
     def compared_with(self, fix: Fix) -> str:
-        """The same in words."""
+        """Describe how far the site is from a fix, and whether it lies inside the fix's largest ellipse."""
         distance_m, inside = self.seen_from(fix)
         where = f"{'inside' if inside else 'outside'} the {format_level(largest_ellipse(fix))} ellipse"
         return f"{self.name} is {format_length(distance_m)} from the fix, {where}"
@@ -45,15 +45,15 @@ class Found:
     """A transmission that was located.
 
     Attributes:
-        name: of the transmission, or of its file.
-        source: names the transmitter.
-        start_s: seconds of the recording that come before the part that was located.
-        time_s: seconds on the input's own clock, if the fix has no date.
-        track: of its source, after this fix.
-        capture: what was located, for the page's evidence.
-        truth: where the transmitter really is.
-        marks: known sites to compare it with.
-        channel: names the track of a fix without source and session.
+        name: the name of the transmission or of its file.
+        source: the name of the transmitter.
+        start_s: the offset of the located part within the recording.
+        time_s: the time on the input's own clock, if the fix has no date.
+        track: the state of the transmitter's track after this fix.
+        capture: the samples that were located, for the plots in the HTML report.
+        truth: the transmitter's true position.
+        marks: known sites to compare the fix with.
+        channel: the track name to use if the fix has neither a source nor a session.
     """
 
     name: str
@@ -74,21 +74,21 @@ class Found:
 
     @property
     def label(self) -> str:
-        """Its name, and its source if that says more."""
+        """The transmission's name, followed by the transmitter's name if that is different."""
         return self.name if self.source in (None, self.name) else f"{self.name} ({self.source})"
 
     @property
     def track_name(self) -> str:
-        """What its track is called."""
+        """The name of the track that this fix belongs to."""
         return self.source or self.fix.session_id or self.channel or "track"
 
     @property
     def track_time(self) -> str | None:
-        """The time of its track's latest fix; None without a track, or if the input has no dates."""
+        """The time of the track's latest fix, or None if there is no track or the input has no dates."""
         return track_time(self.track) if self.track and self.time_s is None else None
 
     def mark_members(self) -> list[dict[str, object]]:
-        """How it lies to each mark, as JSON shows it."""
+        """Return a JSON object for each known site, with its distance and whether it is inside the fix's ellipse."""
         seen = ((mark.name, *mark.seen_from(self.fix)) for mark in self.marks)
         return [{"name": name, "distance_m": round(far_m, 3), "inside": inside} for name, far_m, inside in seen]
 
@@ -106,7 +106,7 @@ Entry = Found | Failed
 
 
 def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: str | None = None) -> list[Entry]:
-    """One entry for an answer, or one for each sample of a batch job."""
+    """Convert a job's outcome to output entries: a single entry, or one per item of a batch job."""
     if isinstance(answer, Problem):
         return [Failed(name, answer, source)]
     if not isinstance(answer, BatchResult):
@@ -116,8 +116,8 @@ def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: st
         return [Found(name, answer, source, time_s=None if date else begins_s)]
     job = {field: getattr(answer, field) for field in JobFields.model_fields}
     return [
-        Failed(f"{name}[{one.sample}]", one, source)
-        if isinstance(one, Problem)
-        else Found(f"{name}[{one.sample}]", SampleResult.model_construct(**job, **dict(one)), source)
-        for one in answer.predictions
+        Failed(f"{name}[{outcome.sample}]", outcome, source)
+        if isinstance(outcome, Problem)
+        else Found(f"{name}[{outcome.sample}]", SampleResult.model_construct(**job, **dict(outcome)), source)
+        for outcome in answer.predictions
     ]

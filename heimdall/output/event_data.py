@@ -1,4 +1,4 @@
-"""What the outputs show of an answer: ids, ellipses, and rows of text."""
+"""Helpers shared by the output formats, which derive ids, ellipses and descriptive text from results."""
 
 import math
 from typing import Final
@@ -29,49 +29,51 @@ from heimdall.wire.time import format_datetime_ns
 Located = LocalizationResult | SampleResult
 """A fix of a job, or of one sample of a batch job."""
 Receivers = dict[tuple[str, Position], bool]
-"""Whether each receiver heard the signal, by id and position."""
+"""Maps each receiver's (id, position) to whether it detected the signal."""
 _RESTING_M_S: Final = 0.2
-"""Far slower than a walk."""
+"""Speed below which a track is shown as at rest. It is far slower than walking."""
 
 
 def fix_id(fix: Located) -> str:
-    """The job id; with the sample's number if it was a batch job."""
+    """Return the fix's job id, followed by its index if it belongs to a batch job."""
     return f"{fix.job_id}/{fix.sample}" if isinstance(fix, SampleResult) else fix.job_id
 
 
 def problem_id(problem: Problem) -> str:
-    """Like `fix_id`, for a job or sample without a fix."""
+    """Return the failed job's id, followed by the item's index if it belongs to a batch job."""
     job = problem.job_id or "a job without an id"
     return job if problem.sample is None else f"{job}/{problem.sample}"
 
 
 def receivers_of(fix: Fix) -> Receivers:
-    """The receivers whose positions are known."""
-    known = [(one.id, one.geolocation, one.heard) for one in fix.arrivals]
-    known = known or [(one.id, one.geolocation, True) for one in fix.receivers_used if one.geolocation]
+    """Return a fix's receivers that have known positions, and whether each detected the signal."""
+    known = [(arrival.id, arrival.geolocation, arrival.heard) for arrival in fix.arrivals]
+    known = known or [
+        (receiver.id, receiver.geolocation, True) for receiver in fix.receivers_used if receiver.geolocation
+    ]
     return {(name, (place.latitude, place.longitude)): heard for name, place, heard in known}
 
 
 def largest_ellipse(fix: Fix | SecondPosition) -> Ellipse:
-    """The ellipse of the highest confidence."""
+    """Return the ellipse with the highest confidence level."""
     return max(fix.ellipses, key=lambda ellipse: ellipse.confidence)
 
 
 def ellipse_at(ellipse: Ellipse, confidence: float) -> ErrorEllipse:
-    """The same ellipse at another confidence. Its axes grow with the root of -ln(1 - confidence)."""
+    """Rescale an ellipse to another confidence level. The axes are proportional to sqrt(-ln(1 - confidence))."""
     scale = math.sqrt(math.log1p(-confidence) / math.log1p(-ellipse.confidence))
     return ErrorEllipse(scale * ellipse.semi_major_m, scale * ellipse.semi_minor_m, ellipse.azimuth_deg, confidence)
 
 
 def track_ellipse(fix: Fix, point: TrackPoint) -> ErrorEllipse:
-    """A track's error ellipse, at the highest confidence of its latest fix."""
+    """Return a track's error ellipse, at the highest confidence level that its latest fix has."""
     confidence, axes = largest_ellipse(fix).confidence, principal_axes(point.covariance_m2)
     scale = float(chi_square_scale(confidence))
     return ErrorEllipse(scale * axes.sigma_major_m, scale * axes.sigma_minor_m, axes.azimuth_deg, confidence)
 
 
 def format_motion(point: TrackPoint) -> str:
-    """A track's number of fixes, and its speed and course as far as they are known."""
+    """Format a track's number of fixes, with its speed and course if they are known."""
     fixes = "1 fix" if point.fixes == 1 else f"{point.fixes} fixes"
     if not point.speed_known:
         return f"{fixes}, speed unknown"
@@ -82,18 +84,21 @@ def format_motion(point: TrackPoint) -> str:
 
 
 def format_track(fix: Fix, point: TrackPoint) -> str:
-    """Where a fix's track is, and how it moves."""
+    """Format a track's position, uncertainty and motion."""
     place = format_place(fix, Coordinates(latitude=point.latitude, longitude=point.longitude))
     return f"{place} ±{format_length(track_ellipse(fix, point).semi_major_m)}, {format_motion(point)}"
 
 
 def track_time(point: TrackPoint) -> str:
-    """The time of a track's latest fix, RFC 3339. A float holds only microseconds of it."""
+    """Return the time of a track's latest fix in RFC 3339, rounded to microseconds."""
     return format_datetime_ns(round(point.time_s * 1e6) * 1000)
 
 
 def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) -> list[tuple[float, float]]:
-    """Latitudes and longitudes of a closed outline, on a sphere: for drawing only. Longitudes may exceed ±180°."""
+    """Return an ellipse's closed outline as (latitude, longitude) points.
+
+    This assumes a spherical Earth, so use it only for drawing. Longitudes may exceed ±180°.
+    """
     turn = np.linspace(0, 2 * np.pi, 65)
     along, across = ellipse.semi_major_m * np.cos(turn), ellipse.semi_minor_m * np.sin(turn)
     bearing = np.radians(ellipse.azimuth_deg) - np.arctan2(across, along)
@@ -103,7 +108,7 @@ def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllip
 
 
 def moved(start: tuple[float, float], distance_m: Array, bearing: Array) -> tuple[Array, Array]:
-    """Latitudes and longitudes along great circles, on a sphere. Bearings are radians."""
+    """Return the latitudes and longitudes reached from `start` along great circles. Bearings are in radians."""
     sin, cos, angle = math.sin(math.radians(start[0])), math.cos(math.radians(start[0])), distance_m / MEAN_RADIUS_M
     north = np.sin(angle) * np.cos(bearing)
     east = np.arctan2(np.sin(angle) * np.sin(bearing), cos * np.cos(angle) - sin * north)
@@ -111,13 +116,13 @@ def moved(start: tuple[float, float], distance_m: Array, bearing: Array) -> tupl
 
 
 def ellipse_rows(fix: Fix) -> list[tuple[str, str]]:
-    """A label and a text for each ellipse, the largest first."""
+    """Return a (label, text) row for each of a fix's ellipses, largest first."""
     ellipses = sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence)
     return [(f"{format_level(ellipse)} ellipse", format_shape(ellipse)) for ellipse in ellipses]
 
 
 def fix_rows(fix: Fix, job: JobFields, start_s: float = 0.0) -> list[tuple[str, str]]:
-    """Labels and texts that describe a fix on a map; `start_s` as in `details`."""
+    """Return (label, text) rows that describe a fix. `start_s` is the located part's offset in the recording."""
     rows = [("Position", format_position(fix)), ("Place", whereabouts(fix)), ("Transmitter", fix.caption())]
     rows += [*ellipse_rows(fix), *((label.capitalize(), value) for label, value in details(fix, start_s))]
     if fix.quality:
@@ -128,7 +133,7 @@ def fix_rows(fix: Fix, job: JobFields, start_s: float = 0.0) -> list[tuple[str, 
 
 
 def problem_lines(problem: Problem) -> list[str]:
-    """A problem in full, and its remedy."""
+    """Format an error as lines of text, with all its details and the suggested remedy."""
     lines = [f"{problem_id(problem)}: {problem.title} ({format_cause(problem)})", problem.detail]
     particulars = [error for error in problem.errors or () if error.detail != problem.detail]
     lines += [f"{error.pointer}: {error.detail}" if error.pointer else error.detail for error in particulars]

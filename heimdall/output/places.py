@@ -1,4 +1,4 @@
-"""Where a position is, for a reader: the nearest town, and land or sea. The data are those of the live map."""
+"""Describe a position by its nearest town, and by whether it is on land or at sea, using the live map's data."""
 
 import math
 from functools import cache, lru_cache
@@ -18,14 +18,14 @@ Position = tuple[float, float]
 """Latitude and longitude, degrees."""
 
 _TOWN_ERROR_M: Final = 1500.0
-"""Towns are stored to 0.01°, so a shorter distance has no direction worth naming."""
+"""Distance within which a position is described as in a town. Town coordinates are rounded to 0.01°."""
 _COAST_ERROR_M: Final = 6000.0
-"""Twice the tolerance to which the coasts were simplified."""
+"""Distance from a coastline within which land and sea are uncertain. It is twice the coastlines' tolerance."""
 _COMPASS: Final = ("N", "NE", "E", "SE", "S", "SW", "W", "NW")
 
 
 class Towns(NamedTuple):
-    """Towns, the largest first: names, country codes, positions (T, 2) and unit vectors (T, 3)."""
+    """The names, country codes, positions and Earth-centred unit vectors of towns, largest town first."""
 
     names: list[str]
     countries: list[str]
@@ -34,20 +34,20 @@ class Towns(NamedTuple):
 
 
 class Lines(NamedTuple):
-    """Many lines in one array: positions (P, 2), and the index at which each line starts."""
+    """Several polylines stored as one array of positions, with the index at which each line starts."""
 
     positions: Array
     starts: NDArray[np.intp]
 
 
 def whereabouts(fix: Fix) -> str:
-    """A fix's nearest town and Maidenhead locator; empty if its receivers have a frame of their own."""
+    """Return a fix's nearest town and Maidenhead locator, or an empty string if it uses local coordinates."""
     at = fix.position.latitude, fix.position.longitude
     return "" if fix.local_position else f"{nearest_town(at)} ({locator(*at)})"
 
 
 def nearest_town(at: Position) -> str:
-    """Distance and direction from the nearest town, such as `9 km NW of Aschaffenburg, DE`."""
+    """Describe a position relative to the nearest town, such as `9 km NW of Aschaffenburg, DE`."""
     known = towns()
     latitude, longitude = map(math.radians, at)
     unit = (math.cos(latitude) * math.cos(longitude), math.cos(latitude) * math.sin(longitude), math.sin(latitude))
@@ -67,7 +67,7 @@ def nearest_town(at: Position) -> str:
 
 @lru_cache(maxsize=256)
 def surface(at: Position) -> Literal["land", "sea", "coast"]:
-    """What is at a position; `coast` where the data are too coarse to tell."""
+    """Return whether a position is on land or at sea, or "coast" where the data are too coarse to tell."""
     positions, starts = world()["land"]
     # In a plane around the position: east is the real part and north the imaginary one, in degrees of latitude.
     points = (positions[:, 1] - at[1]) * math.cos(math.radians(at[0])) + 1j * (positions[:, 0] - at[0])
@@ -84,8 +84,12 @@ def surface(at: Position) -> Literal["land", "sea", "coast"]:
 
 
 def swap_hint(fix: Fix) -> str | None:
-    """A hint if half of the receivers stand in the sea, and none would with latitude and longitude swapped."""
-    places = [(one.geolocation.latitude, one.geolocation.longitude) for one in fix.receivers_used if one.geolocation]
+    """Return a hint if at least half the receivers are at sea, but none would be with their coordinates swapped."""
+    places = [
+        (receiver.geolocation.latitude, receiver.geolocation.longitude)
+        for receiver in fix.receivers_used
+        if receiver.geolocation
+    ]
     if fix.local_position or not places or any(abs(longitude) > 90 for _, longitude in places):  # noqa: PLR2004
         return None
     wet = sum(surface(at) == "sea" for at in places)
@@ -96,7 +100,7 @@ def swap_hint(fix: Fix) -> str | None:
 
 @cache
 def towns() -> Towns:
-    """The towns of 30,000 people or more."""
+    """Load the towns with 30,000 or more inhabitants."""
     names, countries, latitudes, longitudes, _ = zip(*_static("places.json")["places"], strict=True)
     north, east = np.radians(latitudes), np.radians(longitudes)
     units = np.array([np.cos(north) * np.cos(east), np.cos(north) * np.sin(east), np.sin(north)]).T
@@ -105,7 +109,7 @@ def towns() -> Towns:
 
 @cache
 def world() -> dict[str, Lines]:
-    """The closed outlines of the `land`, and the lines of each `border`."""
+    """Load the world's land outlines and national borders, under the keys `land` and `border`."""
     layers = {}
     for feature in _static("world.geojson")["features"]:
         kind, parts = feature["properties"]["kind"], feature["geometry"]["coordinates"]

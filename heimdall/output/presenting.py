@@ -1,4 +1,4 @@
-"""How a result presents itself in Python. Its methods import this module when they are called."""
+"""Implements the display and export methods of result objects, which import this module lazily."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -25,13 +25,14 @@ _SAMPLES_SHOWN: Final = 5
 
 
 def summary(result: Result) -> str:
-    """A few lines: the answer and its doubts."""
+    """Return a short text summary of a result, with its position, uncertainty and warnings."""
     kind = type(result).__name__
     if isinstance(result, BatchResult):
         entries = entries_of("", result)
-        located = sum(isinstance(one, Found) for one in entries)
+        located = sum(isinstance(entry, Found) for entry in entries)
         lines = [f"{kind}: {located} of {len(entries)} located", *map(_sample, entries[:_SAMPLES_SHOWN])]
-        lines += ["…"] * (len(entries) > _SAMPLES_SHOWN)
+        if len(entries) > _SAMPLES_SHOWN:
+            lines.append("…")
     else:
         ellipse = largest_ellipse(result)
         lines = [
@@ -44,40 +45,40 @@ def summary(result: Result) -> str:
 
 
 def flat_rows(result: Result, name: str | None) -> list[rows.Row]:
-    """The row of each sample."""
-    return [rows.row(one) for one in _entries(result, name)]
+    """Return one flat table row for each fix or error in a result."""
+    return [rows.row(entry) for entry in _entries(result, name)]
 
 
 def geo_interface(result: Result) -> dict[str, Any]:
-    """A feature, or for a batch job a collection of them."""
-    features = [rows.feature(one) for one in _entries(result)]
+    """Return a result as a GeoJSON Feature, or as a FeatureCollection for a batch job."""
+    features = [rows.feature(entry) for entry in _entries(result)]
     return {"type": "FeatureCollection", "features": features} if isinstance(result, BatchResult) else features[0]
 
 
 def html(result: Result) -> str:
-    """The page as an element of another one, such as a notebook."""
+    """Return a result's HTML report as a fragment that can be embedded, for example in a notebook."""
     return page_of([("", result)], {}, None).fragment()
 
 
 def write_map(
     result: Result, path: str | os.PathLike[str], marks: Mapping[str, Position], capture: Capture | None
 ) -> None:
-    """Write the page."""
+    """Write a result's HTML report to a file."""
     page_of([("", result)], marks, capture).write(Path(path))
 
 
 def page_of(results: Sequence[tuple[str, Result]], marks: Mapping[str, Position], capture: Capture | None) -> Page:
-    """The page of the results of one capture, each with the name of its transmitter or none."""
+    """Build the HTML report for one capture's results, given as (transmitter name, result). Names may be empty."""
     entries = [
         entry
-        for name, one in results
-        for entry in entries_of(name or ("Sample" if isinstance(one, BatchResult) else "Fix"), one, name or None)
+        for name, result in results
+        for entry in entries_of(name or ("Sample" if isinstance(result, BatchResult) else "Fix"), result, name or None)
     ]
-    fixes = [one for one in entries if isinstance(one, Found)]
+    fixes = [entry for entry in entries if isinstance(entry, Found)]
     frame = frame_of_fix(fixes[0].fix) if fixes else None
     corrected = capture and calibrated_channels(capture)[0].corrected()
-    for one in fixes:
-        one.capture = None if isinstance(one.fix, SampleResult) else corrected
+    for found in fixes:
+        found.capture = None if isinstance(found.fix, SampleResult) else corrected
     page = Page([Mark(name, frame.degrees(*at) if frame else at) for name, at in marks.items()])
     page.add(entries)
     return page

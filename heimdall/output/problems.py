@@ -1,4 +1,4 @@
-"""Errors in words. Every command imports this at its start, so it must not need numpy."""
+"""Format errors as text. Every command imports this module at startup, so it must not import numpy."""
 
 from rich.console import Group, RenderableType
 from rich.text import Text
@@ -9,12 +9,12 @@ from heimdall.wire.text import printable
 
 
 def format_cause(problem: Problem) -> str:
-    """A problem's code, and its reason if it has one."""
+    """Format a problem's error code, and its reason if it has one."""
     return f"{problem.code}, {problem.reason}" if problem.reason else problem.code
 
 
 def format_problem(problem: Problem) -> str:
-    """A problem's title, cause and detail."""
+    """Format a problem's title, cause and detail as one line."""
     return f"{problem.title} ({format_cause(problem)}): {problem.detail}"
 
 
@@ -40,7 +40,7 @@ def _problem_lines(name: str, problem: Problem) -> list[RenderableType]:
 
 
 def _particular(error: ProblemError, detail: str) -> str:
-    """The part of an entry of `errors` that is not in the problem's detail; may be empty."""
+    """Format one item of a problem's `errors`, omitting text that repeats `detail`. The result may be empty."""
     expected = None if error.expected is None else f"expected: {error.expected}"
     other = None if error.detail == detail else error.detail
     return ": ".join(part for part in (error.pointer, other, expected) if part)

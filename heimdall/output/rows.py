@@ -13,7 +13,7 @@ from heimdall.wire.text import printable
 Row = dict[str, Cell]
 
 CONFIDENCE: Final = 0.95
-"""Of a row's ellipse, whatever the job asked for, so that rows of different runs compare."""
+"""Confidence level of the ellipse in every row. It is fixed so that rows from different runs are comparable."""
 COLUMNS: Final = (
     "transmission",
     "source",
@@ -44,12 +44,15 @@ TRACK_COLUMNS: Final = ("track_latitude", "track_longitude", "speed_m_s", "cours
 LOCAL_TRACK_COLUMNS: Final = ("track_x_m", "track_y_m", *TRACK_COLUMNS[2:])
 _EMPTY: Final[Row] = dict.fromkeys(COLUMNS)
 _DEGREE_DECIMALS: Final = 8
-"""A millimetre, like the decimals of lengths."""
+"""Number of decimals for latitudes and longitudes, which gives a resolution of about a millimetre."""
 _METRE_DECIMALS: Final = 3
 
 
 def row(entry: Entry) -> Row:
-    """`COLUMNS`, followed by those of a local frame, a track, marks or a kind of result. None = unknown."""
+    """Convert a fix or an error to a flat row, with None for unknown values.
+
+    The row has all `COLUMNS`, followed by any columns for local coordinates, a track, known sites or the result type.
+    """
     cells = _EMPTY | {"transmission": entry.name, "source": entry.source}
     if isinstance(entry, Failed):
         return cells | {"error": format_problem(entry.problem), "job_id": entry.problem.job_id}
@@ -64,7 +67,7 @@ def row(entry: Entry) -> Row:
         "frequency_hz": fix.center_frequency_hz,
         "receiver_count": len(fix.receivers_used),
         "receivers": "; ".join(receiver.id for receiver in fix.receivers_used),
-        "ignored": "; ".join(f"{one.id} ({one.reason})" for one in fix.receivers_ignored),
+        "ignored": "; ".join(f"{receiver.id} ({receiver.reason})" for receiver in fix.receivers_ignored),
         "flags": "; ".join(doubting_flags(fix)),
         "warnings": "; ".join(doubts(fix)),
         "job_id": fix.job_id,
@@ -90,7 +93,7 @@ def row(entry: Entry) -> Row:
 
 
 def feature(entry: Entry) -> dict[str, Any]:
-    """A GeoJSON feature with the row as its properties: a point, or no geometry for an error."""
+    """Convert an entry to a GeoJSON point feature with its row as the properties. An error has no geometry."""
     point = {"type": "Point", "coordinates": entry.at[::-1]} if isinstance(entry, Found) else None
     return {"type": "Feature", "geometry": point, "properties": row(entry)}
 

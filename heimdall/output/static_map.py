@@ -1,4 +1,4 @@
-"""Write answers as one HTML page with maps."""
+"""Write results as an HTML report with maps."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,11 +13,11 @@ from heimdall.wire.result import JobResult
 def write_map(
     path: Path, answers: Sequence[tuple[str, JobResult | Problem]], truths: Sequence[Position | None] | None = None
 ) -> None:
-    """Write a page that shows where each fix is, and why.
+    """Write an HTML report with a map and the measurements of each fix.
 
     Args:
-        answers: each with a name, such as that of its file.
-        truths: latitude and longitude of the transmitter, for each answer.
+        answers: pairs of a name, such as the recording's file name, and a result or error.
+        truths: the transmitter's true latitude and longitude, for each answer.
 
     Raises:
         OSError: the file cannot be written.
@@ -25,8 +25,8 @@ def write_map(
     page = Page()
     for (name, answer), truth in zip(answers, truths or [None] * len(answers), strict=True):
         entries = entries_of(name, answer)
-        for one in entries:
-            if isinstance(one, Found):
-                one.truth = truth
+        for entry in entries:
+            if isinstance(entry, Found):
+                entry.truth = truth
         page.add(entries)
     page.write(Path(path))

@@ -30,27 +30,27 @@ COLUMNS: Final = {
     "model": 6,
     "job": 40,
 }
-"""Column widths in cells. Longer values are not cut but shift the rest of the row."""
+"""Column widths in terminal cells. A longer value is not truncated, but shifts the rest of the row."""
 _DATE_TIME: Final = len("2026-01-01T00:00:00.000")
 
 
 WIDTH: Final = sum(COLUMNS.values()) + 2 * (len(COLUMNS) - 1)
-"""Width of a row in cells."""
+"""Total width of a row, in terminal cells."""
 _LINES: Final = (("captured", "latitude", "longitude", "semi-axes"), ("session", "age", "model", "job"))
-"""Columns of the two lines per row in a narrow terminal."""
+"""The columns on each of the two lines into which a row is split in a narrow terminal."""
 _INDENT: Final = "    "
 
 
 def header(width: int | None) -> str:
-    """The table's header; `width` as in `fix_row`."""
+    """Format the table's header for a terminal of the given width, or without a limit if `width` is None."""
     return _row(list(COLUMNS), "", width)
 
 
 def fix_row(fix: Located, width: int | None) -> str:
-    """Format a fix as a row, with its largest ellipse, and then its place and doubts.
+    """Format a fix as a table row with its largest ellipse, followed by the nearest town and any warnings.
 
     Args:
-        width: of the terminal; a wider row is split into two lines. None = no limit.
+        width: the terminal's width, or None for no limit. A wider row is split into two lines.
     """
     warned = f"  ({'; '.join(words)})" if (words := doubts(fix)) else ""
     cells = [
@@ -66,7 +66,7 @@ def fix_row(fix: Located, width: int | None) -> str:
 
 
 def track_row(fix: Located, point: TrackPoint, width: int | None) -> str:
-    """Like `fix_row`, for the track after a fix. Its speed and course take the place of the job."""
+    """Format a track's state after a fix as a table row. The job column shows its speed and course."""
     cells = [
         track_time(point)[:_DATE_TIME],
         fix.session_id or "-",

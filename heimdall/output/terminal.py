@@ -1,4 +1,4 @@
-"""Format fixes for the terminal: one in full, or a line for each of several."""
+"""Format fixes for the terminal, either in full or as one line each."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -29,7 +29,7 @@ _LABEL_WIDTH: Final = 14
 
 
 def describe_entry(found: Entry, *, verbose: bool = False) -> RenderableType:
-    """Format a fix in full: the answer, its doubts, and then how it came about. Or an error with its remedy."""
+    """Format a fix with its position, warnings and details, or an error with its remedy."""
     if isinstance(found, Failed):
         return describe_error(found.name, LocalizationError(found.problem))
     fix, place = found.fix, whereabouts(found.fix)
@@ -56,7 +56,7 @@ def entry_line(found: Entry, name_width: int = 0) -> Text:
     if fix.path and fix.path.height_m is not None and fix.path.propagation != "sky" and not fix.local_position:
         facts.insert(1, f"height {format_length(fix.path.height_m)}")
     if fix.receivers_ignored:
-        facts.append(f"without {', '.join(one.id for one in fix.receivers_ignored)}")
+        facts.append(f"without {', '.join(receiver.id for receiver in fix.receivers_ignored)}")
     if found.track:
         facts.append(f"track {format_track(fix, found.track)}")
     line = Text.assemble((printable(found.label).ljust(name_width), "bold"), "  ", _answer(found))
@@ -83,7 +83,7 @@ def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
     yield "source", None if found.source == fix.session_id else found.source
     yield "captured", format_capture(fix) if verbose else fix.capture_time
     yield "session", fix.session_id
-    if verbose or fix.model.alias != "local":  # Whoever locates here has chosen the model.
+    if verbose or fix.model.alias != "local":  # A user who locates locally already knows the model.
         yield "model", format_model(fix.model, with_digest=verbose)
     if verbose:
         yield "quality", format_quality(fix.quality) if fix.quality else None

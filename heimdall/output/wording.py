@@ -1,4 +1,4 @@
-"""The words and units in which every output describes a fix."""
+"""Format positions, ellipses, quantities and warnings consistently for all outputs."""
 
 import math
 from typing import Final
@@ -28,7 +28,7 @@ FLAGS: Final[dict[str, str]] = {
     "unfamiliar": "unlike the training data",
 }
 CHECKED: Final[frozenset[Flag]] = frozenset({"inconsistent", "poor_geometry", "unfamiliar"})
-"""Flags whose reasons are in `quality.notes`."""
+"""The flags raised by quality checks, whose explanations are in `quality.notes`."""
 _BAND_SOURCES: Final = {"found": "found in the recording", "stated": "as stated", "contract": "as the model states"}
 _PROPAGATIONS: Final = {"ground": "ground wave", "sky": "sky wave", "line_of_sight": "line of sight"}
 _KILOMETRE_M: Final = 1000.0
@@ -37,12 +37,12 @@ _DIGEST_SHOWN: Final = len("blake3:") + 12
 
 
 def doubting_flags(fix: Fix) -> list[str]:
-    """A fix's flags without `stale`, which says that the capture is old, and nothing about the position."""
+    """Return the flags that concern a fix's reliability. `stale` is omitted, as it only means that the data is old."""
     return [flag for flag in fix.flags if flag != "stale"]
 
 
 def doubts(fix: Fix) -> list[str]:
-    """A fix's flags and warnings in words, and what could not be checked. An unknown flag is shown by its name."""
+    """Return a fix's flags, warnings and quality notes as readable messages. Unknown flags appear by name."""
     notes = fix.quality.notes if fix.quality else []
     reasons = [*notes, *(warning.detail for warning in fix.warnings)]
     plain = [FLAGS.get(flag, flag) for flag in doubting_flags(fix) if flag not in CHECKED or not notes]
@@ -51,12 +51,12 @@ def doubts(fix: Fix) -> list[str]:
 
 
 def is_doubtful(fix: Fix) -> bool:
-    """Whether a check doubts the position."""
+    """Return whether a quality check has flagged the position as unreliable."""
     return not CHECKED.isdisjoint(fix.flags)
 
 
 def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
-    """Labels and texts for what a fix says beyond its position, ellipses and doubts.
+    """Return (label, text) rows with a fix's secondary details, such as its band, path and receivers.
 
     Args:
         start_s: seconds of the recording that come before the part that was located.
@@ -78,17 +78,17 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
     if fix.receivers_used:
         rows.append(("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
     if fix.receivers_ignored:
-        rows.append(("ignored", ", ".join(f"{one.id} ({one.reason})" for one in fix.receivers_ignored)))
+        rows.append(("ignored", ", ".join(f"{receiver.id} ({receiver.reason})" for receiver in fix.receivers_ignored)))
     return rows
 
 
 def format_position(fix: Fix) -> str:
-    """A fix's coordinates, in the frame in which the receivers were given."""
+    """Format a fix's position as local x and y if the receivers use local coordinates, otherwise in degrees."""
     return format_local(fix.local_position) if fix.local_position else format_decimal(fix.position)
 
 
 def format_place(fix: Fix, place: Coordinates) -> str:
-    """Another position, in the frame of a fix."""
+    """Format a position in the same coordinate system as the given fix."""
     if fix.local_position is None:
         return format_decimal(place)
     x_m, y_m = local_xy_m(fix, (place.latitude, place.longitude))
@@ -96,7 +96,7 @@ def format_place(fix: Fix, place: Coordinates) -> str:
 
 
 def frame_of_fix(fix: Fix) -> LocalFrame | None:
-    """The frame of a fix's `local_position`."""
+    """Return the local coordinate frame of a fix, or None if it uses geographic coordinates."""
     if fix.local_position is None:
         return None
     x_m, y_m = LocalFrame().metres(fix.position.latitude, fix.position.longitude)
@@ -104,49 +104,49 @@ def frame_of_fix(fix: Fix) -> LocalFrame | None:
 
 
 def local_xy_m(fix: Fix, at: tuple[float, float]) -> tuple[float, float]:
-    """Latitude and longitude as x and y in the frame of a fix's `local_position`."""
+    """Convert (latitude, longitude) to x and y in a fix's local coordinate frame."""
     frame = frame_of_fix(fix)
     assert frame is not None
     return frame.metres(*at)
 
 
 def format_decimal(position: Coordinates) -> str:
-    """Decimal degrees with their hemispheres, to 0.1 m."""
+    """Format a position in decimal degrees with hemisphere letters, to a precision of 0.1 m."""
     north = "N" if position.latitude >= 0 else "S"
     east = "E" if position.longitude >= 0 else "W"
     return f"{abs(position.latitude):.6f}° {north} {abs(position.longitude):.6f}° {east}"
 
 
 def format_dms(position: Coordinates) -> str:
-    """Degrees, minutes and seconds, to 3 m."""
+    """Format a position in degrees, minutes and seconds, to a precision of 3 m."""
     return f"{_dms(position.latitude, 'N', 'S')} {_dms(position.longitude, 'E', 'W')}"
 
 
 def format_local(position: LocalPosition) -> str:
-    """Coordinates in the receivers' own frame, to a millimetre."""
+    """Format local x, y and z coordinates, to a precision of 1 mm."""
     height = "" if position.z_m is None else f", z {position.z_m:z.3f} m"
     return f"x {position.x_m:z.3f} m, y {position.y_m:z.3f} m{height}"
 
 
 def format_ellipse(ellipse: Ellipse | ErrorEllipse) -> str:
-    """Confidence, semi-axes and azimuth, short enough for a column."""
+    """Format an ellipse's confidence level, semi-axes and azimuth compactly, for a table column."""
     axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
     return f"{ellipse.confidence * 100:g}% {axes} @{ellipse.azimuth_deg:.0f}°"
 
 
 def format_level(ellipse: Ellipse | ErrorEllipse) -> str:
-    """An ellipse's confidence in per cent."""
+    """Format an ellipse's confidence level as a percentage."""
     return f"{ellipse.confidence * 100:g} %"
 
 
 def format_shape(ellipse: Ellipse | ErrorEllipse) -> str:
-    """An ellipse's semi-axes, direction and area."""
+    """Format an ellipse's semi-axes, orientation and area."""
     axes = f"±{format_length(ellipse.semi_major_m)} by ±{format_length(ellipse.semi_minor_m)}"
     return f"{axes}, long axis at {ellipse.azimuth_deg:.0f}°, {format_area(ellipse.area_m2)}"
 
 
 def format_quality(quality: Quality) -> str:
-    """The figures that the checks compare with their limits."""
+    """Format a fix's quality metrics, such as dilution of precision and consistency, as one line."""
     figures = {
         "dilution": quality.dop,
         "gap": quality.gap_deg,
@@ -160,21 +160,21 @@ def format_quality(quality: Quality) -> str:
 
 
 def format_capture(job: JobFields) -> str | None:
-    """The time of a job's capture with its age; None if it has none."""
+    """Format a job's capture time and its age when located. Return None if the time is unknown."""
     if job.capture_time is None or job.age_ms is None:
         return job.capture_time
     return f"{job.capture_time}, {format_age(job.age_ms)} before it was located"
 
 
 def format_model(model: ModelReference, *, with_digest: bool = False) -> str:
-    """A model's name, version and alias. A local model is in no registry, so it has no version to show."""
+    """Format a model's name, version and alias. The version is omitted for a local model file."""
     version = "" if model.version == model.alias == "local" else f" version {model.version}"
     digest = f", {model.digest[:_DIGEST_SHOWN]}" if with_digest else ""
     return f"{model.name}{version} ({model.alias}{digest})"
 
 
 def format_length(metres: float) -> str:
-    """A length in centimetres, metres or kilometres, to two or three digits."""
+    """Format a length in centimetres, metres or kilometres, with two or three significant digits."""
     size = abs(metres)
     if round(size, 2) < 1:
         return f"{_digits(100 * metres, 2)} cm"
@@ -182,26 +182,27 @@ def format_length(metres: float) -> str:
 
 
 def format_area(area_m2: float) -> str:
-    """An area in square metres, or in square kilometres from a tenth of one."""
+    """Format an area in square metres, or in square kilometres if it is at least 0.1 km²."""
     area_km2 = area_m2 / _KILOMETRE_M**2
     return f"{_digits(area_km2, 2)} km²" if 10 * area_km2 >= 1 else f"{_digits(area_m2, 2)} m²"
 
 
 def format_frequency(hertz: float) -> str:
-    """A radio frequency, to a hertz."""
+    """Format a radio frequency in kHz or MHz, to a precision of 1 Hz."""
     size, unit = (1e6, "MHz") if abs(hertz) >= 1e6 else (1e3, "kHz")  # noqa: PLR2004
     return f"{round(hertz) / size:.12g} {unit}"
 
 
 def format_period(first: str, last: str) -> str:
-    """Two times to the second; the date stands once if they share it, and so does the time."""
-    start, end = (format_datetime_ns(parse_datetime_ns(one))[:19].split("T") for one in (first, last))
-    until = "" if start == end else f" to {' '.join(end[start[0] == end[0] :])}"
+    """Format a UTC time range to the second, without repeating a date or time that both ends share."""
+    start, end = (format_datetime_ns(parse_datetime_ns(time))[:19].split("T") for time in (first, last))
+    last_shown = end[1] if start[0] == end[0] else " ".join(end)
+    until = "" if start == end else f" to {last_shown}"
     return f"{' '.join(start)}{until} UTC"
 
 
 def format_age(age_ms: float) -> str:
-    """A duration in a suitable unit."""
+    """Format a duration in a suitable unit, from milliseconds to years."""
     seconds = abs(age_ms) / _MS_PER_S
     sign = "-" if age_ms < 0 else ""
     for unit, length in (("years", 31_557_600), ("days", 86400), ("h", 3600), ("min", 60)):
@@ -211,7 +212,7 @@ def format_age(age_ms: float) -> str:
 
 
 def _digits(value: float, least: int) -> str:
-    """A number without an exponent, with as many decimals as give it `least` significant digits."""
+    """Format a number in fixed-point notation, with at least `least` significant digits."""
     exponent = int(f"{value:.{least - 1}e}".partition("e")[2]) if value else least
     return f"{value:,.{max(0, least - 1 - exponent)}f}"
 
@@ -224,7 +225,10 @@ def _dms(degrees: float, positive: str, negative: str) -> str:
 
 
 def _is_default_confidence(fix: Fix, confidence: float) -> bool:
-    """Whether it only restates the ellipse as the chance of lying within 1 km, which makes long waves look hopeless."""
+    """Return whether `confidence` is just the default: the probability that the error is below 1 km.
+
+    That value adds nothing to the ellipse, and makes good long-wave fixes look poor, so it is not shown.
+    """
     return is_positive_definite(fix.covariance_m2) and math.isclose(
         confidence, default_confidence(*principal_axes(fix.covariance_m2)[:2]), abs_tol=1e-4
     )

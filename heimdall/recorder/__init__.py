@@ -1,1 +1,1 @@
-"""Record running receivers at the same time. So far these are KiwiSDRs."""
+"""Record from several live receivers simultaneously. Only KiwiSDRs are supported."""

@@ -1,4 +1,4 @@
-"""The connection to one KiwiSDR. It reaches only the address that was named, and is never opened a second time."""
+"""The network connection to one KiwiSDR. It never follows redirects, and never reconnects."""
 
 import asyncio
 import secrets
@@ -21,24 +21,27 @@ from heimdall.recorder.protocol import KEEPALIVE, REFERRAL, Block, Dialogue, Rec
 from heimdall.wire.text import printable
 
 PATIENCE_S: Final = 10.0
-"""For each answer of a receiver. Chosen to outlast a stall of a home connection, while others hold channels for us."""
+"""Timeout for each reply from a receiver.
+
+It outlasts a brief stall of a home connection, without occupying the other receivers' channels for long.
+"""
 _PORT: Final = 8073
 _AGENT: Final = "Heimdall"
 _MOST_STATUS_BYTES: Final = 1 << 16
-"""A status page has about forty short lines."""
+"""Maximum number of bytes to read from a status page, which normally has about forty short lines."""
 _MOST_FRAME_BYTES: Final = 1 << 20
-"""The largest frames hold a receiver's settings. Chosen far above them."""
+"""Maximum size of a WebSocket frame. It is far above the largest normal frame, the receiver's settings."""
 _WAITING_BLOCKS: Final = 2048
-"""That are kept while other receivers are waited for: 50 s at 20.25 kS/s."""
+"""Number of sample blocks to buffer while waiting for other receivers: 50 s at 20.25 kS/s."""
 _KEEPALIVE_S: Final = 1.0
-"""As a browser sends it; the receiver closes after a minute without."""
+"""Interval between keepalive messages, as in the browser client. A receiver disconnects after 60 s without one."""
 _CLOSING_S: Final = 1.0
-"""For the receiver to confirm that we leave; nothing depends on it."""
+"""Timeout for the WebSocket closing handshake. It is short because the recording does not depend on it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where a receiver is, and what the user calls it; the name may be empty."""
+    """A receiver's URL and password, with an optional name given by the user."""
 
     url: URL
     name: str = field(default="", compare=False)
@@ -46,7 +49,7 @@ class Address:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse `[NAME=][:PASSWORD@]HOST[:PORT]`, or the address in a browser.
+        """Parse `[NAME=][:PASSWORD@]HOST[:PORT]`, or a URL copied from a browser.
 
         Raises:
             CaptureError: it is not valid.
@@ -68,10 +71,12 @@ class Address:
 
 
 async def read_status(address: Address, patience_s: float) -> Status:
-    """Ask a receiver whether it can be used. One without a status page will answer when it is connected to.
+    """Fetch a receiver's status page, and check that the receiver is available.
+
+    A receiver without a status page is assumed to be available.
 
     Raises:
-        ReceiverLost: it cannot.
+        ReceiverLost: the receiver is unreachable or unavailable.
     """
     kind = HTTPSConnection if address.url.scheme == "https" else HTTPConnection
     connection = kind(str(address.url.raw_host), address.url.port, timeout=patience_s)
@@ -91,15 +96,15 @@ async def read_status(address: Address, patience_s: float) -> Status:
             page = await asyncio.wait_for(asyncio.wrap_future(thread.submit(fetch)), patience_s)
     finally:
         thread.shutdown(wait=False)
-        for one in sockets:  # The socket's timeout is per byte, so a page that drips would hold the thread.
+        for sock in sockets:  # The socket's timeout is per byte, so a page that drips would hold the thread.
             with suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         connection.close()
     return Status.of(page, with_password=bool(address.password))
 
 
 class Connection:
-    """Receives a KiwiSDR's blocks in the background, from now until `close`."""
+    """Receives a KiwiSDR's sample blocks in a background task, from construction until `close`."""
 
     def __init__(self, address: Address, dialogue: Dialogue, patience_s: float) -> None:
         self.dialogue, self._patience_s = dialogue, patience_s
@@ -107,10 +112,10 @@ class Connection:
         self._task = asyncio.create_task(self._run(address))
 
     async def block(self) -> Block:
-        """The next block.
+        """Wait for the next block of samples, and return it.
 
         Raises:
-            ReceiverLost: there is none.
+            ReceiverLost: the connection has failed or ended.
         """
         received = await self._blocks.get()
         if isinstance(received, ReceiverLost):
@@ -118,7 +123,7 @@ class Connection:
         return received
 
     async def close(self) -> None:
-        """Give the receiver's channel back."""
+        """Close the connection, which frees the receiver's channel."""
         self._task.cancel()
         await asyncio.wait([self._task])
 
@@ -162,7 +167,7 @@ class Connection:
 
 
 class _Direct(connect):
-    """A connection that follows no redirect."""
+    """A WebSocket connection that does not follow redirects."""
 
     def process_redirect(self, exc: Exception) -> Exception:
         return exc
@@ -170,7 +175,7 @@ class _Direct(connect):
 
 @contextmanager
 def _explained() -> Iterator[None]:
-    """Turn the network's errors into ReceiverLost."""
+    """Convert network errors to ReceiverLost, with a readable message."""
     try:
         yield
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""The folder of a recording: a WAV file for each receiver and round, and the receivers' table."""
+"""The recorder's output folder, with the receivers' WAV files and the table `receivers.csv`."""
 
 import re
 import struct
@@ -21,17 +21,18 @@ from heimdall.wire.geo import Receiver
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9]+")
 _LONGEST_NAME: Final = 40
-"""A receiver's id may have 64 characters; this leaves room for a number."""
+"""Maximum length of a receiver's name. It leaves room for a numeric suffix within the 64 characters of an id."""
 
 
 class Folder:
-    """Where files are written. Each appears whole, so the folder can be watched.
+    """The recorder's output folder. Files are written atomically, so the folder can be watched safely.
 
     Attributes:
-        listed: the receivers in its table, by each of their names. A user may have edited it, so it only gains rows.
+        listed: the receivers in the folder's table, keyed by each of their names. Rows are only ever appended, because
+            the user may have edited the table.
 
     Raises:
-        CaptureError: it cannot be made, or its table is not valid.
+        CaptureError: the folder cannot be created, or its table is not valid.
     """
 
     def __init__(self, path: Path, frequency_hz: float) -> None:
@@ -43,40 +44,43 @@ class Folder:
         self._read_table()
 
     def name(self, wishes: Sequence[str], taken: Sequence[str]) -> str:
-        """A name that is safe in a file's name, and tells its files from all others: the first such wish, if any."""
+        """Choose a receiver name that is safe and unambiguous in file names.
+
+        The first suitable name in `wishes` is used. If there is none, a name such as `kiwi1` is generated.
+        """
         safe = [_NOT_IN_NAMES.sub("-", wish)[:_LONGEST_NAME].strip("-") for wish in wishes]
-        known = [*{one.id for one in self.listed.values()}, *(name for name in taken if name not in self.listed)]
+        known = [*{entry.id for entry in self.listed.values()}, *(name for name in taken if name not in self.listed)]
         spare = (f"kiwi{number}" for number in range(1, len(known) + 2))
         candidates = [name for name in (*safe, *spare) if name and name not in taken]
         return next((name for name in candidates if self._told_apart({*known, name})), candidates[-1])
 
     def add(self, receivers: Sequence[Receiver]) -> None:
-        """List those of the receivers that are not in the table yet.
+        """Append any receivers that are not yet in the table.
 
         Raises:
             CaptureError: the table cannot take them, or cannot be written. It is then unchanged.
         """
         self._read_table()  # It may have changed while the receivers were connecting.
-        if not (new := [one for one in receivers if one.id not in self.listed]):
+        if not (new := [entry for entry in receivers if entry.id not in self.listed]):
             return
         if frame_of(self.listed.values()):
-            raise CaptureError(f"{self.table} is in local metres: add a row for {', '.join(one.id for one in new)}")
+            raise CaptureError(f"{self.table} is in local metres: add a row for {', '.join(entry.id for entry in new)}")
         before = self._content
         content = receivers_table(new, {}).encode() if before is None else with_rows(before, new, str(self.table))
         with self._writing():
             write_whole(self.table, content)
         self._content = content
-        self.listed |= {one.id: one for one in new}
+        self.listed |= {entry.id: entry for entry in new}
 
     def store(self, name: str, time_s: float, rate_hz: float, blocks: Sequence[Block]) -> Path:
-        """Write a receiver's blocks, which began at about this Unix time."""
+        """Write a receiver's sample blocks to a WAV file. `time_s` is their approximate start in Unix time."""
         path = self.path / self._file(name, time_s)
         with self._writing():
             write_whole(path, wav(rate_hz, blocks))
         return path
 
     def _file(self, name: str, time_s: float) -> str:
-        """As kiwirecorder names it. The time tells the GPS week, which the stamps lack."""
+        """Return a file name in kiwirecorder's format. Its date supplies the GPS week, which the timestamps lack."""
         return f"{datetime.fromtimestamp(time_s, UTC):%Y%m%dT%H%M%SZ}_{self._frequency_hz:.0f}_{name}_iq.wav"
 
     def _told_apart(self, names: set[str]) -> bool:
@@ -85,11 +89,13 @@ class Folder:
         return found == receivers and nobody is None
 
     def _read_table(self) -> None:
-        """Only if it has changed, so that its warnings are not repeated."""
+        """Reload the receiver table, but only if it has changed, so that its warnings are not repeated."""
         content = read_bytes(self.table, str(self.table)) if self.table.exists() else None
         if content != self._content:
             found = () if content is None else read_receivers(self.table)
-            self.listed = {name: one for one in found for name in names_of(one)} | {one.id: one for one in found}
+            self.listed = {name: entry for entry in found for name in names_of(entry)} | {
+                entry.id: entry for entry in found
+            }
             self._content = content
 
     @contextmanager
@@ -101,10 +107,10 @@ class Folder:
 
 
 def wav(rate_hz: float, blocks: Sequence[Block]) -> bytes:
-    """A WAV file of 16-bit IQ, with a chunk `kiwi` before each block."""
+    """Encode blocks as a WAV file of 16-bit IQ, with a `kiwi` timestamp chunk before each block."""
     rate = round(rate_hz)
     pcm = struct.pack("<HHIIHH", 1, 2, rate, rate * SAMPLE_BYTES, SAMPLE_BYTES, 16)
-    stamped = (_chunk(b"kiwi", one.stamp) + _chunk(b"data", one.samples) for one in blocks)
+    stamped = (_chunk(b"kiwi", block.stamp) + _chunk(b"data", block.samples) for block in blocks)
     return _chunk(b"RIFF", b"".join([b"WAVE", _chunk(b"fmt ", pcm), *stamped]))
 
 

@@ -34,19 +34,19 @@ _OVERLOAD: Final = 0x02
 _IQ: Final = 0x08
 _LITTLE_ENDIAN: Final = 0x80
 _NO_FIX_S: Final = 252
-"""The age of a fix is counted up to here; 255 = never."""
+"""Age of the last GNSS fix at which a timestamp is invalid. The counter saturates here, and 255 means no fix."""
 _BLOCK_SAMPLES: Final = range(64, 4097)
-"""Receivers send 512. Chosen to allow an eighth to eight times that."""
+"""Accepted numbers of samples per block: from an eighth to eight times the usual 512."""
 _RATES_HZ: Final = (10_000, 50_000)
-"""Receivers have 12 or 20.25 kS/s. The least holds the passband, and the greatest bounds a file's size."""
+"""Accepted range of sample rates, limited by the passband and by file size. Real ones are 12 or 20.25 kS/s."""
 _PASSBAND_HZ: Final = 5000
-"""On each side. It is the same for all receivers, since the filter delays the signal."""
+"""Half-width of the requested passband. All receivers use the same, so that their filter delays are equal."""
 _GAIN: Final = "SET agc=1 hang=0 thresh=-100 slope=6 decay=1000 manGain=50"
 _POSITION: Final = re.compile(r"\(?\s*([+-]?\d{1,2}(?:\.\d+)?)\s*,\s*([+-]?\d{1,3}(?:\.\d+)?)\s*\)?", re.ASCII)
 _NOT_SET: Final = ((0.0, 0.0), (-37.63112, 176.17221), (-69.0, 90.0))
-"""Positions of receivers whose owners have entered none: empty, the factory's, and the status page's stand-in."""
+"""Placeholder positions of unconfigured receivers: zero, the factory default, and the status page's fallback."""
 _FROM_GPS: Final = ("GPS_update_web_hires", "GPS_update_web_lores")
-"""With one of these settings, the status page shows what the GPS measures: with six decimals, or with two."""
+"""Receiver settings that make the status page show the GPS position, with six or two decimals respectively."""
 _COARSE_DEG: Final = 0.01
 _BUSY: Final = "all its channels are in use"
 _DOWN: Final = "it is out of service"
@@ -71,16 +71,16 @@ Position = tuple[float, float]
 
 
 class ReceiverLost(HeimdallError):
-    """A receiver cannot be recorded, or no longer; the message says why."""
+    """A receiver is unavailable, or has failed during the recording. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """What a receiver's status page states. Older receivers state less.
+    """Information from a receiver's status page. Older receivers omit some fields.
 
     Attributes:
-        name: by which its owner wants it known in TDOA; any text.
-        offset_khz: of a converter in front of it.
+        name: the TDOA name that the owner has configured, which may be any text.
+        offset_khz: the frequency offset of an external converter.
     """
 
     name: str = ""
@@ -89,10 +89,10 @@ class Status:
 
     @classmethod
     def of(cls, page: bytes, *, with_password: bool = False) -> Self:
-        """Read a status page.
+        """Parse a receiver's status page.
 
         Raises:
-            ReceiverLost: by this page, the receiver should not be connected to.
+            ReceiverLost: the page shows that the receiver is unavailable or must not be used.
         """
         stated = dict(line.strip().partition("=")[::2] for line in page.decode(errors="replace").split("\n"))
         numbers = {name: _number(value) for name, value in stated.items()}
@@ -114,7 +114,7 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Consecutive samples.
+    """A block of consecutive IQ samples from a KiwiSDR, with its GNSS timestamp.
 
     Attributes:
         stamp: the ten bytes of its GNSS time, as a WAV file holds them.
@@ -134,7 +134,7 @@ class Block:
 
     @classmethod
     def of(cls, frame: bytes) -> Self | None:
-        """Read a frame `SND`; None if it holds sound instead of IQ, as the first ones may.
+        """Parse an `SND` frame. Return None if it holds audio rather than IQ, as the first frames may.
 
         Raises:
             ReceiverLost: it is not valid.
@@ -153,12 +153,12 @@ class Block:
 
 
 class Dialogue:
-    """One connection's side of the protocol: it takes frames, and collects the commands that answer them.
+    """The client's protocol state for one connection. It consumes frames, and queues commands in reply.
 
     Attributes:
-        commands: to be sent; the caller removes them.
+        commands: the commands to send. The caller removes them from the list.
         rate_hz: nominal sample rate; 0 until the receiver has stated it.
-        position: as the receiver measures or states it; None if it does neither.
+        position: the receiver's measured or configured position, or None if it has neither.
     """
 
     def __init__(self, status: Status, frequency_hz: float, ident: str, password: str = "") -> None:
@@ -169,7 +169,7 @@ class Dialogue:
         self._offset_khz, self._bandwidth_hz = status.offset_khz, math.inf
 
     def receive(self, frame: bytes) -> Block | None:
-        """Take a frame, and return its samples if it has any.
+        """Process a frame from the receiver, and return its samples if it has any.
 
         Raises:
             ReceiverLost: the receiver refuses us, or breaks the protocol.
@@ -199,7 +199,11 @@ class Dialogue:
             self._tune()
 
     def _settings(self, encoded: str) -> None:
-        """A typed position overrules the status page, which may guess one from the address, unless that is measured."""
+        """Update the receiver's position from its settings.
+
+        A position entered by the owner overrides the status page's, which may be guessed from the IP address. A
+        position that was measured by GPS is kept.
+        """
         try:
             settings = orjson.loads(unquote(encoded))
         except orjson.JSONDecodeError:
@@ -220,7 +224,7 @@ class Dialogue:
 
 
 def _number(text: str) -> float:
-    """NaN unless it is a finite number, so that every comparison fails."""
+    """Parse a finite number. Anything else gives NaN, so that comparisons with it are false."""
     try:
         number = float(text)
     except ValueError:

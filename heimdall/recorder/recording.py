@@ -1,4 +1,4 @@
-"""Record several KiwiSDRs at once. One that fails is named and left out, and the others go on while three remain."""
+"""Record several KiwiSDRs at once. Failed receivers are reported and dropped, as long as three remain."""
 
 import asyncio
 import time
@@ -18,13 +18,13 @@ from heimdall.recorder.takes import MOST_APART_S, Takes, after_s
 from heimdall.wire.time import NANOSECONDS
 
 FEWEST_RECEIVERS: Final = 3
-"""Two coordinates and the time of transmission are unknown."""
+"""Minimum number of receivers, one for each unknown: two coordinates and the time of transmission."""
 _STEPS_OF_START: Final = 3
-"""A receiver has the patience for each: connecting, its first samples, and good stamps."""
+"""Number of start-up steps that each get a full timeout: connecting, first samples, and valid timestamps."""
 _SAME_PLACE_M: Final = 100.0
-"""A stated position within this of the listed one is the same, rounded to three decimals."""
+"""Tolerance between a receiver's reported and listed positions, which allows for rounding to three decimals."""
 _OVERLOADED_SHARE: Final = 0.1
-"""Of the blocks. Chosen so that lightning, which overloads single ones, is not reported."""
+"""Fraction of overloaded blocks that triggers a warning. Isolated overloads from lightning stay below it."""
 
 
 class TooFewReceivers(HeimdallError):
@@ -33,11 +33,12 @@ class TooFewReceivers(HeimdallError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to record.
+    """The settings of a recording session.
 
     Attributes:
-        rounds: number of files of `duration_s` for each receiver; they follow each other in one connection.
-        ident: by which the receivers list us among their users.
+        rounds: number of consecutive files of `duration_s` to record per receiver, over a single connection.
+        ident: the name that the receivers show in their lists of users.
+        patience_s: timeout for each reply from a receiver.
     """
 
     addresses: tuple[Address, ...]
@@ -61,11 +62,11 @@ class _Kiwi:
 
 
 class Recorder:
-    """Carries out a plan, once.
+    """Records several KiwiSDRs according to a `Plan`. An instance can be run only once.
 
     Args:
-        warn: is told of each receiver that fails or is doubtful.
-        written: is given the files of each round.
+        warn: called with a message for each receiver that fails or has a problem.
+        written: called with the files of each round.
     """
 
     def __init__(
@@ -75,10 +76,10 @@ class Recorder:
         self._kiwis = [_Kiwi(address, address.name) for address in plan.addresses]
 
     async def run(self) -> None:
-        """Record. If that ends early, what three receivers have recorded is still written.
+        """Run the recording. If it ends early, partial data is still written, provided three receivers have some.
 
         Raises:
-            TooFewReceivers: it has ended for that reason.
+            TooFewReceivers: fewer than three receivers remain.
             CaptureError: a file cannot be written.
         """
         plan, everyone = self._plan, list(self._kiwis)
@@ -93,10 +94,10 @@ class Recorder:
                     start_ns + round(done * plan.duration_s * NANOSECONDS), began_s + done * plan.duration_s
                 )
         finally:
-            await asyncio.gather(*(one.connection.close() for one in everyone if one.connection))
+            await asyncio.gather(*(kiwi.connection.close() for kiwi in everyone if kiwi.connection))
 
     async def _each(self, step: Callable[[_Kiwi], Awaitable[None]], within_s: float | None = None) -> None:
-        """Take a step with all receivers at once, and stop as soon as too few are left."""
+        """Run a step for all receivers concurrently, dropping any that fail. Stop as soon as too few remain."""
 
         async def attempt(kiwi: _Kiwi) -> None:
             try:
@@ -125,9 +126,9 @@ class Recorder:
         kiwi.status = await read_status(kiwi.address, self._plan.patience_s)
 
     def _name(self) -> None:
-        """The user's names go first, so that no receiver can claim one of them."""
+        """Give each receiver a unique name. Names chosen by the user take priority over those that receivers report."""
         taken: list[str] = []
-        for kiwi in sorted(self._kiwis, key=lambda one: not one.name):
+        for kiwi in sorted(self._kiwis, key=lambda kiwi: not kiwi.name):
             address = kiwi.address
             kiwi.name = self._folder.name([address.name, kiwi.status.name, str(address)], taken)
             taken.append(kiwi.name)
@@ -144,18 +145,22 @@ class Recorder:
             raise ReceiverLost(f"it states no position: add a row for {kiwi.name} to {self._folder.table}")
 
     async def _common_start_ns(self) -> int:
-        """The time of the GPS week from which all have samples. One whose time is far from most others' is left out."""
+        """Return the GPS time of week from which all receivers have samples, dropping any with an outlying time."""
         times_ns = {kiwi: kiwi.takes.end_ns or 0 for kiwi in self._kiwis}
-        middle_ns = min(times_ns.values(), key=lambda one: sum(abs(after_s(one, other)) for other in times_ns.values()))
+        middle_ns = min(
+            times_ns.values(), key=lambda at_ns: sum(abs(after_s(at_ns, other)) for other in times_ns.values())
+        )
         for kiwi, time_ns in times_ns.items():
             if abs(apart_s := after_s(time_ns, middle_ns)) > MOST_APART_S:
                 await self._leave_out(kiwi, f"its GNSS time is {apart_s:+,.0f} s from that of the others")
-        return max((times_ns[kiwi] for kiwi in self._kiwis), key=lambda one: after_s(one, middle_ns))
+        return max((times_ns[kiwi] for kiwi in self._kiwis), key=lambda at_ns: after_s(at_ns, middle_ns))
 
     def _list(self) -> None:
         stated = {kiwi: kiwi.connection.dialogue.position for kiwi in self._kiwis if kiwi.connection}
         placed = {kiwi: position for kiwi, position in stated.items() if position}
-        self._folder.add([receiver(one.name, latitude=north, longitude=east) for one, (north, east) in placed.items()])
+        self._folder.add(
+            [receiver(kiwi.name, latitude=north, longitude=east) for kiwi, (north, east) in placed.items()]
+        )
         for kiwi, position in placed.items():
             listed = self._folder.listed[kiwi.name].geolocation
             apart_m = float(path_length_m((*position, 0), (listed.latitude, listed.longitude, 0)))
@@ -177,12 +182,12 @@ class Recorder:
         assert kiwi.connection is not None
         while after_s(kiwi.takes.end_ns or 0, start_ns) < self._plan.duration_s:
             kiwi.takes.add(await kiwi.connection.block())
-        if all(one.constant for one in kiwi.takes.blocks):
+        if all(block.constant for block in kiwi.takes.blocks):
             raise ReceiverLost("it sends silence: its owner may have masked this frequency")
 
     def _store(self, kiwi: _Kiwi, blocks: list[Block], began_s: float) -> Path:
         if gaps := kiwi.takes.gaps(blocks):
             self._warn(f"{kiwi} has lost samples at {gaps} place(s)")
-        if sum(one.overloaded for one in blocks) > _OVERLOADED_SHARE * len(blocks):
+        if sum(block.overloaded for block in blocks) > _OVERLOADED_SHARE * len(blocks):
             self._warn(f"{kiwi} is overloaded")
         return self._folder.store(kiwi.name, began_s, kiwi.takes.rate_hz, blocks)

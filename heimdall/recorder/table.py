@@ -1,4 +1,4 @@
-"""Add receivers to a table that its user may have edited, in that table's own form."""
+"""Append receivers to a CSV table that the user may have edited, preserving the table's format."""
 
 import codecs
 import csv
@@ -16,11 +16,13 @@ from heimdall.wire.geo import Receiver
 _ENCODINGS: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 _DEGREES: Final = ("latitude", "longitude")
 _LOCATOR_CHARACTERS: Final = 10
-"""The longest: a cell of 20 m by 40 m at most."""
+"""Length of the Maidenhead locators to write. This is the longest form, with cells of at most 20 m by 40 m."""
 
 
 def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
-    """A table's bytes and a row for each receiver, with its columns, delimiter, decimal mark, encoding and line end.
+    """Return a CSV table with a row appended for each receiver.
+
+    The new rows use the table's existing columns, delimiter, decimal mark, encoding and line ending.
 
     Raises:
         CaptureError: it is not a valid table of receivers.
@@ -33,13 +35,13 @@ def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
     rows = (dict(zip(header.fields, row, strict=False)) for row in written)
     mark = "," if any("," in row.get(axis, "") for row in rows for axis in _DEGREES) else "."
     line_end = lines[0].removeprefix(lines[0].rstrip("\r\n"))
-    name_field = next(one for one in ("name", "name_callsign", "name_serial") if one in header.fields)
+    name_field = next(field for field in ("name", "name_callsign", "name_serial") if field in header.fields)
     added = io.StringIO()
     added.write("" if lines[-1].endswith(("\r", "\n")) else line_end)
     writer = csv.writer(added, delimiter=header.delimiter, lineterminator=line_end)
-    for one in receivers:
-        place = one.geolocation.latitude, one.geolocation.longitude
-        cells: dict[str | None, str] = {name_field: one.id}
+    for receiver in receivers:
+        place = receiver.geolocation.latitude, receiver.geolocation.longitude
+        cells: dict[str | None, str] = {name_field: receiver.id}
         if set(_DEGREES) <= set(header.fields):
             cells |= {axis: str(degrees).replace(".", mark) for axis, degrees in zip(_DEGREES, place, strict=True)}
         else:

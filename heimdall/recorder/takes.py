@@ -1,4 +1,4 @@
-"""Cut a receiver's blocks into takes by their GNSS stamps, so that all receivers' files cover the same time. Pure."""
+"""Select a receiver's sample blocks by GNSS timestamp, so that all receivers' files cover the same time."""
 
 from itertools import pairwise
 from typing import Final
@@ -7,24 +7,24 @@ from heimdall.recorder.protocol import SAMPLE_BYTES, WEEK_NS, Block, ReceiverLos
 from heimdall.wire.time import NANOSECONDS
 
 MOST_APART_S: Final = 60.0
-"""Between stamps that should be of one moment. Chosen above all waiting; beyond it, a receiver's time is wrong."""
+"""Largest difference between timestamps that should coincide. More exceeds any wait, and means a wrong clock."""
 _SETTLING_S: Final = 3.0
-"""Of samples, within which good stamps must begin. In known recordings, only the first 0.1 s have stale ones."""
+"""Seconds of samples within which valid timestamps must begin. In practice, only the first 0.1 s are stale."""
 _STEP_TOLERANCE: Final = 1e-3
-"""Share of a block by which the next one's stamp may be off, as in the reader of these files."""
+"""Tolerance for the interval between consecutive timestamps, as a fraction of a block. The reader uses the same."""
 
 
 def after_s(week_ns: int, earlier_ns: int) -> float:
-    """From one time of the GPS week to another, also across the week's end."""
+    """Return the difference in seconds between two GPS times of week, allowing for the week rollover."""
     return ((week_ns - earlier_ns + WEEK_NS // 2) % WEEK_NS - WEEK_NS // 2) / NANOSECONDS
 
 
 class Takes:
-    """A receiver's blocks from the first good stamp on.
+    """Buffers a receiver's sample blocks, starting at the first valid timestamp.
 
     Attributes:
-        blocks: those that have not been taken yet; their stamps ascend.
-        end_ns: the time of the GPS week at which the last block ends; None until the stamps are good.
+        blocks: the buffered blocks, in chronological order.
+        end_ns: the GPS time of week at which the last block ends, or None until the timestamps are valid.
     """
 
     def __init__(self, rate_hz: float) -> None:
@@ -35,7 +35,7 @@ class Takes:
         self._unsettled_s = 0.0
 
     def add(self, block: Block) -> None:
-        """Take the next block.
+        """Check the next block's timestamp, and add the block to the buffer.
 
         Raises:
             ReceiverLost: it has no usable time.
@@ -56,23 +56,26 @@ class Takes:
         self.blocks.append(block)
 
     def take(self, start_ns: int, duration_s: float) -> list[Block]:
-        """Remove and return the blocks that reach into this time; the last one stays, as it may reach into the next."""
+        """Return the blocks that overlap an interval, and empty the buffer.
+
+        The last block stays in the buffer, because it may also overlap the next interval.
+        """
         within = [
-            one
-            for one in self.blocks
-            if one.week_ns is not None and -self._length_s(one) < after_s(one.week_ns, start_ns) < duration_s
+            block
+            for block in self.blocks
+            if block.week_ns is not None and -self._length_s(block) < after_s(block.week_ns, start_ns) < duration_s
         ]
         self.blocks = self.blocks[-1:]
         return within
 
     def gaps(self, blocks: list[Block]) -> int:
-        """At how many places samples are missing between these blocks."""
-        return sum(not self._follows(one, other) for one, other in pairwise(blocks))
+        """Return the number of gaps between the given blocks."""
+        return sum(not self._follows(earlier, later) for earlier, later in pairwise(blocks))
 
-    def _follows(self, one: Block, other: Block) -> bool:
-        if one.week_ns is None or other.week_ns is None:
+    def _follows(self, earlier: Block, later: Block) -> bool:
+        if earlier.week_ns is None or later.week_ns is None:
             return False
-        return abs(after_s(other.week_ns, one.week_ns) / self._length_s(one) - 1) <= _STEP_TOLERANCE
+        return abs(after_s(later.week_ns, earlier.week_ns) / self._length_s(earlier) - 1) <= _STEP_TOLERANCE
 
     def _length_s(self, block: Block) -> float:
         return len(block.samples) / SAMPLE_BYTES / self.rate_hz

@@ -1,1 +1,1 @@
-"""Simulated networks of receivers, and what they record."""
+"""Simulate receiver networks and their recordings."""

@@ -1,4 +1,4 @@
-"""What can go wrong between a receiver's antenna and its file. Each changes one of the recordings (R, N) in place."""
+"""Simulate recording faults. Each function corrupts one randomly chosen receiver's samples in place."""
 
 from collections.abc import Callable
 from typing import Final
@@ -11,28 +11,28 @@ Accident = Callable[[Samples, np.random.Generator], None]
 
 _LOST_SAMPLES: Final = 3
 _OVERDRIVE: Final = 30.0
-"""The signal's rms amplitude over full scale, 30 dB: nearly every sample is clipped."""
+"""Ratio of RMS amplitude to full scale for simulated clipping. At these 30 dB, nearly every sample clips."""
 
 
 def lose_samples(samples: Samples, rng: np.random.Generator) -> None:
-    """Three samples are lost somewhere in the middle 80 %, so all later ones come early."""
-    one, at = samples[rng.integers(len(samples))], round(rng.uniform(0.1, 0.9) * samples.shape[1])
-    one[at:] = np.roll(one[at:], -_LOST_SAMPLES)
+    """Drop three samples from the middle 80 % of one recording, so that all later samples come early."""
+    recording, at = samples[rng.integers(len(samples))], round(rng.uniform(0.1, 0.9) * samples.shape[1])
+    recording[at:] = np.roll(recording[at:], -_LOST_SAMPLES)
 
 
 def copy_recording(samples: Samples, rng: np.random.Generator) -> None:
-    """One recording is given under the names of two receivers."""
+    """Replace one receiver's recording with a copy of another's."""
     original, copy = rng.choice(len(samples), 2, replace=False)
     samples[copy] = samples[original]
 
 
 def clip(samples: Samples, rng: np.random.Generator) -> None:
-    """The gain is far too high, and I and Q are each limited to full scale."""
-    one = samples[rng.integers(len(samples))]
-    one.view(np.float32)[:] = np.clip(one.view(np.float32) * (_OVERDRIVE / one.std()), -1, 1)
+    """Overdrive one recording, clipping I and Q at full scale."""
+    recording = samples[rng.integers(len(samples))]
+    recording.view(np.float32)[:] = np.clip(recording.view(np.float32) * (_OVERDRIVE / recording.std()), -1, 1)
 
 
 def swap_iq(samples: Samples, rng: np.random.Generator) -> None:
-    """I and Q are exchanged, which mirrors the spectrum."""
-    one = samples[rng.integers(len(samples))]
-    one[:] = 1j * one.conj()
+    """Swap I and Q in one recording, which mirrors its spectrum."""
+    recording = samples[rng.integers(len(samples))]
+    recording[:] = 1j * recording.conj()

@@ -24,7 +24,7 @@ PEAK_TO_RMS: Final = 4.0
 
 
 def voice_spectrum(frequency_hz: Array, count: int, rng: np.random.Generator) -> Array:
-    """Amplitude of voice-like audio at each frequency, not scaled (count, frequencies)."""
+    """Return `count` random, unnormalised amplitude spectra of voice-like audio, one per row."""
     formants = np.array(FORMANTS_HZ) * (1.0 + FORMANT_SPREAD * rng.uniform(-1.0, 1.0, (count, 3)))
     offset = (frequency_hz - formants[..., np.newaxis]) / FORMANT_WIDTH_HZ
     resonances = (1.0 / (1.0 + offset**2)).sum(axis=1)
@@ -35,7 +35,7 @@ def voice_spectrum(frequency_hz: Array, count: int, rng: np.random.Generator) ->
 
 
 def voice(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator) -> Array:
-    """Voice-like audio within ±1 (count, samples)."""
+    """Generate `count` rows of voice-like audio, limited to ±1."""
     frequency_hz = np.asarray(np.fft.rfftfreq(samples, 1.0 / sample_rate_hz), np.float64)
     noise = rng.standard_normal((count, frequency_hz.size, 2)) @ np.array([1.0, 1.0j])
     audio = np.fft.irfft(noise * voice_spectrum(frequency_hz, count, rng), samples, axis=-1)
@@ -44,7 +44,7 @@ def voice(count: int, samples: int, sample_rate_hz: float, rng: np.random.Genera
 
 
 def fm_voice(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator) -> npt.NDArray[np.complex128]:
-    """Transmissions of power 1: constant envelope, random phase and deviation (count, samples)."""
+    """Generate `count` rows of unit-power FM voice, each with a random phase and frequency deviation."""
     deviation_hz = rng.choice(DEVIATIONS_HZ, (count, 1))
     frequency_hz = deviation_hz * voice(count, samples, sample_rate_hz, rng)
     phase = 2.0 * np.pi * np.cumsum(frequency_hz, axis=-1) / sample_rate_hz

@@ -1,7 +1,7 @@
-"""The demo's networks: positions of the receivers, and the area of the transmitters.
+"""The demo's receiver networks, and the areas in which their transmitters are placed.
 
-Positions are also given in a local frame: east and north of the network's origin in metres, as `heimdall.geo.wgs84`
-defines them and the contract's `enu_m` means them. Within 150 km its distances are true to 1 in 10,000.
+Positions are also available as metres east and north of a network's origin, as defined in `heimdall.geo.wgs84` and used
+by a model contract's `enu_m`. Within 150 km, distances in this frame are accurate to 1 in 10,000.
 """
 
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ Array = npt.NDArray[np.float64]
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A receiver and the place of its antenna: WGS84 degrees, metres above the ellipsoid."""
+    """A receiver and its antenna's position, in WGS84 degrees and metres above the ellipsoid."""
 
     id: str
     latitude_deg: float
@@ -52,38 +52,38 @@ class Network:
 
     @cached_property
     def origin(self) -> tuple[float, float]:
-        """Latitude and longitude of the local frame's origin: mean of the receivers, degrees to four places."""
+        """The latitude and longitude of the local frame's origin: the receivers' mean, rounded to four decimals."""
         latitude = np.mean([site.latitude_deg for site in self.sites])
         longitude = np.mean([site.longitude_deg for site in self.sites])
         return round(float(latitude), 4), round(float(longitude), 4)
 
     @cached_property
     def site_positions_m(self) -> Array:
-        """East, north and altitude of the receivers, metres (R, 3)."""
+        """The east, north and altitude of each receiver in metres, with one row per receiver."""
         places = np.array([(site.longitude_deg, site.latitude_deg) for site in self.sites])
         altitudes_m = np.array([site.altitude_m for site in self.sites])
         return np.column_stack([self.to_enu_m(places), altitudes_m])
 
     @cached_property
     def area(self) -> shapely.Polygon:
-        """Area of the transmitters in the local frame, metres."""
+        """The area in which transmitters are placed, in metres in the local frame."""
         hull = shapely.MultiPoint(self.site_positions_m[:, :2]).convex_hull
         return hull.buffer(self.margin_m, quad_segs=8)
 
     @cached_property
     def area_geojson(self) -> dict[str, Any]:
-        """The same area as a GeoJSON Polygon, counter-clockwise (RFC 7946)."""
+        """The area in which transmitters are placed, as a counter-clockwise GeoJSON Polygon (RFC 7946)."""
         ring = self.to_wgs84(np.asarray(self.area.exterior.coords)).round(5)
         polygon = shapely.geometry.polygon.orient(shapely.Polygon(ring), 1.0)
         return {"type": "Polygon", "coordinates": [[list(point) for point in polygon.exterior.coords]]}
 
     def to_wgs84(self, enu_m: Array) -> Array:
-        """East and north in metres (n, 2) to longitude and latitude in degrees (n, 2)."""
+        """Convert rows of (east, north) in metres to rows of (longitude, latitude) in degrees."""
         latitude, longitude = enu_to_wgs84(*self.origin, enu_m[:, 0], enu_m[:, 1])
         return np.column_stack([longitude, latitude])
 
     def to_enu_m(self, lon_lat_deg: Array) -> Array:
-        """Longitude and latitude in degrees (n, 2) to east and north in metres (n, 2)."""
+        """Convert rows of (longitude, latitude) in degrees to rows of (east, north) in metres."""
         return np.column_stack(wgs84_to_enu(*self.origin, lon_lat_deg[:, 1], lon_lat_deg[:, 0]))
 
 

@@ -1,4 +1,4 @@
-"""Physics of a scene: transmitters in an area, and the power that each receiver gets from them.
+"""Place simulated transmitters in an area, and compute the power that each receiver gets from them.
 
 Received power (dBm) = transmitted power - path loss + shadowing.
 
@@ -34,7 +34,7 @@ NOISE_FIGURE_DB: Final = 6.0
 
 @dataclass(frozen=True, slots=True)
 class Scenes:
-    """Transmitters, and the powers that arrive from them.
+    """The positions of n simulated transmitters, and their received powers at R receivers.
 
     Attributes:
         truth_m: east and north, metres (n, 2).
@@ -48,12 +48,12 @@ class Scenes:
 
 
 def free_space_loss_db(distance_m: Array | float, frequency_hz: float) -> Array:
-    """Free-space path loss between isotropic antennas, dB (ITU-R P.525-4)."""
+    """Return the free-space path loss between isotropic antennas (ITU-R P.525-4)."""
     return np.asarray(20.0 * np.log10(4.0 * np.pi * np.asarray(distance_m) * frequency_hz / SPEED_OF_LIGHT_M_S))
 
 
 def path_loss_db(distance_m: Array, frequency_hz: float, exponent: float = PATH_LOSS_EXPONENT) -> Array:
-    """Log-distance path loss, dB: free space to 1 km, 10·n dB per decade beyond."""
+    """Return the log-distance path loss: free space up to 1 km, then 10 · `exponent` dB per decade."""
     distance_m = np.maximum(distance_m, MIN_DISTANCE_M)
     beyond = np.maximum(distance_m / REFERENCE_DISTANCE_M, 1.0)
     near_m = np.minimum(distance_m, REFERENCE_DISTANCE_M)
@@ -61,31 +61,31 @@ def path_loss_db(distance_m: Array, frequency_hz: float, exponent: float = PATH_
 
 
 def thermal_noise_dbm(bandwidth_hz: float, noise_figure_db: float = NOISE_FIGURE_DB) -> float:
-    """Noise power kTB of a receiver, referred to its antenna, dBm."""
+    """Return a receiver's noise power (kTB plus noise figure), referred to its antenna."""
     return float(10.0 * np.log10(BOLTZMANN_J_K * NOISE_TEMPERATURE_K * bandwidth_hz * 1e3)) + noise_figure_db
 
 
 def distances_m(network: Network, position_m: Array) -> Array:
-    """Slant distance from positions (n, 2) to every receiver, metres (n, R)."""
+    """Return the slant distance from each (east, north) position to each receiver, with one row per position."""
     horizontal = position_m[:, np.newaxis, :] - network.site_positions_m[np.newaxis, :, :2]
     height = network.site_positions_m[:, 2] - network.ground_m
     return np.asarray(np.sqrt(np.sum(horizontal**2, axis=-1) + height**2))
 
 
 def travel_times_s(network: Network, position_m: Array) -> Array:
-    """Time from a position (2,) to every receiver, in a straight line through air (R,)."""
+    """Return the line-of-sight travel time from an (east, north) position to each receiver."""
     longitude, latitude = network.to_wgs84(position_m[np.newaxis])[0]
     sites = np.array([(site.latitude_deg, site.longitude_deg, site.altitude_m) for site in network.sites])
     return travel_time_s((latitude, longitude, network.ground_m), tuple(sites.T), "line_of_sight")
 
 
 def mean_received_dbm(network: Network, position_m: Array) -> Array:
-    """Expected power at every receiver of a transmitter at positions (n, 2), dBm (n, R)."""
+    """Return the expected power at each receiver, with one row per (east, north) transmitter position."""
     return TRANSMITTED_DBM - path_loss_db(distances_m(network, position_m), network.frequency_hz)
 
 
 def draw_positions_m(network: Network, count: int, rng: np.random.Generator) -> Array:
-    """Positions uniform over the network's area, metres (count, 2)."""
+    """Draw `count` (east, north) positions uniformly from the network's area."""
     west, south, east, north = network.area.bounds
     kept: list[Array] = []
     while sum(map(len, kept)) < count:
@@ -97,7 +97,10 @@ def draw_positions_m(network: Network, count: int, rng: np.random.Generator) -> 
 def draw_present(
     shape: tuple[int, int], max_missing: int, rng: np.random.Generator, complete: float = 0.5
 ) -> npt.NDArray[np.bool_]:
-    """Which receivers take part: all of them in a share `complete` of scenes, else 1 … max_missing are absent."""
+    """Draw a mask of the receivers that take part in each scene.
+
+    All are present in the fraction `complete` of the scenes. In the rest, 1 to `max_missing` receivers are absent.
+    """
     count, receivers = shape
     missing = np.where(rng.random(count) < complete, 0, rng.integers(1, max_missing + 1, count))
     rank = np.argsort(rng.random((count, receivers)), axis=1)
@@ -105,7 +108,7 @@ def draw_present(
 
 
 def draw_scenes(network: Network, count: int, rng: np.random.Generator) -> Scenes:
-    """Fresh scenes of a network."""
+    """Draw random transmitter positions, received powers and receiver outages for `count` scenes."""
     truth_m = draw_positions_m(network, count, rng)
     received = mean_received_dbm(network, truth_m)
     received += TRANSMITTED_SIGMA_DB * rng.standard_normal((count, 1))

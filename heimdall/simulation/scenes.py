@@ -18,7 +18,7 @@ CAPTURE_INTERVAL: Final = timedelta(milliseconds=200)
 
 
 class FreshScene(NamedTuple):
-    """One job and its truth.
+    """A simulated job, with the transmitter's true position.
 
     Attributes:
         metadata: SigMF metadata of the recording.
@@ -37,7 +37,7 @@ def receivers_json(
     full_scale_dbm: npt.NDArray[np.float64],
     conditions: Conditions = PLAIN,
 ) -> list[dict[str, Any]]:
-    """The field `heimdall:receivers`: the receiver of each channel, and its full scale."""
+    """Build the SigMF field `heimdall:receivers`, with each channel's receiver and full-scale power."""
     sites = [site for site, here in zip(network.sites, present, strict=True) if here]
     return [
         {
@@ -56,7 +56,7 @@ def receivers_json(
 def sigmf_metadata(
     network: Network, reception: Reception, datatype: Datatype, captured: datetime, conditions: Conditions = PLAIN
 ) -> dict[str, Any]:
-    """SigMF metadata of a reception."""
+    """Build the SigMF metadata for a simulated recording."""
     return {
         "global": {
             "core:datatype": datatype,
@@ -79,12 +79,12 @@ def sigmf_metadata(
 
 
 def interleaved(reception: Reception) -> bytes:
-    """The dataset: sample by sample, each channel's I then Q (SigMF, "Dataset Format")."""
+    """Return the samples as a SigMF dataset, with the channels' I and Q values interleaved."""
     return np.ascontiguousarray(reception.codes.swapaxes(0, 1)).tobytes()
 
 
 def fresh_draws(network: Network, count: int, seed: int) -> tuple[Scenes, list[np.random.SeedSequence]]:
-    """Draw the scenes that `fresh_scenes` records with the same arguments, and the seed of each reception."""
+    """Draw the same random scenes as `fresh_scenes`, and return them with a random seed for each recording."""
     # A separate key, so that training with the same seed draws other scenes.
     scene_seed, *reception_seeds = np.random.SeedSequence([0xF4E5, seed]).spawn(count + 1)
     return draw_scenes(network, count, np.random.default_rng(scene_seed)), reception_seeds
@@ -102,8 +102,8 @@ def fresh_scenes(  # noqa: PLR0913 - a script's own parameters
     """Simulate scenes that no model was trained on, one job each. The same arguments give the same bytes.
 
     Args:
-        samples: per receiver.
-        conditions: clocks and echoes.
+        samples: number of samples per receiver.
+        conditions: the clock errors and multipath to simulate.
     """
     scenes, reception_seeds = fresh_draws(network, count, seed)
     truth = network.to_wgs84(scenes.truth_m)

@@ -40,21 +40,21 @@ _FULL_SCALE: Final[dict[Datatype, tuple[int, str]]] = {"ci16_le": (32_768, "<i2"
 
 Complex = npt.NDArray[np.complex128]
 Waveform = Callable[[int, int, float, np.random.Generator], Complex]
-"""Generates transmissions of power 1 (count, samples) from count, samples, sample rate and a random generator."""
+"""A function of (count, samples, sample rate, rng) that generates `count` rows of a unit-power signal."""
 Disturbance = Callable[[Complex, np.random.Generator], Complex]
-"""Changes the signals at the antennas (R, samples), |x|² in mW."""
+"""A function that modifies the signals at the antennas. They have one row per receiver, with |x|² in mW."""
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """Conditions that make times of arrival inexact, in addition to noise, or that the models do not expect.
+    """The impairments to simulate in addition to noise, and the waveform to transmit.
 
     Attributes:
-        clock_sigma_s: standard deviation of each receiver's clock, seconds; the recording states it.
-        echo_s: mean delay of each receiver's single echo after the direct path, exponentially distributed; 0 = no echo.
-            Its amplitude is Rayleigh-distributed with the mean power `ECHO_DB`, and its phase is random.
+        clock_sigma_s: standard deviation of each receiver's clock error. It is also written to the metadata.
+        echo_s: mean of the exponentially distributed delay of one reflection per receiver, or 0 for no multipath. The
+            reflection has a Rayleigh-distributed amplitude with mean power `ECHO_DB`, and a random phase.
         waveform: generates the transmissions.
-        disturbance: changes the signals at the antennas of the receivers that are present; None = no change.
+        disturbance: optionally modifies the signals at the antennas of the receivers that are present.
     """
 
     clock_sigma_s: float = CLOCK_SIGMA_S
@@ -63,7 +63,7 @@ class Conditions:
     disturbance: Disturbance | None = None
 
     def __str__(self) -> str:
-        """Describe clocks and echoes, for pictures and tables."""
+        """Describe the clock errors and multipath, for figures and tables."""
         echoes = f"one echo per receiver, {self.echo_s * 1e6:g} µs" if self.echo_s else "no echoes"
         return f"clocks {self.clock_sigma_s * 1e9:g} ns, {echoes}"
 
@@ -93,8 +93,8 @@ def delayed(signal: Complex, delay_s: Array, sample_rate_hz: float, carrier_hz: 
     Discrete-Time Signal Processing, section 4.5).
 
     Args:
-        signal: (samples,).
-        delay_s: (R,).
+        signal: a one-dimensional baseband signal.
+        delay_s: the R delays to apply.
         carrier_hz: the frequency that was mixed to zero.
 
     Returns:
@@ -106,18 +106,18 @@ def delayed(signal: Complex, delay_s: Array, sample_rate_hz: float, carrier_hz: 
 
 
 def shifted(signal: Complex, offset_hz: Array, sample_rate_hz: float) -> Complex:
-    """Shift each row in frequency: an oscillator that is off by offset_hz (R,)."""
+    """Shift each row in frequency by its element of `offset_hz`."""
     seconds = np.arange(signal.shape[-1]) / sample_rate_hz
     return np.asarray(signal * np.exp(2j * np.pi * offset_hz[:, np.newaxis] * seconds))
 
 
 def white_noise(shape: tuple[int, ...], rng: np.random.Generator) -> Complex:
-    """Circular complex Gaussian noise of power 1."""
+    """Generate circular complex Gaussian noise of unit power."""
     return np.asarray(rng.standard_normal((*shape, 2)).view(np.complex128)[..., 0] * np.sqrt(0.5))
 
 
 def automatic_full_scale_dbm(received_dbm: Array) -> Array:
-    """Full scale after automatic gain control, dBm: the next attenuator step above input plus headroom."""
+    """Return the full-scale power that AGC selects: the next attenuator step above the input plus headroom."""
     wanted = np.ceil((received_dbm + HEADROOM_DB) / GAIN_STEP_DB) * GAIN_STEP_DB
     return np.maximum(wanted, MIN_FULL_SCALE_DBM)
 
@@ -125,7 +125,7 @@ def automatic_full_scale_dbm(received_dbm: Array) -> Array:
 def quantised(
     antenna: Complex, full_scale_dbm: Array, datatype: Datatype
 ) -> npt.NDArray[np.signedinteger[npt.NBitBase]]:
-    """Integer codes (R, samples, 2) of signals at the antenna whose |x|² is in mW."""
+    """Quantise antenna signals, whose |x|² is in mW, to integer I and Q of shape (receivers, samples, 2)."""
     scale, dtype = _FULL_SCALE[datatype]
     relative = antenna * 10.0 ** (-full_scale_dbm[:, np.newaxis] / 20.0)
     codes = np.rint(np.stack([relative.real, relative.imag], axis=-1) * scale)
@@ -133,7 +133,7 @@ def quantised(
 
 
 def with_echoes(heard: Complex, echo_s: float, rng: np.random.Generator) -> Complex:
-    """Add to each row (R, samples) one echo of itself: delay exponential of that mean, amplitude complex Gaussian."""
+    """Add one reflection to each row, with a complex Gaussian amplitude and an exponential delay of mean `echo_s`."""
     receivers = len(heard)
     delay_s = rng.exponential(echo_s, receivers)
     amplitude = 10.0 ** (ECHO_DB / 20.0) * white_noise((receivers, 1), rng)
@@ -151,7 +151,7 @@ def at_antennas(  # noqa: PLR0913 - a script's own parameters
     samples: int = SAMPLES,
     conditions: Conditions = PLAIN,
 ) -> Complex:
-    """Signal and noise at every receiver of a network, |x|² in mW (R, samples).
+    """Simulate the signal plus noise at each of a network's R receivers, scaled so that |x|² is in mW.
 
     Args:
         truth_m: east and north of the transmitter (2,).
@@ -184,7 +184,7 @@ def receive(  # noqa: PLR0913 - a script's own parameters
     samples: int = SAMPLES,
     conditions: Conditions = PLAIN,
 ) -> Reception:
-    """Record one of the scenes with the receivers that are present."""
+    """Simulate the quantised recordings of the scene `index`, for the receivers that are present in it."""
     present = scenes.present[index]
     received_dbm = scenes.received_dbm[index]
     antenna = at_antennas(network, scenes.truth_m[index], received_dbm, rng, samples=samples, conditions=conditions)

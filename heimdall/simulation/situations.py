@@ -1,8 +1,8 @@
-"""Simulate what receivers at varying places record in ordinary and in difficult situations.
+"""Simulate recordings by randomly placed receivers, under ordinary and difficult conditions.
 
-Unless a situation says otherwise: narrow-band FM with a voice on 145.5 MHz, 0.5 s at 48 kHz, 20 dB above the noise of
-the whole recorded band; clocks that are off by 100 ns; neighbouring receivers 50 to 150 km apart, anywhere between
-60° south and 60° north; and a transmitter among them.
+The default signal is 0.5 s of narrowband FM voice on 145.5 MHz, sampled at 48 kHz, with an SNR of 20 dB over the whole
+band. Clock errors have a sigma of 100 ns. Neighbouring receivers are 50 to 150 km apart, anywhere between 60° S and 60°
+N, and the transmitter lies among them.
 """
 
 from dataclasses import dataclass
@@ -25,9 +25,9 @@ Place = tuple[float, float]
 
 _EARTH_RADIUS_M: Final = 6_371_000.0
 _LEVEL: Final = 0.05
-"""Amplitude of the signal; with noise and interferers, recordings stay below full scale."""
+"""Amplitude of the simulated recordings, low enough to stay below full scale with noise and interference."""
 _GUARD_S: Final = 0.01
-"""Simulated before and after the recording, because delays are circular."""
+"""Extra time simulated before and after the recording, and then discarded, because FFT delays wrap around."""
 _HALF_CHANNEL_HZ: Final = 8_000.0
 _REFLECTION_M: Final = (200e3, 320e3)
 _ECHO_AMPLITUDE: Final = (0.1, 0.5)
@@ -35,34 +35,34 @@ _SECOND_TRANSMITTER_DB: Final = 6.0
 _PATH_POWERS: Final = (4 / 7, 2 / 7, 1 / 7)
 _SCATTERERS: Final = 12
 _OVERSAMPLING: Final = 32
-"""Straight lines between so many points per sample are right to 60 dB."""
+"""Oversampling factor at which linear interpolation is accurate to -60 dB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Situation:
-    """What is simulated. Ranges are drawn from uniformly.
+    """The parameters of a simulation. Values are drawn uniformly from any (low, high) range.
 
     Attributes:
-        hearing: how many of the receivers get the signal; None = all.
+        hearing: number of receivers that get the signal, or None for all.
         spacing_m: distance from each receiver to its nearest neighbour.
-        outside: distance of the transmitter from the receivers' centre, in radii of the network; None = among them.
-        oscillator_hz: greatest error of a receiver's frequency.
-        crystal_ppm: greatest error of the one crystal that both tunes a receiver and times its samples.
-        speed_m_s: of the transmitter, in any direction. Its true place is that at the first sample.
-        fading: if given, the signal comes by three paths that fade independently: the greatest delay of the later two,
-            and the greatest Doppler shift in hertz.
+        outside: the transmitter's distance from the network's centre, in network radii. None places it inside.
+        oscillator_hz: largest local-oscillator offset of a receiver.
+        crystal_ppm: largest error of a crystal that drives both a receiver's tuner and its sample clock.
+        speed_m_s: the transmitter's speed in a random direction. Ground truth is its position at the first sample.
+        fading: if given, the signal takes three independently fading paths. The values are the largest excess delay in
+            seconds and the largest Doppler shift in hertz.
         off_centre: whether the signal may be anywhere in the recorded band.
-        burst: share of the recording that each of the transmitter's bursts lasts.
-        bursts: their number. The recording is cut into as many equal parts, and each has one at any time.
-        at_end: whether each burst ends with its part.
-        echo_s: delay of one echo per receiver, which has 0.1 to 0.5 of the direct amplitude.
-        second_transmitter: whether another one is on the same channel, within ±6 dB at each receiver.
-        interferer_db: power over the signal's of an FM station that only one receiver hears, anywhere in the band.
-        sky_wave_m: if given, the signal is reflected once at 200 to 320 km, and the heights of the paths have a
-            standard deviation of up to this.
-        waveform: what the transmitters send; one of `heimdall.simulation.waveforms`.
-        accident: what befalls one recording; one of `heimdall.simulation.accidents`.
-        stated: what the capture says about the transmitter.
+        burst: duration of each burst, as a fraction of the recording.
+        bursts: number of bursts. The recording is divided into this many equal slots, with one burst in each.
+        at_end: whether each burst lies at the end of its slot, rather than at a random time.
+        echo_s: delay of one reflection per receiver, with 0.1 to 0.5 of the direct amplitude.
+        second_transmitter: whether another transmitter shares the channel, within ±6 dB at each receiver.
+        interferer_db: relative power of an FM interferer at a single receiver, anywhere in the band.
+        sky_wave_m: if given, the signal is reflected once at 200 to 320 km, and this is the largest standard deviation
+            of the reflection heights between paths.
+        waveform: the transmitted waveform, from `heimdall.simulation.waveforms`.
+        accident: a fault to apply to one recording, from `heimdall.simulation.accidents`.
+        stated: the information about the transmitter to include in the capture.
     """
 
     receivers: int = 7
@@ -93,11 +93,11 @@ class Situation:
 
 @dataclass(frozen=True, slots=True)
 class SimulatedCapture:
-    """A capture with its truth.
+    """A simulated capture with its ground truth.
 
     Attributes:
-        transmitters: one or two.
-        delays_s: of the first transmitter's direct signal at each receiver, including the errors of the clocks.
+        transmitters: the positions of the one or two transmitters.
+        delays_s: the delay of the first transmitter's direct signal at each receiver, including clock errors.
     """
 
     capture: Capture
@@ -106,7 +106,7 @@ class SimulatedCapture:
 
 
 def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture:
-    """Draw places, signal and noise."""
+    """Simulate a capture with random positions, signal and noise."""
     count, rate = situation.receivers, situation.sample_rate_hz
     origin = rng.uniform(-60, 60), rng.uniform(-180, 180)
     sites_m = _sites_m(count, situation.spacing_m, rng)
@@ -168,7 +168,7 @@ def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture
 
 
 def _sites_m(count: int, spacing_m: tuple[float, float], rng: np.random.Generator) -> Array:
-    """East and north of receivers (count, 2) from their centre; each is within the spacing of two earlier ones."""
+    """Draw (east, north) receiver positions around the origin, each within `spacing_m` of two earlier ones."""
     sites = np.zeros((1, 2))
     while len(sites) < count:
         site = sites[rng.integers(len(sites))] + rng.uniform(*spacing_m) * _direction(rng)
@@ -190,7 +190,10 @@ def _direction(rng: np.random.Generator) -> Array:
 
 
 def _travel_s(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator) -> Array:
-    """Through air at sea level, or by one hop over a sphere. The solver is judged by these, so they are not its own."""
+    """Return the travel times of a ground wave, or of a one-hop sky wave over a spherical Earth.
+
+    These formulas are deliberately independent of the solver's, because they are used to test it.
+    """
     if sky_wave_m is None:
         return ground_m / SPEED_IN_AIR_M_S
     top_m = _EARTH_RADIUS_M + rng.normal(rng.uniform(*_REFLECTION_M), rng.uniform(0, sky_wave_m), len(ground_m))
@@ -201,7 +204,7 @@ def _travel_s(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generato
 
 
 def _keyed(situation: Situation, share: Array, rng: np.random.Generator) -> Array:
-    """1 at the times of the bursts, else 0. Times are shares of the recording."""
+    """Return an envelope that is 1 during bursts and 0 otherwise. `share` is time as a fraction of the recording."""
     slack = 1 / situation.bursts - situation.burst
     late = np.full(situation.bursts, slack) if situation.at_end else rng.uniform(0, slack, situation.bursts)
     starts = (np.arange(situation.bursts) / situation.bursts + late)[:, np.newaxis]
@@ -217,7 +220,7 @@ def _station(
 def _propagated(
     sent: Samples, rate_hz: float, delays_s: Array, echo_s: tuple[float, float] | None, rng: np.random.Generator
 ) -> Samples:
-    """The signal at each receiver: delayed, with a random phase, and with an echo if there is one."""
+    """Return the signal at each receiver, with its delay, a random phase and optionally one reflection."""
     frequency_hz, shape = scipy.fft.fftfreq(len(sent), 1 / rate_hz), (len(delays_s), 1)
     channel = phasor(rng.uniform(size=shape) - frequency_hz * delays_s[:, None])
     if echo_s is not None:
@@ -229,10 +232,10 @@ def _propagated(
 def _faded(
     sent: Samples, rate_hz: float, delays_s: Array, fading: tuple[float, float], rng: np.random.Generator
 ) -> Samples:
-    """The signal at each receiver by paths with Rayleigh fading, each from scatterers all around (Clarke 1968)."""
+    """Return the signal at each receiver after three paths with Rayleigh fading (Clarke 1968)."""
     heard, coarse = np.zeros((len(delays_s), len(sent)), np.complex64), np.arange(0, len(sent) + 32, 32)
     for index, power in enumerate(_PATH_POWERS):
-        late_s = rng.uniform(0, fading[0] * bool(index), len(delays_s))
+        late_s = rng.uniform(0, fading[0] if index else 0.0, len(delays_s))
         for row, path in zip(heard, _propagated(sent, rate_hz, delays_s + late_s, None, rng), strict=True):
             shifts_hz, phases = fading[1] * np.cos(rng.uniform(0, np.pi, _SCATTERERS)), rng.uniform(size=_SCATTERERS)
             gain = phasor(np.outer(coarse / rate_hz, shifts_hz) + phases).sum(axis=-1) * np.sqrt(power / _SCATTERERS)
@@ -241,7 +244,7 @@ def _faded(
 
 
 def _stretched(heard: Samples, time_s: Array, shares: Array, frequency_hz: float) -> Samples:
-    """Each row later by its share of the time since the first sample, as is its carrier."""
+    """Apply a sample-clock offset or Doppler: delay each row and its carrier by `shares` times the elapsed time."""
     steps = np.arange(len(time_s) * _OVERSAMPLING) / _OVERSAMPLING
     fine_s, half = time_s[0] + (time_s[1] - time_s[0]) * steps, len(time_s) // 2
     rows = []

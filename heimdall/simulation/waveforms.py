@@ -1,7 +1,8 @@
-"""Waveforms of common transmitters, made from their standards' parameters, as complex baseband around 0 Hz.
+"""Generate common radio waveforms as complex baseband, using the parameters of their standards.
 
-Each takes the times of its samples, their rate and a random generator, and has a power of about 1 while it is on. Its
-content is random, and it starts at a random point of its frame. The rate must exceed the bandwidth in its docstring.
+Each generator takes the sample times, the sample rate and a random generator. Its signal has random content, starts at
+a random point in its frame, and has a power of about 1 while it is on. The sample rate must exceed the bandwidth given
+in the generator's docstring.
 """
 
 from collections.abc import Callable
@@ -21,7 +22,7 @@ Waveform = Callable[[Array, float, np.random.Generator], Signal]
 _AM_DEPTH: Final = 0.85
 _SYLLABLE_S: Final = 0.2
 _DOT_S: Final = 0.06
-"""Of Morse code at 20 words per minute."""
+"""Duration of a Morse dot at 20 words per minute."""
 _KEYING_EDGE_S: Final = 0.005
 _RTTY_BAUD: Final = 45.45
 _FT8_BAUD: Final = 6.25
@@ -39,17 +40,17 @@ _PULSE_RATE_HZ, _PULSE_S = 10e3, 4e-6
 
 
 def fm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """Narrow-band FM with a voice: 16 kHz."""
+    """Generate narrowband FM voice, 16 kHz wide."""
     return np.asarray(fm_voice(1, len(time_s), rate_hz, rng)[0])
 
 
 def am(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """A voice on a carrier, modulated to 85 % as in the air band: 6 kHz."""
+    """Generate air-band AM voice with 85 % modulation, 6 kHz wide."""
     return np.asarray(1 + _AM_DEPTH * voice(1, len(time_s), rate_hz, rng)[0], np.complex128)
 
 
 def ssb(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """The upper sideband of a voice whose syllables differ in level: 300 to 3,000 Hz."""
+    """Generate upper-sideband voice from 300 to 3,000 Hz, with syllables of varying loudness."""
     levels = _held(lambda count: rng.rayleigh(size=count), time_s, 1 / _SYLLABLE_S, rng)
     audio = voice(1, len(time_s), rate_hz, rng)[0] * uniform_filter1d(levels, round(_SYLLABLE_S / 4 * rate_hz))
     upper = scipy.fft.ifft(scipy.fft.rfft(audio), len(audio))
@@ -57,7 +58,7 @@ def ssb(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def cw(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """Morse code at 20 words per minute, with edges of 5 ms: 200 Hz."""
+    """Generate Morse code at 20 words per minute with 5 ms edges, 200 Hz wide."""
 
     def dots(count: int) -> Array:
         # Marks and gaps alternate, and each lasts one dot or three.
@@ -68,12 +69,12 @@ def cw(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def fsk(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """Binary FSK at 75 baud with a shift of 850 Hz and continuous phase: 1.1 kHz."""
+    """Generate continuous-phase binary FSK at 75 baud with an 850 Hz shift, 1.1 kHz wide."""
     return _swept(850 * _held(lambda count: rng.integers(2, size=count) - 0.5, time_s, 75, rng), rate_hz)
 
 
 def rtty(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """Amateur RTTY: 45.45 baud, a shift of 170 Hz, a start bit, five data bits and 1.5 stop bits: 250 Hz."""
+    """Generate amateur RTTY, 250 Hz wide: 45.45 baud, 170 Hz shift, and 1 start, 5 data and 1.5 stop bits."""
 
     def half_bits(count: int) -> Array:
         bits = np.column_stack([np.zeros(count), rng.integers(2, size=(count, 5)), np.ones(count)])
@@ -83,7 +84,7 @@ def rtty(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def ft8(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """One FT8 frame of 12.64 s: 79 symbols of 8-GFSK at 6.25 baud with three Costas arrays: 50 Hz."""
+    """Generate one 12.64 s FT8 frame, 50 Hz wide: 79 symbols of 8-GFSK at 6.25 baud with three Costas arrays."""
     tones = rng.integers(8, size=_FT8_SYMBOLS)
     tones[np.add.outer(_FT8_SYNC_AT, range(len(_FT8_COSTAS)))] = _FT8_COSTAS
     start_s = rng.uniform() * (time_s[-1] - _FT8_SYMBOLS / _FT8_BAUD)
@@ -94,7 +95,10 @@ def ft8(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def ofdm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """LTE's narrowest channel: 72 QPSK carriers 15 kHz apart, with a cyclic prefix: 1.1 MHz, at 1.92 MS/s."""
+    """Generate LTE's narrowest OFDM channel, which is 1.1 MHz wide and sampled at 1.92 MS/s.
+
+    It has 72 QPSK subcarriers, 15 kHz apart, and a cyclic prefix.
+    """
     size = round(rate_hz / _LTE_SPACING_HZ)
     prefix = round(size * _LTE_PREFIX)
     grid = np.zeros((len(time_s) // size + 2, size), np.complex64)
@@ -105,7 +109,7 @@ def ofdm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def hopping(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """GFSK at 4,800 baud that hops 200 times a second among 15 channels 12.5 kHz apart: 187.5 kHz."""
+    """Generate 4,800-baud GFSK that hops 200 times a second among 15 channels of 12.5 kHz (187.5 kHz in total)."""
     hops = _held(lambda count: rng.integers(_HOP_CHANNELS, size=count), time_s, 1 / _HOP_S, rng)
     bits = _held(lambda count: rng.choice([-1.0, 1.0], count), time_s, 4800, rng)
     # A synthesiser starts each hop at any phase.
@@ -116,7 +120,7 @@ def hopping(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def lora(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """The start of a LoRa packet at spreading factor 10, whose symbols last 8.2 ms: 125 kHz.
+    """Generate the start of a LoRa packet, 125 kHz wide, at spreading factor 10 (8.2 ms per symbol).
 
     Eight up-chirps of preamble and two of sync word are followed by 2.25 down-chirps, then by data.
     """
@@ -129,33 +133,33 @@ def lora(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def fmcw(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """A short-wave radar that sweeps upwards ten times a second: 8 kHz."""
+    """Generate an HF radar signal that sweeps upwards over 8 kHz, ten times a second."""
     return _swept(_SWEEP_HZ * ((time_s / _SWEEP_S + rng.uniform()) % 1 - 0.5), rate_hz)
 
 
 def radar(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """Coherent pulses of 4 µs, 10,000 times a second, with edges of one sample: 500 kHz between the first nulls."""
+    """Generate coherent 4 µs radar pulses at 10 kHz, with one-sample edges. The main lobe is 500 kHz wide."""
     from_middle_s = np.abs((time_s * _PULSE_RATE_HZ + rng.uniform()) % 1 - 0.5) / _PULSE_RATE_HZ
     return np.asarray(np.clip((_PULSE_S / 2 - from_middle_s) * rate_hz + 0.5, 0, 1), np.complex128)
 
 
 def phasor(turns: Array) -> npt.NDArray[np.complex64]:
-    """exp(2πi·turns), in single precision after whole turns are removed, which is several times faster."""
+    """Return exp(2πi·turns). Whole turns are removed first, so that faster single precision is accurate enough."""
     angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
     return np.asarray(np.cos(angle) + np.complex64(1j) * np.sin(angle))
 
 
 def _held(draw: Callable[[int], npt.ArrayLike], time_s: Array, baud: float, rng: np.random.Generator) -> Array:
-    """The symbol at each time. `draw` gives at least as many symbols as it is asked for."""
+    """Return the value of a random symbol stream at each sample time. `draw(n)` must give at least n symbols."""
     symbol = ((time_s - time_s[0]) * baud + rng.uniform()).astype(int)
     return np.asarray(np.take(draw(int(symbol[-1]) + 1), symbol), np.float64)
 
 
 def _gaussian(values: Array, bandwidth_hz: float, rate_hz: float) -> Array:
-    """The Gaussian low-pass of GFSK, which is 3 dB down at the bandwidth."""
+    """Apply GFSK's Gaussian low-pass filter, with its -3 dB point at `bandwidth_hz`."""
     return np.asarray(gaussian_filter1d(values, np.sqrt(np.log(2)) / (2 * np.pi * bandwidth_hz) * rate_hz))
 
 
 def _swept(frequency_hz: Array, rate_hz: float) -> Signal:
-    """Constant amplitude and continuous phase, with this frequency at each sample."""
+    """Return a unit-amplitude, continuous-phase signal with the given instantaneous frequency."""
     return phasor(np.cumsum(frequency_hz) / rate_hz)

@@ -1,9 +1,9 @@
-"""The length of a signal's path on the WGS84 ellipsoid: along the ground, in a straight line, or by one hop.
+"""ONNX graph formulas for path lengths on the WGS84 ellipsoid: ground wave, line of sight and one-hop sky wave.
 
-This is `heimdall.geo.paths` as a graph; the formula and its table of propagations are there. A place is the unit
-normal of the ellipsoid there (Gade's n-vector), so poles and the antimeridian need no special case.
+These implement the formula that `heimdall.geo.paths` describes. A position is represented by the ellipsoid's unit
+normal (Gade's n-vector), so the poles and the antimeridian need no special handling.
 
-Lengths are kilometres. Tensors have four axes: item, candidate position, component, receiver.
+Lengths are in kilometres. Tensors have four axes: batch item, candidate position, component and receiver.
 """
 
 from dataclasses import dataclass
@@ -23,19 +23,19 @@ from heimdall.solver.graph import Symbol, concat
 
 A_KM: Final = SEMI_MAJOR_AXIS_M / 1e3
 MEAN_RADIUS_KM: Final = 6371.0
-"""Only turns steps into angles, so it need not be exact."""
+"""The Earth's mean radius. It only converts the solver's steps to angles, so it need not be exact."""
 RADIAN: Final = np.pi / 180
 _POLE_MARGIN_DEG: Final = 1e-4
-"""More than a float32 latitude is rounded by, so that no output lies beyond a pole."""
+"""Minimum distance of an output latitude from a pole, so that float32 rounding cannot take it past ±90°."""
 _MIN_UNEXPLAINED: Final = 1e-10
-"""Least share of the northward variance that east does not explain: rounding must not make a covariance singular."""
+"""Lower limit of 1 - correlation² between east and north, so that rounding cannot make a covariance singular."""
 _MIN_CHORD_KM: Final = 1e-6
-"""A place exactly at a receiver would have no direction to it."""
+"""Minimum distance from a position to a receiver. At zero distance, the direction would be undefined."""
 _TINY: Final = 1e-18
 
 
 def column(*values: float) -> np.ndarray:
-    """A constant column vector."""
+    """Return the values as a float64 column vector."""
     return np.array(values, np.float64)[:, np.newaxis]
 
 
@@ -45,36 +45,39 @@ def unit(vector: Symbol) -> Symbol:
 
 
 def normal_at(latitude: Symbol, longitude: Symbol) -> Symbol:
-    """The normal at a latitude and longitude in radians."""
+    """Return the ellipsoid's unit normal at a latitude and longitude given in radians."""
     return (latitude + column(np.pi / 2, np.pi / 2, 0)).op("Sin") * (
         longitude * column(1, 1, 0) + column(np.pi / 2, 0, np.pi / 2)
     ).op("Sin")
 
 
 def surface(normal: Symbol) -> Symbol:
-    """Earth-centred coordinates of the point on the ellipsoid that has this normal."""
+    """Return the Earth-centred coordinates of the point on the ellipsoid that has the given normal."""
     scale = (1.0 - normal.take([2]).squared() * ECCENTRICITY_SQUARED).sqrt()
     return normal * column(A_KM, A_KM, A_KM * (1 - ECCENTRICITY_SQUARED)) / scale
 
 
 def horizontal(normal: Symbol) -> Symbol:
-    """Unit vectors towards east and north, as the rows of a matrix."""
+    """Return the local east and north unit vectors, as the rows of a matrix."""
     east = unit(normal.take([1, 0, 2]) * column(-1, 1, 0))
     north = unit(column(0, 0, 1) - normal * normal.take([2]))
     return concat(east, north).reshape(0, 0, 2, 3)
 
 
 def moved(normal: Symbol, axes: Symbol, step_km: Symbol) -> Symbol:
-    """Move a place by kilometres along its `horizontal` axes."""
+    """Move a position, given as a unit normal, by `step_km` along the east and north `axes`."""
     return unit(normal + axes.transposed() @ step_km / MEAN_RADIUS_KM)
 
 
 def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) -> tuple[Symbol, Symbol]:
-    """Longitude and latitude from an origin on the meridian 0, and the covariance's factor l11, l21, l22; degrees.
+    """Convert a position and its covariance to the model's output format, in degrees.
+
+    Return the longitude and latitude relative to an origin on the prime meridian, and the covariance's Cholesky factor
+    (l11, l21, l22).
 
     Args:
-        covariance_km2: east and north: ee, en, nn.
-        origin_latitude: radians.
+        covariance_km2: the east-north covariance, as (ee, en, nn).
+        origin_latitude: the origin's latitude, in radians.
     """
     x, y, z = normal.split(1, 1, 1)
     cosine = (x.squared() + y.squared()).at_least(_TINY).sqrt()
@@ -97,13 +100,16 @@ def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) 
 
 
 def _angle(sine: Symbol, cosine: Symbol) -> Symbol:
-    """The angle in radians: in single precision, whose last bit depends on the batch, then corrected."""
+    """Return the angle in radians that has the given sine and cosine.
+
+    The arctangent is computed in single precision, where its last bit depends on the batch, and is then refined.
+    """
     rough = (sine / (cosine + 1.0).at_least(_TINY)).single("Atan") * 2.0
     return rough + sine * (rough + np.pi / 2).op("Sin") - cosine * rough.op("Sin")
 
 
 def refractive_index(height: Symbol, other_height: Symbol) -> Symbol:
-    """Refractive index of air for a path between two heights."""
+    """Return the effective refractive index of air for a path between two heights."""
     typical = height.at_most(other_height) + (height - other_height).op("Abs") * CLIMB_SHARE
     return (typical.at_least(LOWEST_AIR_M / 1e3) / (-SCALE_HEIGHT_M / 1e3)).op("Exp") * SEA_LEVEL_REFRACTIVITY + 1.0
 
@@ -113,9 +119,9 @@ class Paths:
     """The paths from a transmitter to the receivers.
 
     Attributes:
-        sites: their points on the ellipsoid.
-        altitude: of the receivers; 0 for a sky wave.
-        rises: how often the height counts in the rise.
+        sites: the receivers' points on the ellipsoid.
+        altitude: the receivers' altitudes, or 0 for a sky wave.
+        rises: how many times a path traverses the height: twice for a sky wave, otherwise once.
         sky: 1 for a sky wave, else 0.
         ground: 1 for a ground wave, else 0.
         index: the refractive index of each path.
@@ -131,26 +137,28 @@ class Paths:
 
     @classmethod
     def to(cls, normals: Symbol, altitude: Symbol, height: Symbol, straight: Symbol, sky: Symbol) -> "Paths":
-        """Paths to receivers; `straight` and `sky` are 1 or 0, and both 0 for a ground wave.
+        """Create the paths to the receivers.
 
-        The air is taken for the expected `height`, not anew at each step: an aircraft that flies 1 km higher would
-        change the index by less than 1 cm per kilometre of path.
+        `straight` (line of sight) and `sky` are flags with the value 1 or 0. Both are 0 for a ground wave.
+
+        The refractive index is computed once, for the expected `height`. A height error of 1 km changes the result by
+        less than 1 cm per kilometre of path.
         """
         altitude = altitude * (1.0 - sky)
         ground, index = 1.0 - straight - sky, refractive_index(height, altitude)
         return cls(normals, surface(normals), altitude, sky + 1.0, sky, ground, index)
 
     def rise(self, height: Symbol) -> Symbol:
-        """The vertical part of each path."""
+        """Return the vertical component of each path."""
         return height * self.rises - self.altitude
 
     def lengths(self, normal: Symbol, point: Symbol, axes: Symbol, height: Symbol) -> tuple[Symbol, Symbol]:
-        """Length of each path from a place times its refractive index, and the slopes towards east, north and up.
+        """Return the optical path length from a position to each receiver, and its east, north and up derivatives.
 
         Args:
-            point: its `surface`.
-            axes: its `horizontal` axes.
-            height: of the transmitter, or of a sky wave's reflection.
+            point: the position's Earth-centred coordinates, from `surface`.
+            axes: its east and north unit vectors, from `horizontal`.
+            height: the transmitter's height, or a sky wave's reflection height.
         """
         away = point - self.sites
         chord2 = away.norm2().at_least(_MIN_CHORD_KM**2)

@@ -32,26 +32,33 @@ from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.transmitter import Transmitter
 
 RECEIVERS: Final = 32
-"""Rows of the built-in model's input. Unused ones cost almost nothing."""
+"""Maximum number of receivers in the built-in model. Unused input rows cost almost nothing."""
 MAX_DOP: Final = 4.0
-"""Above this dilution of precision, a fix is flagged. Chosen so that fixes among the receivers (1 to 2) are not."""
+"""Dilution of precision above which a fix is flagged. Positions among the receivers typically have 1 to 2."""
 GOLDEN_OUTPUTS: Final = ("position", "cholesky", "height")
 # The scene of the golden vectors is arbitrary: any place with a good geometry would do.
 _ORIGIN: Final = (46.5, 8.8)
 _PLACES: Final = ((0.0, 0.0), (1.0, 0.3), (0.3, 1.1), (-0.7, 0.5), (0.2, -0.8))
-"""East and north of the golden vectors' receivers, in units of their reach."""
+"""East and north positions of the golden vectors' receivers, in units of the network's radius."""
 _TRANSMITTER: Final = (0.2, 0.4)
 _REACH_M: Final = 60e3
 _MIN_SAMPLES: Final = 64
-"""Two frames of the search's shortest spectrogram."""
+"""Minimum length of a recording: two frames of the signal search's shortest spectrogram."""
 _LOWEST_RATE_HZ, _RATE_PER_EDGE, _RATE_PER_OFFSET = 12_000.0, 2.5, 80
-"""The golden recording has a KiwiSDR's rate, or a quarter more than its bands and the search for offsets need."""
+"""Lower limits for the sample rate of the golden test recording.
+
+The first is a KiwiSDR's rate. The others multiply the outermost band edge and the maximum frequency offset, and include
+a margin above what those require.
+"""
 _GOLDEN_BINS, _GOLDEN_SAMPLES = 400, 1024
-"""Its least size: several times what detection needs, and small enough to travel inside the model's file."""
+"""Minimum time-bandwidth product and sample count of the golden test recording.
+
+They are several times what detection needs, yet small enough to embed in the model file.
+"""
 _GOLDEN_PEAK: Final = 90
-"""Of its 8-bit samples, which leaves room for the noise."""
+"""Peak amplitude of the golden test recording's 8-bit samples, which leaves headroom for noise."""
 _GUARD: Final = 64
-"""Samples that are cut from each end of the golden recording, because its delays are circular."""
+"""Number of samples trimmed from each end of the golden test recording, because FFT delays wrap around."""
 
 
 def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
@@ -65,18 +72,19 @@ def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
     receivers: int = RECEIVERS,
     transmitter: Transmitter | None = None,
 ) -> Path:
-    """Write the solver to one file. Without options, that is the built-in model, which finds them for each job.
+    """Write the TDOA solver as an ONNX model file.
+
+    Without options, this gives the built-in model, which determines bands, lags and offsets for each job.
 
     Args:
-        path: of the ONNX file; its folder is created.
-        bands: [low, high] of the signal in hertz from the centre frequency, ascending.
+        path: the ONNX file to write. Its folder is created if necessary.
+        bands: the signal's [low, high] bands in hertz from the centre frequency, in ascending order.
         max_lag_s: largest difference between two times of arrival.
-        max_offset_hz: largest difference between two receivers' frequencies. With `bands` and `max_lag_s`, the default
-            is 0.
-        weighting: `phat` gives all frequencies of the bands the same weight; needs `bands` and `max_lag_s`.
-        time_sigma_ns: of a receiver's clock, if the job states none.
-        receivers: largest number of receivers.
-        transmitter: propagation and height for jobs that state neither.
+        max_offset_hz: largest frequency offset between two receivers. With `bands` and `max_lag_s`, the default is 0.
+        weighting: `phat` gives all frequencies in the bands the same weight. It requires `bands` and `max_lag_s`.
+        time_sigma_ns: the receivers' clock sigma, for jobs that do not specify it.
+        receivers: maximum number of receivers.
+        transmitter: the propagation mode and height, for jobs that specify neither.
 
     Raises:
         ValueError: the options contradict each other; nothing is written.
@@ -107,7 +115,7 @@ def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
 
 
 def solver_contract(origin: str | dict[str, float]) -> dict[str, Any]:
-    """The parts of a contract that follow from the solver's graph, given the origin of positions."""
+    """Return the sections of a model contract that describe the solver's inputs, outputs and checks."""
     columns = [{"name": name, "scale": scale} for name, scale in COLUMNS.items()]
     axes = ["batch", "receiver", "column"]
     return {
@@ -124,11 +132,11 @@ def solver_contract(origin: str | dict[str, float]) -> dict[str, Any]:
 
 
 def write_model(path: Path, graph: onnx.ModelProto, document: dict[str, Any], jobs: Sequence[dict[str, Any]]) -> Path:
-    """Write a solver with its contract.
+    """Write a solver graph to an ONNX file, embedding its contract and golden vectors.
 
     Args:
-        path: of the ONNX file; its folder is created.
-        graph: of `heimdall.solver.solver.build`.
+        path: the ONNX file to write. Its folder is created if necessary.
+        graph: the graph from `heimdall.solver.solver.build`.
         document: the contract without golden vectors.
         jobs: golden vectors without their expected outputs, which are computed here.
     """
@@ -151,7 +159,7 @@ def write_model(path: Path, graph: onnx.ModelProto, document: dict[str, Any], jo
 
 
 def _network(count: int, reach_m: float) -> tuple[list[dict[str, Any]], NDArray[np.float64]]:
-    """Receivers for a golden vector, and the nanoseconds that a ground wave takes to them."""
+    """Return the receivers for a golden vector, and the ground-wave travel time to each in nanoseconds."""
     latitudes, longitudes = np.round(enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_PLACES[:count]).T)), 6)
     transmitter = enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_TRANSMITTER)))
     receivers = [
@@ -162,7 +170,7 @@ def _network(count: int, reach_m: float) -> tuple[list[dict[str, Any]], NDArray[
 
 
 def _golden_arrivals(count: int) -> list[dict[str, Any]]:
-    """A job of time stamps for each propagation. The stamps fit only roughly, so that the priors count."""
+    """Return a golden job of arrival times per propagation mode. The times fit only roughly, to exercise the priors."""
     jobs = []
     for transmitter, reach_m, height_km in (
         ({"propagation": "ground"}, _REACH_M, 0.0),
@@ -172,14 +180,15 @@ def _golden_arrivals(count: int) -> list[dict[str, Any]]:
         receivers, ground_ns = _network(count, reach_m)
         stamps = np.hypot(ground_ns, height_km * NS_PER_KM).round().tolist()
         stamped = [
-            one | {"arrival_ns": 1_700_000_000 * 10**9 + int(at)} for one, at in zip(receivers, stamps, strict=True)
+            receiver | {"arrival_ns": 1_700_000_000 * 10**9 + int(at)}
+            for receiver, at in zip(receivers, stamps, strict=True)
         ]
         jobs.append({"arrivals": {"receivers": stamped, "transmitter": transmitter}, "atol": 1e-5})
     return jobs
 
 
 def _golden_recording(timing: Timing, count: int) -> dict[str, Any]:
-    """Noise within the contract's bands, received at places that its range of lags allows."""
+    """Return a golden IQ job: noise in the contract's bands, with delays within the contract's maximum lag."""
     bands = [(-4000.0, 4000.0)] if timing.bands == "auto" else timing.bands
     reach_m = _REACH_M if timing.max_lag_s == "auto" else min(_REACH_M, timing.max_lag_s * 1e12 / NS_PER_KM / 2)
     receivers, delay_ns = _network(min(count, 4), reach_m)
@@ -187,7 +196,7 @@ def _golden_recording(timing: Timing, count: int) -> dict[str, Any]:
     rate = max(_LOWEST_RATE_HZ, _RATE_PER_EDGE * float(np.abs(bands).max()), _RATE_PER_OFFSET * offset_hz)
     if refused := timing.refuse_rate(rate):
         raise ValueError(refused)
-    minimum = required_samples(timing, rate, [Receiver(**one) for one in receivers])
+    minimum = required_samples(timing, rate, [Receiver(**fields) for fields in receivers])
     samples = max(2 * minimum, math.ceil(_GOLDEN_BINS * rate / sum(high - low for low, high in bands)), _GOLDEN_SAMPLES)
     described = {
         "core:datatype": "ci8",

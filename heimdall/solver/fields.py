@@ -1,7 +1,7 @@
-"""The solver's input, and what its loops carry, as named fields of column vectors.
+"""Named fields for the solver's input tensor and loop state.
 
-A loop selects, gathers and scatters all that it knows about a candidate at once, which is cheap only if that is one
-tensor. A `Record` names the rows of such a tensor, so that no code depends on their order.
+An ONNX loop can select, gather and scatter a candidate's state cheaply only if it is packed into one tensor. A `Record`
+names the rows of such a tensor, so that no code depends on their order.
 """
 
 from typing import ClassVar, Final, Self
@@ -13,12 +13,12 @@ from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.solver.graph import Symbol, concat
 
 NS_PER_KM: Final = 1e12 / SPEED_OF_LIGHT_M_S
-"""Times are given to the graph as the distance that light covers in vacuum."""
+"""Nanoseconds that light takes for 1 km in vacuum. The graph expresses all times as kilometres."""
 _M_PER_KM: Final = 1e3
 
 
 class Field:
-    """Some rows of a `Record`, which follow those of the field before."""
+    """A descriptor that names `size` consecutive rows of a `Record`, in declaration order."""
 
     def __init__(self, size: int = 1) -> None:
         self.size = size
@@ -42,18 +42,18 @@ class Record:
 
     @classmethod
     def of(cls, **values: Symbol) -> Self:
-        """Pack a value for each field."""
+        """Create a record by concatenating one value per field."""
         return cls(concat(*(values[field.name] for field in cls.fields)))
 
     @classmethod
     def marks(cls, name: str) -> NDArray[np.float64]:
-        """A column that is 1 in the rows of a field, and 0 elsewhere."""
-        (field,) = (one for one in cls.fields if one.name == name)
+        """Return a column mask that is 1 in the rows of the named field, and 0 elsewhere."""
+        (field,) = (declared for declared in cls.fields if declared.name == name)
         return np.isin(np.arange(cls.size), field.rows).astype(np.float64)[:, np.newaxis]
 
 
 class _Column(Field):
-    """A column of the contract's `receiver_features`, and the scale that gives kilometres or degrees."""
+    """An input field that comes from a column of `receiver_features`, scaled to kilometres or degrees."""
 
     def __init__(self, column: str, scale: float = 1.0) -> None:
         super().__init__()
@@ -61,7 +61,7 @@ class _Column(Field):
 
 
 class Inputs(Record):
-    """What is known about each receiver. The last axis counts the receivers; unused ones are all zeros."""
+    """The solver's per-receiver inputs. The last axis indexes the receivers, and unused slots are all zeros."""
 
     arrival = _Column("arrival_ns", NS_PER_KM)
     sigma = _Column("arrival_sigma_ns", NS_PER_KM)
@@ -86,20 +86,20 @@ COLUMNS: Final = {field.column: field.scale for field in Inputs.fields if isinst
 
 
 class Candidate(Record):
-    """The best place that the search from one start has reached."""
+    """The best position found so far from one starting point, with its cost and covariance."""
 
     normal = Field(3)
     height = Field()
     cost = Field()
-    """`chi_square`, plus the priors of the position."""
+    """The total cost: `chi_square` plus the terms of the position priors."""
     chi_square = Field()
     covariance = Field(3)
-    """East and north: ee, en, nn."""
+    """The east-north covariance, as (ee, en, nn)."""
     height_variance = Field()
 
 
 class Step(Record):
-    """The change of a `Candidate` that is tried next."""
+    """The next update to try for a `Candidate`."""
 
     normal = Field(3)
     height = Field()
@@ -108,13 +108,13 @@ class Step(Record):
 
 
 class Summary(Record):
-    """The outputs whose size does not depend on the number of receivers, under their names."""
+    """The solver's fixed-size outputs. Each field becomes the model output of the same name."""
 
     position = Field(2)
     cholesky = Field(3)
     second_position = Field(5)
-    """Its position and cholesky; zeros if there is none."""
+    """The alternative solution's position and Cholesky factor, or zeros if there is no alternative."""
     height = Field(2)
-    """The estimate and its sigma, metres."""
+    """The estimated height and its sigma, in metres."""
     chi_square = Field()
     consistency = Field()

@@ -24,7 +24,7 @@ class Graph:
         self._known: dict[tuple[Any, ...], str] = {}
 
     def constant(self, value: Any, dtype: Any = np.float32) -> str:
-        """Add a constant; equal ones are shared."""
+        """Add a constant, reusing an existing one if it is equal."""
         array = np.asarray(value, dtype)
         key = (array.dtype.str, array.shape, array.tobytes())
         if key not in self._known:
@@ -33,7 +33,7 @@ class Graph:
         return self._known[key]
 
     def name(self) -> str:
-        """An unused name for a tensor."""
+        """Return a new, unique tensor name."""
         return f"t{next(self._numbers)}"
 
     def __call__(self, kind: str, *inputs: str, into: str | None = None, **attributes: Any) -> str:
@@ -43,7 +43,7 @@ class Graph:
         return name
 
     def scaled(self, tensor: str, factor: float, offset: float = 0.0) -> str:
-        """Multiply by one number and add another."""
+        """Compute `tensor * factor + offset`."""
         return self("Add", self("Mul", tensor, self.constant(factor)), self.constant(offset))
 
     def column(self, tensor: str, index: int) -> str:
@@ -53,14 +53,14 @@ class Graph:
     def stacked(self, *columns: str, into: str | None = None) -> str:
         """Stack tensors on a new last axis."""
         last = self.constant([-1], np.int64)
-        return self("Concat", *(self("Unsqueeze", one, last) for one in columns), into=into, axis=-1)
+        return self("Concat", *(self("Unsqueeze", column, last) for column in columns), into=into, axis=-1)
 
     def total(self, tensor: str, axis: int = -1) -> str:
         """Sum over an axis, and keep the axis."""
         return self("ReduceSum", tensor, self.constant([axis], np.int64), keepdims=1)
 
     def at_least(self, tensor: str, minimum: float) -> str:
-        """Clamp from below. Adding a tiny number instead could be removed by an optimiser."""
+        """Clamp a tensor from below. Unlike adding a tiny number, this cannot be removed by a graph optimiser."""
         return self("Max", tensor, self.constant(minimum))
 
     def model(
@@ -85,15 +85,15 @@ class Symbol:
     __array_ufunc__ = None  # Makes numpy leave `array * symbol` to this class.
 
     def op(self, kind: str, *others: "Operand", **attributes: Any) -> "Symbol":
-        """Add a node whose first input this is."""
-        return Symbol(self.graph, self.graph(kind, self.name, *(self.of(one).name for one in others), **attributes))
+        """Add an ONNX node of type `kind`, with this tensor as its first input."""
+        return Symbol(self.graph, self.graph(kind, self.name, *(self.of(other).name for other in others), **attributes))
 
     def of(self, value: "Operand", dtype: Any = np.float64) -> "Symbol":
-        """A value as a symbol of the same graph."""
+        """Convert a number or array to a constant in this graph. A symbol is returned unchanged."""
         return value if isinstance(value, Symbol) else Symbol(self.graph, self.graph.constant(value, dtype))
 
     def integers(self, values: Any) -> "Symbol":
-        """An int64 constant of the same graph."""
+        """Return an int64 constant in this graph."""
         return self.of(values, np.int64)
 
     def __add__(self, other: "Operand") -> "Symbol":
@@ -130,11 +130,11 @@ class Symbol:
         return self.op("Not")
 
     def squared(self) -> "Symbol":
-        """The square."""
+        """Return the element-wise square."""
         return self * self
 
     def sqrt(self) -> "Symbol":
-        """The square root."""
+        """Return the element-wise square root."""
         return self.op("Sqrt")
 
     def at_least(self, minimum: "Operand") -> "Symbol":
@@ -146,7 +146,7 @@ class Symbol:
         return self.op("Min", maximum)
 
     def where(self, true: "Operand", false: "Operand") -> "Symbol":
-        """Choose by this condition."""
+        """Select `true` where this boolean tensor is true, and `false` elsewhere."""
         return self.op("Where", true, false)
 
     def double(self) -> "Symbol":
@@ -158,7 +158,7 @@ class Symbol:
         return self.op("Cast", to=TensorProto.FLOAT).op(kind).double()
 
     def any(self) -> "Symbol":
-        """Whether any element of a condition is true, as a scalar."""
+        """Return a scalar that says whether any element of this boolean tensor is true."""
         return self.double().op("ReduceSum", keepdims=0) > 0.0
 
     def sum(self, axis: int = -1) -> "Symbol":
@@ -166,11 +166,11 @@ class Symbol:
         return self.op("ReduceSum", self.integers([axis]))
 
     def dot(self, other: "Operand") -> "Symbol":
-        """Scalar product of column vectors. Summing over both axes is ten times faster than `sum(-2)`."""
+        """Return the dot product of column vectors. Summing over both axes is ten times faster than `sum(-2)`."""
         return (self * other).op("ReduceSum", self.integers([-2, -1]))
 
     def norm2(self) -> "Symbol":
-        """Squared length of each column of a matrix with three rows."""
+        """Return the squared length of each column of a matrix with three rows."""
         return self.of(np.ones((1, 3))) @ self.squared()
 
     def transposed(self) -> "Symbol":
@@ -184,11 +184,11 @@ class Symbol:
         return self.op("Transpose", perm=list(axes)).reshape(*[0] * len(axes))
 
     def reshape(self, *shape: int) -> "Symbol":
-        """Reshape; 0 keeps the size of that axis."""
+        """Reshape the tensor. A size of 0 keeps that axis unchanged."""
         return self.op("Reshape", self.integers(shape))
 
     def take(self, indices: Sequence[int], axis: int = -2) -> "Symbol":
-        """Select along an axis."""
+        """Select the given indices along an axis."""
         return self.op("Gather", self.integers(indices), axis=axis)
 
     def split(self, *sizes: int, axis: int = -2) -> list["Symbol"]:
@@ -198,7 +198,7 @@ class Symbol:
         return [Symbol(self.graph, name) for name in names]
 
     def largest(self, count: "Symbol") -> "Symbol":
-        """Indices of the largest elements of the last axis."""
+        """Return the indices of the `count` largest elements along the last axis."""
         names = [self.graph.name(), self.graph.name()]
         self.graph.nodes.append(helper.make_node("TopK", [self.name, count.name], names))
         return Symbol(self.graph, names[1])
@@ -222,29 +222,29 @@ def loop(
     limit: int,
     start: Symbol | None = None,
 ) -> list[Symbol]:
-    """Repeat a function at most `limit` times, and return its last state.
+    """Add an ONNX loop that runs `body` at most `limit` times, and return its final state.
 
     Args:
-        body: from the number of the round and the state, to whether to go on and the next state.
-        state: tensors of float64.
-        limit: largest number of rounds.
-        start: whether to run the first round; None = yes.
+        body: takes the iteration number and the state, and returns whether to continue and the next state.
+        state: the initial state, as float64 tensors.
+        limit: maximum number of iterations.
+        start: a condition for running the first iteration. By default, it always runs.
     """
     graph = state[0].graph
     outer, graph.nodes = graph.nodes, []
     given = [Symbol(graph, graph.name()) for _ in range(len(state) + 2)]
     going, following = body(given[0].double(), *given[2:])
-    returned = [one.op("Identity") for one in (going, *following)]
+    returned = [symbol.op("Identity") for symbol in (going, *following)]
     types = [TensorProto.INT64, TensorProto.BOOL, *[TensorProto.DOUBLE] * len(state)]
     inputs, outputs = (
         [
-            helper.make_tensor_value_info(one.name, kind, None if kind == TensorProto.DOUBLE else [])
-            for one, kind in zip(symbols, kinds, strict=True)
+            helper.make_tensor_value_info(symbol.name, kind, None if kind == TensorProto.DOUBLE else [])
+            for symbol, kind in zip(symbols, kinds, strict=True)
         ]
         for symbols, kinds in ((given, types), (returned, types[1:]))
     )
     inner, graph.nodes = helper.make_graph(graph.nodes, graph.name(), inputs, outputs), outer
     arguments = [graph.constant(limit, np.int64), graph.constant(True, np.bool_) if start is None else start.name]
     names = [graph.name() for _ in state]
-    graph.nodes.append(helper.make_node("Loop", [*arguments, *(one.name for one in state)], names, body=inner))
+    graph.nodes.append(helper.make_node("Loop", [*arguments, *(symbol.name for symbol in state)], names, body=inner))
     return [Symbol(graph, name) for name in names]

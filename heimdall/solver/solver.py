@@ -1,4 +1,4 @@
-"""The solver: a position and a height from times of arrival at known places, as an ONNX graph.
+"""Build the TDOA solver: an ONNX graph that computes a position and height from times of arrival.
 
 docs/methods.md, "Solver", has the equations. In short:
 
@@ -7,10 +7,12 @@ docs/methods.md, "Solver", has the equations. In short:
     covariance  = (JᵀWJ + priors)⁻¹, times χ²/(n - 3) if the fix is inconsistent
     consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual² + (h - h₀)²/var(h₀))
 
-If a fix of five or more receivers is inconsistent, it is solved without each suspect in turn, and replaced if that
-makes it consistent. All lengths are kilometres, and so are times: 3,335.64 ns, in which light covers 1 km of vacuum.
-Inputs and outputs are float32; the graph computes in float64. An item that has converged stops, so its result does not
-depend on its batch.
+If a fix from five or more receivers is inconsistent, each likely outlier is excluded in turn, and the new fix is used
+if it is consistent.
+
+Lengths and times are both in kilometres (1 km is 3,335.64 ns at the speed of light). Inputs and outputs are float32,
+but the graph computes in float64. Each batch item stops once it has converged, so its result does not depend on the
+rest of the batch.
 """
 
 from dataclasses import dataclass
@@ -40,77 +42,83 @@ INPUT: Final = "receivers"
 
 # The model of errors and priors.
 UNKNOWNS: Final = 3
-"""East, north and the time of transmission. The height is a fourth, but its prior counts as a measurement."""
+"""Number of unknowns: east, north and transmission time. Height is not counted, as its prior adds an equation."""
 MAX_PRIOR_KM: Final = MAX_PRIOR_M / 1e3
 SKY_SIGMA_KM: Final = SKY_SIGMA_M / 1e3
 _MIN_SIGMA_KM: Final = 1e-5
-"""1 cm: keeps the weights finite if a job states perfect clocks or an exact height."""
+"""Lower limit of any sigma (1 cm). It keeps weights finite if a job specifies perfect clocks or an exact height."""
 _RESOLUTION: Final = 2e-6
-"""Least sigma of a path, as a share of the network's radius: some tens of steps of the float32 inputs (6e-8 each)."""
+"""Minimum range sigma, as a fraction of the network's radius. It is about 30 times float32's resolution (6e-8)."""
 _MIN_RADIUS_KM: Final = 1e-3
-"""Stands in for the radius of receivers that share one place."""
+"""Minimum network radius, which applies if all receivers are at the same position."""
 
 # The tests.
 INCONSISTENT: Final = 0.01
-"""A fix with a lower consistency is flagged, so this is the share of false alarms if the sigmas are right."""
+"""The p-value below which a fix is flagged as inconsistent. With correct sigmas, this is the false-alarm rate."""
 NOT_TESTED: Final = -1.0
-"""Consistency with three receivers or fewer, which can disagree only if no position fits them at all."""
+"""The consistency value reported for three or fewer receivers, unless no position fits them at all."""
 _UNLIKELY: Final = -2 * float(np.log(0.05))
-"""Sum of squares at which a position is a twentieth as likely as the fix; also the limit of the 95 % ellipse."""
+"""The χ² at which a position is 1/20 as likely as the fix. This is also the boundary of the 95 % ellipse."""
 FAULT_SIGMAS: Final = 4.5
-"""A receiver is left out only if χ² falls by the square of this. Less is more often due to optimistic sigmas."""
+"""Outlier threshold: a receiver is excluded only if that lowers χ² by the square of this value.
+
+A smaller improvement is more often due to underestimated sigmas.
+"""
 _FEWEST_TO_LEAVE_OUT: Final = UNKNOWNS + 2
-"""The receivers that remain must still be able to disagree."""
+"""Minimum number of receivers for excluding an outlier, so that the rest can still be checked for consistency."""
 _MORE_PER_LEFT_OUT: Final = 3
-"""One receiver of five may be left out, two of eight, three of eleven: chosen so that a large majority remains."""
+"""Additional receivers needed per further outlier: one of five may be excluded, two of eight, three of eleven."""
 MAX_LEFT_OUT: Final = 3
-"""Bounds the time that a hopeless fix takes."""
+"""Maximum number of receivers to exclude as outliers, which bounds the time spent on an inconsistent fix."""
 _SUSPECTS: Final = 6
-"""The receivers with the largest residuals, which are tried in each round. Also a bound on time."""
+"""Number of receivers, those with the largest residuals, that are tried as the outlier in each round."""
 
 # The search. These decide how soon it ends, not where.
 MAX_STEPS: Final = 20
-"""Bounds the time for a transmitter far outside; one among the receivers takes a few steps."""
+"""Maximum number of Gauss-Newton steps. Only transmitters far outside the network need more than a few."""
 _TRIAL_STEPS: Final = 6
-"""Without the receiver at fault, a start is close to the fix; the other trials are not worth more steps."""
+"""Maximum number of Gauss-Newton steps when testing an exclusion. Excluding the true outlier converges quickly."""
 _CONVERGED_SIGMAS: Final = 0.01
-"""A shorter step would lower the cost by less than 0.0001."""
+"""Step length, in sigmas, at which the solver has converged. Shorter steps lower the cost by under 0.0001."""
 _RETRY_SHARE: Final = 0.25
-"""A step that raises the cost is tried again this much shorter. Halving would take twice as many rounds."""
+"""Factor by which a step is shortened if it raises the cost. Halving would take twice as many iterations."""
 _STEP_SHARE: Final = 0.5
-"""A step is at most the network's radius plus this share of the distance from it: slopes hold no farther."""
+"""Step limit: a step is at most the network's radius plus this fraction of the distance from its centre.
+
+The linearisation is not valid over longer distances.
+"""
 _START_PRIORS: Final = 2.0
-"""A start is drawn in to this many sigmas of the prior, because nearly parallel hyperbolas meet anywhere."""
+"""Maximum distance of a starting point, in sigmas of the prior. Near-parallel hyperbolas can meet very far away."""
 _GRACE_STEPS: Final = 2
-"""No candidate is given up before it has had this many steps."""
+"""Minimum number of steps before a candidate position may be abandoned."""
 _GOOD_COST_PER_RECEIVER, _GOOD_COST_MARGIN = 3.0, 10.0
-"""A cost below 3·n + 10 is a good fit: χ² exceeds it in fewer than one case in 10,000, whatever n is."""
+"""Threshold of a good fit with n receivers: a cost below 3·n + 10. χ² exceeds it in under 1 of 10,000 cases."""
 _HOPELESS_COST: Final = 100.0
-"""A candidate this far (10 sigmas) behind a good fit is given up: it would at best arrive at the same place."""
+"""Excess cost over a good fit (10 sigmas) at which a candidate is abandoned. At best it would find the same fix."""
 
 # Guards of the arithmetic.
 _START_RIDGE: Final = 1e-9
-"""Makes the starts' matrix, whose entries are near 1, invertible although three receivers give it a rank of 2."""
+"""Regularisation for the closed-form starting solution, whose 3 x 3 matrix has rank 2 with three receivers."""
 _ROUNDING: Final = 1e-12
-"""Well above the relative rounding error of float64, and far below anything that is measured."""
+"""A small relative guard value, well above float64's rounding error and far below any measurable effect."""
 _ANY_DIRECTION: Final = column(0.8, 0.5, 0.3)
-"""Inverse iteration starts here. Any vector serves that no symmetric network makes orthogonal to the result."""
+"""Starting vector for inverse iteration. It is asymmetric, to avoid being orthogonal to the eigenvector."""
 _HUGE: Final = 1e300
 _TINY: Final = 1e-30
 
 
 @dataclass(frozen=True, slots=True)
 class Noise:
-    """How measured sigmas and tilts determine the variances.
+    """The noise model that converts measured sigmas and spectral tilts into arrival-time variances.
 
-    An echo of random phase shifts a lag about as much as it tilts the amplitude over frequency. But one tilt says
-    little about one lag, so each receiver's echo variance is mixed with the mean over all receivers.
+    A reflection with random phase biases a lag by about as much as it tilts the amplitude spectrum. A single tilt says
+    little about a single lag, so each receiver's multipath variance is blended with the mean over all receivers.
 
     Attributes:
-        sigma_scale: factor on the measured sigmas.
-        tilt_threshold: only the part of tilt² above this multiple of sigma² counts. Noise alone gives 1 on average.
-        shared_echo: weight of the mean over all receivers in each receiver's echo variance. Fitted to the coverage
-            with simulated echoes, which `python -m bench.accuracy.timing.evaluate` measures.
+        sigma_scale: factor applied to the measured sigmas.
+        tilt_threshold: multiple of sigma² that is subtracted from tilt². Noise alone gives 1 on average.
+        shared_echo: weight of the mean over all receivers in each multipath variance. It was fitted to the ellipse
+            coverage under simulated multipath, which `python -m bench.accuracy.timing.evaluate` measures.
     """
 
     sigma_scale: float = 1.0
@@ -119,13 +127,14 @@ class Noise:
 
 
 VOICE: Final = Noise(sigma_scale=0.9, tilt_threshold=3.0)
-"""Fitted to simulated voice (48 kHz, 85 ms), where lags are slightly more accurate than their sigmas say.
+"""The noise model fitted to simulated voice (48 kHz, 85 ms), whose measured sigmas are slightly pessimistic.
 
-`python -m bench.accuracy.timing.evaluate` measures the coverage that they give."""
+`python -m bench.accuracy.timing.evaluate` measures the resulting ellipse coverage.
+"""
 
 
 def build(receivers: int, noise: Noise) -> onnx.ModelProto:
-    """Build the solver for up to this many receivers.
+    """Build the solver's ONNX model for at most `receivers` receivers.
 
     Returns:
         A model from `receivers` (B, R, `COLUMNS`) to `position` and `cholesky` (longitude and latitude, degrees from
@@ -137,7 +146,8 @@ def build(receivers: int, noise: Noise) -> onnx.ModelProto:
     numbers = _is_set(Inputs(given).heard).double() * np.arange(1.0, receivers + 1)
     used = numbers.op("ReduceMax", keepdims=0).at_least(1.0).op("Cast", to=onnx.TensorProto.INT64).reshape(1)
     rows, identity = (
-        one.op("Slice", given.integers([0]), used, given.integers([-1])) for one in (given, given.of(np.eye(receivers)))
+        tensor.op("Slice", given.integers([0]), used, given.integers([-1]))
+        for tensor in (given, given.of(np.eye(receivers)))
     )
     inputs, widen = Inputs(rows), identity.permuted(1, 0)
     of_all, residual = _Fit(inputs, noise).solve(MAX_STEPS)
@@ -153,11 +163,11 @@ def build(receivers: int, noise: Noise) -> onnx.ModelProto:
 
 
 class _Fit:
-    """The least-squares problem of each item.
+    """The weighted least-squares problem for each item of a batch.
 
     Args:
-        inputs: as (item, 1, field, receiver).
-        noise: how variances are computed.
+        inputs: the measurements, of shape (item, 1, field, receiver).
+        noise: the model for the measurements' variances.
     """
 
     def __init__(self, inputs: Inputs, noise: Noise) -> None:
@@ -189,7 +199,7 @@ class _Fit:
         self._averaging = (self._weight / self._weight.sum().at_least(_TINY)).transposed()
 
     def solve(self, steps: int) -> tuple[Summary, Symbol]:
-        """The fix, and each receiver's residual."""
+        """Solve with at most `steps` iterations, and return the fix and each receiver's residual."""
         candidates, residuals = self._search(steps)
         best = _lowest(candidates.cost)
         fix = Candidate(_pick(candidates.packed, best))
@@ -225,13 +235,13 @@ class _Fit:
         return summary, _pick(residuals, best)
 
     def _variance(self, inputs: Inputs, noise: Noise) -> Symbol:
-        """Variance of each arrival from noise and echoes."""
+        """Return the variance of each time of arrival due to noise and multipath."""
         measured = (inputs.sigma * noise.sigma_scale).squared()
         echo = (inputs.tilt.squared() - measured * noise.tilt_threshold).at_least(0.0)
         return measured + echo * (1 - noise.shared_echo) + (echo * self._share).sum() * noise.shared_echo
 
     def _search(self, steps: int) -> tuple[Candidate, Symbol]:
-        """Where the search from each start ends, and the residuals there."""
+        """Run Gauss-Newton from both starting points, and return the final candidates and their residuals."""
         starts = self._starts()
         zero = starts.take([0]) * 0.0
         # The first round takes a step of zero, which is accepted because any cost is lower than this.
@@ -248,7 +258,7 @@ class _Fit:
         return Candidate(candidates), residuals
 
     def _starts(self) -> Symbol:
-        """Two places to start from, as normals.
+        """Compute two starting positions in closed form, as unit normals of the ellipsoid.
 
         On a plane, (t - t₀)² = |x - s|² + rise² for each receiver at s. Differences of these equations are linear in
         u = (x, t₀), and determine it except along their weakest direction. There, the mean equation is a quadratic.
@@ -280,13 +290,13 @@ class _Fit:
         return moved(self._middle, axes, offset * _shortening(offset, limit))
 
     def _step(self, number: Symbol, state: Symbol, change: Symbol, residual: Symbol) -> tuple[Symbol, list[Symbol]]:
-        """Try a step of each candidate. If it lowers the cost, take it and plan the next; otherwise shorten it.
+        """Try one step for each candidate. If it lowers the cost, accept it and plan the next, otherwise shorten it.
 
         Args:
-            number: of the round, from 0.
+            number: the iteration number, starting at 0.
             state: a packed `Candidate`.
             change: a packed `Step`.
-            residual: of each receiver.
+            residual: each receiver's current residual.
         """
         best, step = Candidate(state), Step(change)
         tried, planned, tried_residual = self._linearise(unit(best.normal + step.normal), best.height + step.height)
@@ -301,7 +311,7 @@ class _Fit:
         return moving.any(), [best.packed, step.packed * moving.double(), better.where(tried_residual, residual)]
 
     def _linearise(self, normal: Symbol, height: Symbol) -> tuple[Candidate, Step, Symbol]:
-        """The candidate at a place, its Gauss-Newton step, and its residuals."""
+        """Linearise the problem at a position. Return the candidate there, its Gauss-Newton step and its residuals."""
         point, axes = surface(normal), horizontal(normal)
         length, slopes = self._paths.lengths(normal, point, axes, height)
         # Subtracting the weighted mean over the receivers eliminates the time of transmission.
@@ -347,14 +357,14 @@ class _Fit:
 def _leave_out(
     inputs: Inputs, summary: Summary, residual: Symbol, identity: Symbol, noise: Noise
 ) -> tuple[Summary, Symbol, Symbol]:
-    """Leave out the receivers that make fixes inconsistent. Returns summary, residuals, and 1 for each left out.
+    """Exclude outlier receivers from inconsistent fixes. Return the summary, residuals and a mask of exclusions.
 
-    Each round adds one suspect to those of the rounds before, even if they alone did not make the fix consistent.
+    Each round excludes one more receiver, in addition to those tried in the earlier rounds.
     """
     heard = _heard(inputs)
 
     def fall(number: Symbol | float) -> Symbol:
-        """How far χ² must fall for the receivers that a round leaves out."""
+        """Return the reduction in χ² that is required to accept the exclusions of round `number`."""
         return (heard.of(number) + 1.0) * FAULT_SIGMAS**2
 
     def pending(summary: Summary, number: Symbol | float) -> Symbol:
@@ -364,7 +374,7 @@ def _leave_out(
     def attempt(number: Symbol, suspects: Symbol, *known: Symbol) -> tuple[Symbol, list[Symbol]]:
         items = pending(Summary(known[0]), number).reshape(-1).op("NonZero").reshape(-1, 1)
         some, absent = Inputs(inputs.packed.op("GatherND", items)), suspects.op("GatherND", items)
-        before = old_summary, old_residual, _ = [one.op("GatherND", items) for one in known]
+        before = old_summary, old_residual, _ = [tensor.op("GatherND", items) for tensor in known]
         after = new_summary, _, without = _best_without_one(some, absent, old_residual, identity, noise)
         gain = Summary(old_summary).chi_square - Summary(new_summary).chi_square
         accepted = (Summary(new_summary).consistency > INCONSISTENT) & (gain > fall(number))
@@ -379,7 +389,7 @@ def _leave_out(
 
 
 def _best_without_one(inputs: Inputs, absent: Symbol, residual: Symbol, identity: Symbol, noise: Noise) -> list[Symbol]:
-    """Solve without each suspect in turn. Returns the packed summary, residuals and absent receivers of the best."""
+    """Try excluding each likely outlier, and return the best trial's packed summary, residuals and exclusion mask."""
     # Only the receivers with the largest residuals are tried; those that are not in use come last.
     present = _heard(inputs) - absent
     variance = concat(inputs.sigma, inputs.tilt, inputs.clock_sigma).norm2().at_least(_TINY)
@@ -394,11 +404,11 @@ def _best_without_one(inputs: Inputs, absent: Symbol, residual: Symbol, identity
     summary = Summary(summary.packed.op("Reshape", concat(size.integers([-1]), size, size.integers([0, 1]), axis=0)))
     residuals = residuals.op("Reshape", without.op("Shape"))
     best = _lowest(_is_set((tried * present).sum()).where(summary.chi_square, _HUGE))
-    return [_pick(one, best) for one in (summary.packed, residuals, without)]
+    return [_pick(tensor, best) for tensor in (summary.packed, residuals, without)]
 
 
 def _consistency(chi_square: Symbol, freedom: Symbol) -> Symbol:
-    """P(χ² ≥ chi_square): the cube root of χ²/freedom is nearly normal (Wilson and Hilferty, 1931)."""
+    """Return the p-value of `chi_square`, using the cube-root approximation of Wilson and Hilferty (1931)."""
     variance = (2 / 9) / freedom
     from_mean = (chi_square / freedom).at_least(_TINY).op("Pow", 1 / 3) - 1.0 + variance
     return (0.5 - (from_mean / (variance * 2.0).sqrt()).single("Erf") * 0.5).at_least(0.0)
@@ -409,34 +419,34 @@ def _inconsistent(consistency: Symbol) -> Symbol:
 
 
 def _heard(inputs: Inputs) -> Symbol:
-    """1 for each receiver that hears the signal, else 0."""
+    """Return a mask that is 1 for each receiver that detects the signal, and 0 otherwise."""
     return _is_set(inputs.heard).double()
 
 
 def _is_set(switch: Symbol) -> Symbol:
-    """Whether a number that stands for 0 or 1 is 1."""
+    """Convert a flag that is stored as a floating-point 0 or 1 to a boolean."""
     return switch > 1 / 2
 
 
 def _fewer(count: Symbol, limit: Symbol | int) -> Symbol:
-    """Compare whole numbers that are held as floats."""
+    """Return `count < limit` for integers stored as floats, tolerating rounding errors."""
     return count < limit - 1 / 2
 
 
 def _sigmas2(offset: Symbol, covariance: Symbol) -> Symbol:
-    """Squared Mahalanobis length of east and north, for a covariance ee, en, nn."""
+    """Return the squared Mahalanobis length of an (east, north) offset, given the covariance as (ee, en, nn)."""
     (east, north), (ee, en, nn) = offset.split(1, 1), covariance.split(1, 1, 1)
     north_given_east, its_variance = north - east * en / ee, nn - en.squared() / ee
     return east.squared() / ee + north_given_east.squared() / its_variance.at_least(_TINY)
 
 
 def _shortening(vector: Symbol, limit: Symbol) -> Symbol:
-    """The factor that keeps a vector within a length."""
+    """Return the factor, at most 1, that scales a vector to a length of at most `limit`."""
     return limit / vector.dot(vector).sqrt().at_least(limit)
 
 
 def _lowest(cost: Symbol) -> Symbol:
-    """Index of each item's candidate with the lowest cost, for `_pick`."""
+    """Return the index of each batch item's lowest-cost candidate, in the shape that `_pick` expects."""
     return cost.op("ArgMin", axis=1).reshape(-1, 1, 1)
 
 
@@ -445,12 +455,12 @@ def _pick(candidates: Symbol, index: Symbol) -> Symbol:
 
 
 def _entries(matrix: Symbol, *places: tuple[int, int]) -> Symbol:
-    """Entries of 3 x 3 matrices by row and column, as a column."""
+    """Gather the given (row, column) entries of 3 x 3 matrices into column vectors."""
     return matrix.reshape(0, 0, 9, 1).take([3 * row + across for row, across in places])
 
 
 def _inverse(matrix: Symbol) -> Symbol:
-    """Of positive definite 3 x 3 matrices, by eliminating the last unknown: cofactors would lose twice the digits."""
+    """Invert positive definite 3 x 3 matrices via the Schur complement. Cofactors would lose twice as many digits."""
     upper, pivot = matrix.take([2], -1).split(2, 1)
     eliminate = matrix.of(np.eye(2, 3)) - upper / pivot * np.array([0.0, 0.0, 1.0])
     rest = eliminate @ matrix @ eliminate.transposed()  # The pivot's Schur complement, 2 x 2.

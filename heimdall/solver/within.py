@@ -1,11 +1,11 @@
-"""The prior of a job that says where its transmitter can be: a term of the solver's cost, which is zero otherwise.
+"""The solver's position prior for jobs that specify a search circle (`within`). Other jobs get a cost of zero.
 
-At the distance d from the centre of a circle with the radius R, it is Student's t in two dimensions:
+The prior is a two-dimensional Student's t distribution. At the distance d from the centre of a circle of radius R,
 
     cost = (n + 2)·ln(1 + d²/(n·R²))        n = `WITHIN_DEGREES`
 
-Its tails are long, so it holds coarse measurements together, and yields to good ones. A scale smaller than R
-would leave transmitters near the edge outside their ellipses. Lengths are kilometres.
+Because of its heavy tails, it constrains imprecise fixes but barely affects precise ones. A scale smaller than R would
+leave transmitters near the circle's edge outside their ellipses. Lengths are in kilometres.
 """
 
 from dataclasses import dataclass
@@ -19,13 +19,13 @@ from heimdall.solver.graph import Symbol
 
 @dataclass(frozen=True, slots=True)
 class WithinPrior:
-    """The prior of each item.
+    """The search-circle prior of each batch item, a Student's t distribution with n degrees of freedom.
 
     Attributes:
-        is_stated: whether the job has a circle.
-        centre: its point on the ellipsoid.
+        is_stated: whether the job specifies a circle.
+        centre: the circle's centre, as a point on the ellipsoid.
         strength: n + 2, or 0 without a circle.
-        width2: n·R².
+        width2: n times the squared radius.
     """
 
     is_stated: Symbol
@@ -36,7 +36,7 @@ class WithinPrior:
 
     @classmethod
     def of(cls, common: Inputs, origin_latitude: Symbol) -> Self:
-        """From the inputs that an item's receivers share, and the latitude of their origin in radians."""
+        """Create the prior from a job's inputs, and the latitude of their origin in radians."""
         radius = common.within_radius
         is_stated = radius > 0.0
         centre = surface(normal_at(origin_latitude + common.within_north * RADIAN, common.within_east * RADIAN))
@@ -44,12 +44,15 @@ class WithinPrior:
         return cls(is_stated, centre, radius, is_stated.double() * (WITHIN_DEGREES + 2), width2)
 
     def at(self, point: Symbol) -> tuple[Symbol, Symbol, Symbol]:
-        """The cost of a point; and the weight of the normal prior with the same slope, with the way to its centre."""
+        """Return the prior's cost at a point, its weight, and the vector from the point to the circle's centre.
+
+        The weight is the inverse variance of a Gaussian prior that has the same gradient at that point.
+        """
         inwards = self.centre - point
         spread2 = self.width2 + inwards.dot(inwards)
         return self.strength * (spread2 / self.width2).op("Log"), self.strength / spread2, inwards
 
     def extent(self, point: Symbol) -> Symbol:
-        """The distance from a point to the far side of the circle."""
+        """Return the distance from a point to the far side of the circle."""
         away = self.centre - point
         return away.dot(away).sqrt() + self.radius

@@ -1,1 +1,1 @@
-"""The page of `--map`: one HTML file with maps and evidence. It has no scripts, and loads nothing."""
+"""The HTML report of `--map`: a self-contained file with maps and diagnostic plots."""

@@ -1,4 +1,4 @@
-"""Draw a chart as SVG. It stretches to any width while its text keeps its size, because it is laid out in per cent."""
+"""Draw charts as SVG. They are laid out in percentages, so they fit any width without scaling their text."""
 
 import base64
 import struct
@@ -14,11 +14,11 @@ from heimdall.output.places import Array
 Range = tuple[float, float]
 
 _LAST_START: Final = 90
-"""Per cent of the width."""
+"""Horizontal position, in per cent, beyond which a label is placed to the left of its point."""
 
 
 class Chart:
-    """A chart that is drawn in the order of the calls. `kind` is always a CSS class.
+    """An SVG chart. Shapes are drawn in call order, and each `kind` argument is a CSS class.
 
     Args:
         x: the values at the left and right edges.
@@ -43,7 +43,7 @@ class Chart:
         )
 
     def label(self, x: float, y: float, words: str, kind: str) -> None:
-        """Write to the right of a point, or to its left if it is near that edge."""
+        """Draw a label to the right of a point, or to its left if the point is near the right edge."""
         across, down = self._across(x), self._down(y)
         side = 'dx="-3" text-anchor="end"' if across > _LAST_START else 'dx="3"'
         self._shapes.append(
@@ -64,7 +64,7 @@ class Chart:
         ]
 
     def svg(self, x_title: str, y_title: str, kind: str = "") -> str:
-        """Add the axes, and return the element."""
+        """Add the axes, and return the chart as an HTML element."""
         labels = [
             *(
                 f'<text x="{self._across(at):.1f}%" y="100%" dy="15" text-anchor="middle">{name}</text>'
@@ -87,7 +87,7 @@ class Chart:
 
 
 def _png(grey: NDArray[np.uint8]) -> bytes:
-    """A PNG of 8-bit grey. Each row begins with the byte 0, for no filter."""
+    """Encode an 8-bit greyscale image as PNG, without row filters."""
     height, width = grey.shape
     chunks = (
         b"IHDR" + struct.pack(">IIB4x", width, height, 8),

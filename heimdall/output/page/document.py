@@ -1,4 +1,4 @@
-"""Put the page together: the answer, its doubts, maps, evidence and tables."""
+"""Assemble the HTML report from fixes, warnings, maps, diagnostic plots and tables."""
 
 import base64
 import hashlib
@@ -24,14 +24,17 @@ from heimdall.wire.result import MeasuredArrival
 from heimdall.wire.time import parse_datetime_ns
 
 _LISTED: Final = 500
-"""Answers that get a section of about 2 kB."""
+"""Maximum number of results that get their own section in the report. Each takes about 2 kB."""
 _WITH_LINES: Final = 1500
-"""Answers that get at least a line. Later fixes are only dots on the overview."""
+"""Maximum number of results that are listed in the report. Later fixes appear only as dots on the overview map."""
 _ALL_WITH_MAPS_UP_TO: Final = 100
-"""Fixes that get maps of their own, which take about 20 kB and 40 ms each. Of more, the first few are a sample."""
+"""Largest number of fixes for which every fix gets its own maps, at about 20 kB and 40 ms each.
+
+In a larger report, only the first `_SAMPLE_WITH_MAPS` fixes get maps.
+"""
 _SAMPLE_WITH_MAPS: Final = 10
 _WITH_EVIDENCE: Final = 20
-"""Fixes whose recording is read again for the evidence, which takes about 100 kB each."""
+"""Maximum number of fixes that get diagnostic plots. Each rereads its recording, and takes about 100 kB."""
 _HEAD: Final = """<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -49,12 +52,12 @@ _CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to ab
 _INDOORS_NS: Final = 1000.0
 _OSM_ZOOMS: Final = (3, 18)
 _OSM_WIDTH_M: Final = 1e7
-"""At zoom 0, an ellipse of this size would look right; each step halves it."""
+"""Ellipse size that suits OpenStreetMap's zoom level 0. Each further level halves it."""
 
 
 @dataclass(slots=True)
 class _Section:
-    """An answer, with the maps that have been drawn for it."""
+    """The report's section for one result, with its rendered maps and plots."""
 
     number: int
     entry: Entry
@@ -64,11 +67,11 @@ class _Section:
 
 
 class Page:
-    """Collects entries as they come, and keeps of them only what the page will show.
+    """Builds an HTML report incrementally, keeping only the data that the report will show.
 
     Args:
-        marks: known sites to draw, and to compare the fixes with.
-        is_monitor: list each source once, as it was last heard, with the latest spectrogram and the latest error.
+        marks: known sites to draw and to compare the fixes with.
+        is_monitor: whether to show only each transmitter's latest fix, the latest spectrogram and the latest error.
     """
 
     def __init__(self, marks: Sequence[Mark] = (), *, is_monitor: bool = False) -> None:
@@ -84,11 +87,11 @@ class Page:
         return self._count
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Add entries. Fixes of one and the same capture share its spectrogram, each in a colour of its own."""
+        """Add fixes and errors. Fixes from the same capture share one spectrogram, each in its own colour."""
         is_late = self._is_monitor and _latest_ns(entries) < self._latest_ns
         if self._is_monitor:
             self._latest_ns = max(self._latest_ns, _latest_ns(entries, undated=-math.inf))
-        fixes_of = Counter(id(one.capture) for one in entries if isinstance(one, Found) and one.capture)
+        fixes_of = Counter(id(entry.capture) for entry in entries if isinstance(entry, Found) and entry.capture)
         shared: dict[int, list[tuple[Found, str]]] = {}
         for entry in entries:
             key = entry.source if self._is_monitor else self._count
@@ -123,17 +126,18 @@ class Page:
             self._spectrograms = [*kept, *map(spectrogram_panel, shared.values())]
 
     def write(self, path: Path, *, is_live: bool = False) -> None:
-        """Write the page as a file of its own. A live one reloads itself.
+        """Write the report as a standalone HTML file. With `is_live`, the page reloads itself periodically.
 
         Raises:
-            OSError: it cannot be written.
+            OSError: the file cannot be written.
         """
         digest = base64.b64encode(hashlib.sha256(_resource("page.js").encode()).digest()).decode()
-        head = _HEAD.format(title=text(self._heading()), script=digest) + _RELOAD * is_live
-        write_whole(path, f"{head}<main>{self._element(' data-file', _LIVE * is_live)}</main></html>\n".encode())
+        head = _HEAD.format(title=text(self._heading()), script=digest) + (_RELOAD if is_live else "")
+        body = self._element(" data-file", _LIVE if is_live else "")
+        write_whole(path, f"{head}<main>{body}</main></html>\n".encode())
 
     def fragment(self) -> str:
-        """The page as one element, whose styles and script leave the rest of a document alone."""
+        """Return the report as an embeddable HTML element, whose styles and script do not affect the host page."""
         return self._element("", "")
 
     def _element(self, attributes: str, note: str) -> str:
@@ -151,7 +155,10 @@ class Page:
         return self._located if fixes <= _ALL_WITH_MAPS_UP_TO else _SAMPLE_WITH_MAPS
 
     def _is_superseded(self, found: Found) -> bool:
-        """Whether a monitor shows a later fix of this source. A group that waits for a receiver is searched late."""
+        """Return whether a newer fix of the same transmitter is already shown.
+
+        Fixes can arrive out of order when a group of recordings has waited for a late receiver.
+        """
         shown = self._sections.get(found.source)
         return shown is not None and _latest_ns([found]) < _latest_ns([shown.entry], undated=-math.inf)
 
@@ -162,7 +169,10 @@ class Page:
                 self._overview.forget(source, section.number)
 
     def _evidence(self, found: Found, colour: str, *, shares: bool) -> str:
-        """A monitor has no time for the correlations of every transmitter of a band."""
+        """Render a fix's spectrogram and correlation plots, or return an empty string if they are skipped.
+
+        To save time, a monitor skips them when several fixes share one capture.
+        """
         if found.capture is None or (shares if self._is_monitor else self._located >= _WITH_EVIDENCE):
             return ""
         return ("" if shares else spectrogram_panel([(found, colour)])) + correlation_panels(found)
@@ -175,11 +185,14 @@ class Page:
         return f'<p class="answer">{row}</p>{self._body(section, with_maps=True)}'
 
     def _several(self) -> str:
-        """Maps of all fixes, and a section for each answer, which a click on its fix or its line opens."""
-        parts = [f"<p>{self._located:,} of {self._count:,} located.</p>"] * (not 0 < self._located == self._count)
-        parts += [self._overview.maps(), *self._spectrograms, f"<p>{self._guide()}</p>"] if self._located else []
+        """Render the body of a report with several results: overview maps, and an expandable section per result."""
+        parts = []
+        if not self._located or self._located != self._count:
+            parts.append(f"<p>{self._located:,} of {self._count:,} located.</p>")
+        if self._located:
+            parts += [self._overview.maps(), *self._spectrograms, f"<p>{self._guide()}</p>"]
         fixes = 0
-        for section in sorted(self._sections.values(), key=lambda one: one.number):
+        for section in sorted(self._sections.values(), key=lambda section: section.number):
             fixes += isinstance(section.entry, Found)
             parts.append(
                 f"<details{'' if self._located else ' open'}><summary>{_row(section)}</summary>"
@@ -232,7 +245,7 @@ class Page:
 
 
 def _latest_ns(entries: Sequence[Entry], undated: float = math.inf) -> float:
-    """The Unix time of the latest fix; `undated` if none has a time."""
+    """Return the Unix time of the latest fix, or `undated` if no fix has a time."""
     dates = (entry.fix.capture_time for entry in entries if isinstance(entry, Found))
     return max(map(parse_datetime_ns, filter(None, dates)), default=undated)
 
@@ -245,7 +258,7 @@ def _resource(name: str) -> str:
 def _row(section: _Section) -> str:
     entry = section.entry
     count = len(doubts(entry.fix)) if isinstance(entry, Found) else 0
-    warned = f"<span>⚠ {count} warning{'s' * (count > 1)}</span>" if count else ""
+    warned = f"<span>⚠ {count} warning{'s' if count > 1 else ''}</span>" if count else ""
     name = f'<b class="swatch {section.colour}">' if section.colour else "<b>"
     return f"<span>{name}{text(entry.name)}</b></span>{_headline(entry)}{warned}"
 
@@ -270,19 +283,19 @@ def _openstreetmap(found: Found) -> str:
 
 
 def _receiver_table(arrivals: Sequence[MeasuredArrival]) -> str:
-    """What was measured at each receiver. Times are in nanoseconds, because 1 ns is 0.3 m."""
+    """Render an HTML table of each receiver's measurements, with times in nanoseconds (1 ns is 0.3 m)."""
     if not arrivals:
         return ""
-    indoors = max(abs(one.delay_ns or 0.0) for one in arrivals) < _INDOORS_NS
+    indoors = max(abs(arrival.delay_ns or 0.0) for arrival in arrivals) < _INDOORS_NS
     columns = {
-        "Coherence": ([one.coherence for one in arrivals], ".2f"),
-        "Delay (ns)": ([one.delay_ns for one in arrivals], "+z.2f" if indoors else "+z,.0f"),
-        "Frequency offset (Hz)": ([one.offset_hz for one in arrivals], "+z.2f"),
-        "Residual (ns)": ([one.residual_ns for one in arrivals], "+z.2f" if indoors else "+z,.1f"),
+        "Coherence": ([arrival.coherence for arrival in arrivals], ".2f"),
+        "Delay (ns)": ([arrival.delay_ns for arrival in arrivals], "+z.2f" if indoors else "+z,.0f"),
+        "Frequency offset (Hz)": ([arrival.offset_hz for arrival in arrivals], "+z.2f"),
+        "Residual (ns)": ([arrival.residual_ns for arrival in arrivals], "+z.2f" if indoors else "+z,.1f"),
     }
     cells = {
-        "Receiver": [text(one.id) for one in arrivals],
-        "Heard": ["yes" if one.heard else "no" for one in arrivals],
+        "Receiver": [text(arrival.id) for arrival in arrivals],
+        "Heard": ["yes" if arrival.heard else "no" for arrival in arrivals],
     }
     for name, (values, form) in columns.items():
         if any(value is not None for value in values):

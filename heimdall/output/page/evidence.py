@@ -1,7 +1,7 @@
-"""What a reader can judge a fix by: the recording's spectrogram, and the correlation of each pair of receivers.
+"""Compute the HTML report's diagnostics: a spectrogram, and the cross-correlation of each pair of receivers.
 
-These are computed again from the samples, by plainer means than the model's, so they are a check on it and not a copy.
-Recordings are read piece by piece.
+They are computed from the samples by simpler methods than the model's, so they provide an independent check. Recordings
+are read in pieces.
 """
 
 import math
@@ -20,42 +20,44 @@ Band = tuple[float, float]
 Spectra = NDArray[np.complex64]
 
 _PIECE_SAMPLES: Final = 1 << 19
-"""Of all receivers, read at once."""
+"""Number of samples read at a time, summed over receivers."""
 _LONGEST_FRAME: Final = 1 << 17
 _COLUMNS: Final = 400
 _LEAST_ROWS: Final = 200
 _FRAME_OVER_DELAY: Final = 8
-"""At a delay of an eighth of a Hann frame, the correlation has lost a tenth."""
+"""Minimum ratio of frame length to the largest delay. With a Hann window, the correlation then loses 10 %."""
 _LEAST_BINS: Final = 32
-"""In the band, so that a carrier can be weighted apart from its sidebands."""
+"""Minimum number of bins in the signal's band, so that a carrier can be weighted separately from its sidebands."""
 _SLICES: Final = (4, 24)
-"""Least and greatest number of slices of time, each of which gives a delay."""
+"""Minimum and maximum number of time slices in the plot of delay over time."""
 _SLICE_GAIN: Final = 200.0
-"""Bandwidth times duration times coherence² of a slice: its peak then stands 23 dB above the noise."""
+"""Target value of bandwidth · duration · coherence² per time slice, which puts its peak 23 dB above the noise."""
 _MOST_SUMS: Final = 1 << 22
-"""Cross-spectral values of all slices and pairs: 32 MiB."""
+"""Maximum number of cross-spectrum values held for all time slices and pairs (32 MiB)."""
 _MOST_SAMPLES: Final = 1 << 25
-"""Of all receivers, for the correlations. Of a longer span, each slice is read only in part."""
+"""Maximum number of samples to correlate, summed over receivers. Beyond it, time slices are read only in part."""
 _OVERSAMPLING: Final = 8
-"""Points of a correlation within the width of its peak."""
+"""Number of points at which a correlation is evaluated across the width of its peak."""
 
 
 class Spectrogram(NamedTuple):
-    """Power in decibels (frequencies, times), and the band that it covers, in hertz from the centre."""
+    """A spectrogram in decibels, of shape (frequencies, times), and its band in hertz from the centre."""
 
     level_db: Array
     band_hz: Band
 
 
 class Correlation(NamedTuple):
-    """Of two receivers. A delay is the first one's arrival minus the second one's, with clocks corrected.
+    """The cross-correlation of two receivers.
+
+    A delay is the first receiver's time of arrival minus the second's, after clock correction.
 
     Attributes:
-        delays_s: ascending.
-        strength: at each delay, 0 to 1.
-        times_s: the middle of each slice of time.
-        peak_delays_s: where each slice correlates best.
-        peak_strengths: how well it does there, relative to the best slice.
+        delays_s: the delays at which the correlation is evaluated, in ascending order.
+        strength: the correlation's magnitude at each delay, from 0 to 1.
+        times_s: the centre of each time slice.
+        peak_delays_s: the delay of each slice's peak.
+        peak_strengths: the height of each slice's peak, relative to the highest.
     """
 
     delays_s: Array
@@ -66,7 +68,7 @@ class Correlation(NamedTuple):
 
 
 class PairSearch(NamedTuple):
-    """Two channels, and the greatest delay between them that is of interest."""
+    """A pair of channels to correlate, and the largest delay to evaluate."""
 
     first: int
     second: int
@@ -74,7 +76,7 @@ class PairSearch(NamedTuple):
 
 
 def spectrogram(capture: Capture, channel: int, band_hz: Band) -> Spectrogram:
-    """The whole length of one channel within a band."""
+    """Compute the spectrogram of one channel within a band, over the whole capture."""
     rate, length = capture.sample_rate, capture.length
     frame = min(_power_of_two(_LEAST_ROWS * rate / (band_hz[1] - band_hz[0])), _LONGEST_FRAME, max(1, length // 8))
     bins, frequencies = _bins(frame, rate, band_hz)
@@ -94,20 +96,20 @@ def spectrogram(capture: Capture, channel: int, band_hz: Band) -> Spectrogram:
 def correlations(
     capture: Capture, signal: Signal, arrivals: Sequence[MeasuredArrival | None], pairs: Sequence[PairSearch]
 ) -> list[Correlation]:
-    """Correlate pairs of channels within the band and span of a signal; empty if that span is too short.
+    """Cross-correlate pairs of channels within a signal's band and time span.
+
+    The result is empty if the time span is too short.
 
     Args:
-        capture: with a receiver for each channel, whose stated clock error is taken out.
-        signal: band and span.
-        arrivals: what was measured at each channel. Its frequency offset is taken out.
-        pairs: to correlate.
+        capture: the samples, with a receiver for each channel. Known clock errors are removed.
+        arrivals: the measurement for each channel, whose frequency offset is removed.
     """
     rate, width_hz = capture.sample_rate, signal.band_hz[1] - signal.band_hz[0]
     errors_s = np.array([1e-9 * (receiver.time_error_ns or 0.0) for receiver in capture.receivers])
-    offsets_hz = np.array([(one and one.offset_hz) or 0.0 for one in arrivals])
-    coherence = min(((one.coherence or 1.0) for one in arrivals if one and one.heard), default=1.0)
+    offsets_hz = np.array([(arrival and arrival.offset_hz) or 0.0 for arrival in arrivals])
+    coherence = min(((arrival.coherence or 1.0) for arrival in arrivals if arrival and arrival.heard), default=1.0)
     # Frames that hold the same stretch of the signal; otherwise leakage would pull a narrow band's peak towards zero.
-    late_s = errors_s + [1e-9 * ((one and one.delay_ns) or 0.0) for one in arrivals]
+    late_s = errors_s + [1e-9 * ((arrival and arrival.delay_ns) or 0.0) for arrival in arrivals]
     skipped = np.rint((late_s - late_s.min()) * rate).astype(int)
     errors_s -= skipped / rate
     first = round(signal.start_s * rate)
@@ -132,15 +134,15 @@ def correlations(
             for sums, (a, b, _) in zip(cross, pairs, strict=True):
                 sums[index] += (spectra[a] * spectra[b].conj()).sum(axis=0)
     times_s = (first + (edges[:-1] + edges[1:] + 1) * frame / 4) / rate
-    found = []
+    results = []
     for sums, (a, b, reach_s) in zip(cross, pairs, strict=True):
         on_time = sums * np.exp(2j * np.pi * frequencies * (errors_s[a] - errors_s[b]))
-        found.append(_correlation(_weighted(on_time, power[a] * power[b]), rate / frame, reach_s, times_s))
-    return found
+        results.append(_correlation(_weighted(on_time, power[a] * power[b]), rate / frame, reach_s, times_s))
+    return results
 
 
 class _FrameReader:
-    """Spectra of half-overlapping frames, with each channel's `skipped` samples and frequency offset removed."""
+    """Computes spectra of half-overlapping frames, after aligning the channels in time and frequency."""
 
     def __init__(self, capture: Capture, first: int, skipped: NDArray[np.int_], offsets_hz: Array, frame: int) -> None:
         self._capture, self._first, self._skipped, self._frame = capture, first, skipped, frame
@@ -148,7 +150,7 @@ class _FrameReader:
         self._window = (_hann(frame) * np.exp(self._turns * np.arange(frame))).astype(np.complex64)
 
     def spectra(self, start: int, count: int, bins: NDArray[np.intp]) -> Spectra:
-        """(channels, frames, bins) of `count` frames."""
+        """Return the spectra of `count` frames from frame `start` on, with shape (channels, frames, bins)."""
         hop = self._frame // 2
         first = self._first + int(start) * hop
         stop = first + (count + 1) * hop
@@ -164,7 +166,7 @@ class _FrameReader:
 
 
 def _weighted(cross: Spectra, power_product: Array) -> Spectra:
-    """Whiten cross-spectra (slices, bins), and weight each bin by its coherence: a carrier would flatten the peak."""
+    """Whiten cross-spectra and weight each bin by its coherence, so that a carrier cannot flatten the peak."""
     whitened = cross / np.sqrt(power_product + np.finfo(np.float64).tiny)
     coherence = np.abs(whitened).sum(axis=0)
     return np.asarray(whitened * coherence / (coherence.sum() or 1.0))
@@ -189,7 +191,7 @@ def _correlation(cross: Spectra, bin_hz: float, reach_s: float, times_s: Array) 
 
 
 def _bins(frame: int, rate: float, band_hz: Band) -> tuple[NDArray[np.intp], Array]:
-    """Indices and frequencies of at least one bin in a band, ascending."""
+    """Return the indices and frequencies of the bins that cover a band. There is always at least one bin."""
     low = max(math.floor(band_hz[0] * frame / rate), -(frame // 2))
     high = min(math.ceil(band_hz[1] * frame / rate), (frame - 1) // 2)
     bins = np.arange(low, max(low, high) + 1)
@@ -197,7 +199,7 @@ def _bins(frame: int, rate: float, band_hz: Band) -> tuple[NDArray[np.intp], Arr
 
 
 def _pieces(first: int, stop: int, samples_each: int) -> Iterator[tuple[int, int]]:
-    """First frame and number of frames of the pieces that fit into memory."""
+    """Split a range of frames into pieces that fit into memory, each given as (first frame, count)."""
     step = max(1, _PIECE_SAMPLES // samples_each)
     return ((start, min(step, stop - start)) for start in range(first, stop, step))
 

@@ -1,4 +1,4 @@
-"""The maps of the page: of one fix with its hyperbolas, and of all fixes with their tracks."""
+"""Draw the HTML report's maps: single fixes with their hyperbolas, and an overview with tracks."""
 
 from array import array
 from collections import defaultdict
@@ -21,28 +21,28 @@ from heimdall.wire.geo import Point
 from heimdall.wire.result import Fix, MeasuredArrival, SecondPosition, SignalPath
 
 _COLOURS: Final = 10
-"""Number of the classes `c0`, `c1`, … in page.css."""
+"""Number of colour classes (`c0`, `c1`, …) defined in page.css."""
 _ALL_PAIRS_UP_TO: Final = 4
 _CELLS: Final = 64
-"""Of the grid on which hyperbolas are traced; a close-up, where they are nearly straight, needs fewer."""
+"""Grid cells per axis for tracing hyperbolas. Close-ups use fewer, as the curves are nearly straight there."""
 _SYMBOLS_UP_TO: Final = 100
-"""More fixes than this become small dots without ellipses, because they would cover each other."""
+"""Maximum number of fixes drawn with ellipses. With more, all become small dots, to avoid clutter."""
 _BOLD_UP_TO: Final = 20
-"""More ellipses than this are faint."""
+"""Maximum number of ellipses drawn at full strength. With more, all are drawn faintly."""
 _FILLED_UP_TO: Final = 3
-"""More ellipses than this are outlines, because their fills would add up to a blot."""
+"""Maximum number of ellipses drawn filled. With more, only outlines are drawn, as the fills would pile up."""
 _UNFOLDED_UP_TO: Final = 6
 _KEPT: Final = 1000
-"""A monitor keeps at least so many of the latest points of a track, or of the dots of a colour, and at most twice."""
+"""Number of recent points that a monitor keeps per track or dot colour. It trims once there are twice as many."""
 _CLOSE_UP_BELOW: Final = 0.5
 """The overview gets a close-up if its fixes take less than this share of its width."""
 _MARK_WITHIN: Final = 4.0
-"""A map includes the marks or circles that lie within this multiple of its own width."""
+"""Multiple of a map's size within which known sites and search circles cause it to expand to include them."""
 _DOT: Final = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0"
 _DIAMOND: Final = "M0-6 6 0 0 6-6 0z"
 _TRIANGLE: Final = "M0-6 5 4H-5z"
 _CROSS: Final = "M-7-7 7 7M-7 7 7-7"
-"""Its arms reach beyond the symbol of a fix or a track at the same place."""
+"""SVG path of the cross that marks known positions. It is large enough to show behind a fix's symbol."""
 _SQUARE: Final = "M-4-4h8v8h-8z"
 
 
@@ -55,12 +55,12 @@ class Pair(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Both ids; the pair's delay is the first one's arrival minus the second one's."""
+        """The pair's label, "first - second", which matches the sign of its delay."""
         return f"{self.first.id} \u2212 {self.second.id}"
 
 
 class _Symbol(NamedTuple):
-    """A fix that is drawn with its ellipse, and the number of the answer that it leads to."""
+    """A fix to draw with its ellipse. `answer` is the number of the report section that it links to."""
 
     fix: Fix
     name: str
@@ -70,18 +70,26 @@ class _Symbol(NamedTuple):
 
 
 def pairs_of(fix: Fix, *, with_deaf: bool = False) -> list[Pair]:
-    """All pairs of a few receivers. Of more, only those with the first to hear, from which the others follow."""
-    heard = [one for one in fix.arrivals if one.heard and one.delay_ns is not None]
-    heard.sort(key=lambda one: one.delay_ns or 0.0)
-    pairs = list(combinations(heard, 2)) if len(heard) <= _ALL_PAIRS_UP_TO else [(heard[0], one) for one in heard[1:]]
+    """Return the receiver pairs to plot for a fix.
+
+    With up to four receivers, all pairs are used. With more, each is paired with the earliest arrival. `with_deaf` adds
+    pairs for the receivers that did not detect the signal.
+    """
+    heard = [arrival for arrival in fix.arrivals if arrival.heard and arrival.delay_ns is not None]
+    heard.sort(key=lambda arrival: arrival.delay_ns or 0.0)
+    pairs = (
+        list(combinations(heard, 2))
+        if len(heard) <= _ALL_PAIRS_UP_TO
+        else [(heard[0], arrival) for arrival in heard[1:]]
+    )
     if with_deaf and heard:
-        pairs += [(heard[0], one) for one in fix.arrivals if not one.heard]
+        pairs += [(heard[0], arrival) for arrival in fix.arrivals if not arrival.heard]
     # The first colour is that of the fix.
     return [Pair(later, first, f"c{1 + index % (_COLOURS - 1)}") for index, (first, later) in enumerate(pairs)]
 
 
 def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
-    """The whole network, and a close-up of the ellipses, which are often too small to be seen in it."""
+    """Render two maps of a fix: the whole receiver network, and a close-up of the error ellipses."""
     fix, frame = found.fix, _frame(found.fix)
     receivers, axis_m = receivers_of(fix), largest_ellipse(fix).semi_major_m
     near = [found.at, *_outline(fix), *([found.truth] if found.truth else [])]
@@ -112,10 +120,10 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
 
 
 class Overview:
-    """Any number of fixes with their tracks, at 16 bytes for each.
+    """The overview map of any number of fixes and their tracks. It needs about 16 bytes per fix.
 
     Args:
-        is_monitor: whether a fix replaces the earlier one of its number, which stays as a dot for a while.
+        is_monitor: whether a new fix replaces its transmitter's previous one, which remains as a dot for a while.
     """
 
     def __init__(self, marks: Sequence[Mark], *, is_monitor: bool) -> None:
@@ -131,7 +139,7 @@ class Overview:
         self._palette = cycle(range(_COLOURS))
 
     def add(self, found: Found, source: str | None, answer: int | None) -> str:
-        """Add a fix with the number of its answer, if that is listed. Returns the class of its source's colour."""
+        """Add a fix, linked to the report section numbered `answer` if it has one. Return its CSS colour class."""
         fix, colour = found.fix, ""
         if source is not None:
             colour = self._colours[source] = self._colours.get(source) or f"c{next(self._palette)}"
@@ -149,31 +157,33 @@ class Overview:
         return colour
 
     def add_earlier(self, found: Found, colour: str) -> None:
-        """Add a fix only as a dot, because a later one of its source is shown."""
+        """Add a fix as a plain dot, because a newer fix of the same transmitter is already shown."""
         self._extend(self._dots[_kind("dots", found.fix, colour)], found.at)
 
     def forget(self, source: str, answer: int) -> None:
-        """Remove a monitor's transmitter."""
+        """Remove a transmitter's symbol and track from a monitor's map."""
         del self._symbols[answer], self._taps[answer], self._latest[source]
         self._tracks.pop((source, self._colours.pop(source)), None)
         self._motions.pop(source, None)
 
     def maps(self) -> str:
-        """The network, and a close-up if the fixes are small in it."""
+        """Render the map of all fixes and receivers, plus a close-up if the fixes cover only a small part of it."""
         symbols = list(self._symbols.values())
         frame = _frame(symbols[0].fix)
         near = np.concatenate([_positions(dots) for dots in self._dots.values()])
-        near = np.array([*near, *self._taps.values(), *(one.truth for one in symbols if one.truth)])
-        seconds = [_at(one.fix.second_position) for one in symbols if one.fix.second_position]
+        near = np.array([*near, *self._taps.values(), *(symbol.truth for symbol in symbols if symbol.truth)])
+        seconds = [_at(symbol.fix.second_position) for symbol in symbols if symbol.fix.second_position]
         far = [*(at for _, at in self._receivers), *seconds, *(mark.at for mark in self._marks)]
-        least_m = 4 * float(np.median([largest_ellipse(one.fix).semi_major_m for one in symbols]))
+        least_m = 4 * float(np.median([largest_ellipse(symbol.fix).semi_major_m for symbol in symbols]))
         circles = _circles([symbol.fix for symbol in symbols])
         network = _network([*near, *far], least_m, circles, frame)
         close = _close_up(list(near), least_m, self._marks, frame)
-        legend = _legend(symbols, self._receivers, self._marks) + (", ■&nbsp;end of a track" * bool(self._tracks))
+        legend = _legend(symbols, self._receivers, self._marks)
+        if self._tracks:
+            legend += ", ■&nbsp;end of a track"
         if len(symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
             legend += ". Doubtful fixes are pale"
-        figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' * self._is_monitor}")]
+        figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' if self._is_monitor else ''}")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
             figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "The fixes alone."))
         for drawing, _, _ in figures:
@@ -212,7 +222,7 @@ def _second_taps(symbols: Sequence[_Symbol]) -> list[tuple[int, Position]]:
 
 
 def _circles(fixes: Sequence[Fix]) -> list[Array]:
-    """The outline (N, 2) of each circle within which a transmitter was stated to be."""
+    """Return the outline of each distinct search circle (`within`) that the fixes' jobs specified."""
     stated = dict.fromkeys(
         (_at(fix.within.centre), fix.within.radius_m) for fix in fixes if fix.within and fix.within.centre
     )
@@ -221,7 +231,7 @@ def _circles(fixes: Sequence[Fix]) -> list[Array]:
 
 
 def _network(shown: Sequence[Position], least_width_m: float, circles: Sequence[Array], frame: Frame | None) -> SvgMap:
-    """A map that also holds the circles, unless the network would shrink to a speck in them."""
+    """Create the network map, enlarged to include the search circles unless they are much larger than it."""
     network = SvgMap(shown, least_width_m, frame)
     outlines = [at for circle in circles if all(network.shows(at, _MARK_WITHIN) for at in circle) for at in circle]
     return SvgMap([*shown, *outlines], least_width_m, frame) if outlines else network
@@ -238,7 +248,9 @@ def _draw(
 ) -> None:
     if circles:
         drawing.line(circles, "within")
-    shape = "ellipse" + " bare" * (not filled) + " faint" * (len(symbols) > _BOLD_UP_TO)
+    shape = "ellipse" if filled else "ellipse bare"
+    if len(symbols) > _BOLD_UP_TO:
+        shape += " faint"
     for fix, _, colour, _, _ in symbols:
         for ellipse in fix.ellipses if len(symbols) == 1 else [largest_ellipse(fix)]:
             drawing.line([ellipse_ring(fix.position, ellipse)], _kind(shape, fix, colour))
@@ -253,7 +265,7 @@ def _draw(
 
 
 def _draw_sites(drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark]) -> None:
-    """Draw the known positions and the names. They come last, because a good fix or track would cover them."""
+    """Draw true positions, known sites and labels. Call this last, so that fixes and tracks do not hide them."""
     for symbol in symbols:
         if symbol.truth:
             drawing.mark(symbol.truth, _CROSS, "truth", "True position")
@@ -264,7 +276,7 @@ def _draw_sites(drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receiver
 
 
 def _kind(shape: str, fix: Fix, colour: str) -> str:
-    return " ".join(filter(None, [shape, "doubtful" * is_doubtful(fix), colour]))
+    return " ".join(filter(None, [shape, "doubtful" if is_doubtful(fix) else "", colour]))
 
 
 def _figures(figures: Sequence[tuple[SvgMap, str, str]]) -> str:
@@ -278,10 +290,10 @@ def _figures(figures: Sequence[tuple[SvgMap, str, str]]) -> str:
 def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark]) -> str:
     many = len(symbols) > _SYMBOLS_UP_TO
     signs = {
-        "● fix": many or not all(is_doubtful(one.fix) for one in symbols),
-        "○ doubtful fix": not many and any(is_doubtful(one.fix) for one in symbols),
-        "◆ second position": not many and any(one.fix.second_position for one in symbols),
-        "\u00d7 true position": not many and any(one.truth for one in symbols),
+        "● fix": many or not all(is_doubtful(symbol.fix) for symbol in symbols),
+        "○ doubtful fix": not many and any(is_doubtful(symbol.fix) for symbol in symbols),
+        "◆ second position": not many and any(symbol.fix.second_position for symbol in symbols),
+        "\u00d7 true position": not many and any(symbol.truth for symbol in symbols),
         "\u00d7 known site": bool(marks),
         "◌ stated area (within)": any(symbol.fix.within for symbol in symbols),
         "▲ receiver": True in receivers.values(),
@@ -308,19 +320,19 @@ def _outline(place: Fix | SecondPosition) -> list[Position]:
 
 
 def _misfit_s(fix: Fix, pair: Pair, latitudes: Array, longitudes: Array) -> Array:
-    """By how much the travel times from these places to two receivers differ more than was measured.
+    """Return a pair's predicted minus measured TDOA at the given positions. It is zero on the pair's hyperbola.
 
-    The measurement is taken from the fix and its residuals where there are any. That cancels the differences between
-    `_travel_s` and the model's own geometry, which would move the curves out of a close-up.
+    Where possible, the measured TDOA is reconstructed from the fix and its residuals. This cancels small differences
+    between `_travel_s` and the model's own geometry, which would move the curves out of a close-up.
     """
     misfits = []
     known = pair.first.residual_ns is not None and pair.second.residual_ns is not None
-    for one in (pair.first, pair.second):
+    for arrival in (pair.first, pair.second):
         if known:
-            measured_s = _travel_s(*_at(fix), one.geolocation, fix.path) + 1e-9 * (one.residual_ns or 0.0)
+            measured_s = _travel_s(*_at(fix), arrival.geolocation, fix.path) + 1e-9 * (arrival.residual_ns or 0.0)
         else:
-            measured_s = np.asarray(1e-9 * (one.delay_ns or 0.0))
-        misfits.append(_travel_s(latitudes, longitudes, one.geolocation, fix.path) - measured_s)
+            measured_s = np.asarray(1e-9 * (arrival.delay_ns or 0.0))
+        misfits.append(_travel_s(latitudes, longitudes, arrival.geolocation, fix.path) - measured_s)
     return misfits[0] - misfits[1]
 
 

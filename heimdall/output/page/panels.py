@@ -1,4 +1,4 @@
-"""The page's panels of evidence: a spectrogram with what was located, and two charts for each pair of receivers."""
+"""Render the HTML report's diagnostic plots: a spectrogram, and two charts for each pair of receivers."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,31 +15,34 @@ from heimdall.output.page.svg_map import text
 from heimdall.wire.result import Signal
 
 _VIEW_OVER_BAND: Final = 4
-"""A spectrogram is zoomed so that the located band takes at least this part of it."""
+"""Maximum ratio of a spectrogram's frequency range to the bandwidth of the located signal."""
 _RANGE_DB: Final = (20.0, 70.0)
-"""From black to white: so much that noise alone stays dark, and so little that a filter's stopband takes no shades."""
+"""Minimum and maximum dynamic range of a spectrogram's grey scale.
+
+The minimum keeps pure noise dark. The maximum avoids spending shades on a filter's stopband.
+"""
 _GREY_STEP: Final = 8
-"""Thirty-two shades look as good as 256, in half the bytes."""
+"""Quantisation step of the grey levels. The resulting 32 shades look as good as 256, and take half the bytes."""
 _MOST_PAIRS: Final = 12
 _MARGIN: Final = 1.2
-"""Of a correlation's axis over the delays that it must show."""
+"""Factor by which a correlation plot's axis extends beyond the delays that it must show."""
 _PEAK_WIDTHS: Final = 3.0
-"""That a correlation shows on each side at least: a narrow band's peak may be wider than all allowed delays."""
+"""Minimum half-width of a correlation plot, in peak widths. A narrowband peak may exceed all possible delays."""
 _POINTS: Final = 400
 _HEARD_SHARE: Final = 0.4
-"""A slice of time with less than this share of the best one's peak has no signal, and its delay would be noise."""
+"""Minimum correlation peak, relative to the highest, for a time slice's delay to be plotted. Less is noise."""
 _IN_MHZ_FROM: Final = 30e6
-"""Short waves and below are known by their kilohertz."""
+"""Centre frequency from which axes are labelled in MHz. HF and lower frequencies are customarily given in kHz."""
 _US: Final = 1e6
 
 
 def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
-    """The spectrogram of a capture, with the parts of each of its fixes boxed in that fix's colour."""
+    """Render a capture's spectrogram, with a coloured box around each signal that was located."""
     found = fixes[0][0]
-    capture, parts = found.capture, [(one, part, colour) for one, colour in fixes for part in one.fix.parts()]
+    capture, parts = found.capture, [(entry, part, colour) for entry, colour in fixes for part in entry.fix.parts()]
     if capture is None or not parts:
         return ""
-    best = max(found.fix.arrivals, key=lambda one: one.coherence or 0.0, default=None)
+    best = max(found.fix.arrivals, key=lambda arrival: arrival.coherence or 0.0, default=None)
     channel = _channels(capture).get(best.id, 0) if best else 0
     level_db, band_hz = spectrogram(capture, channel, _view_hz([part for _, part, _ in parts], capture.sample_rate))
     noise_db, strongest_db = np.percentile(level_db, (20, 99.9))
@@ -55,12 +58,14 @@ def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
 
     chart = Chart((found.start_s, found.start_s + capture.duration_s), on_axis(band_hz))
     chart.image(grey.astype(np.uint8))
-    for one, part, colour in parts:
-        start_s = one.start_s + part.start_s
-        chart.box((start_s, start_s + part.duration_s), on_axis(part.band_hz), f"part {colour}".strip(), one.name)
-    for one, colour in fixes if len(fixes) > 1 else ():
-        if longest := max(one.fix.parts(), key=lambda part: part.duration_s, default=None):
-            chart.label(one.start_s + longest.start_s, sum(on_axis(longest.band_hz)) / 2, one.name, f"name {colour}")
+    for entry, part, colour in parts:
+        start_s = entry.start_s + part.start_s
+        chart.box((start_s, start_s + part.duration_s), on_axis(part.band_hz), f"part {colour}".strip(), entry.name)
+    for entry, colour in fixes if len(fixes) > 1 else ():
+        if longest := max(entry.fix.parts(), key=lambda part: part.duration_s, default=None):
+            chart.label(
+                entry.start_s + longest.start_s, sum(on_axis(longest.band_hz)) / 2, entry.name, f"name {colour}"
+            )
     heard_by = f" at {text(capture.receivers[channel].id)}" if capture.receivers else ""
     boxes = "The box is the band and span that were used." if len(parts) == 1 else "Each box is an emission."
     colours = (
@@ -74,18 +79,18 @@ def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
 
 
 def correlation_panels(found: Found) -> str:
-    """For each pair of receivers, its correlation over the allowed delays, and its delay over time."""
+    """Render two charts for each pair of receivers: correlation against delay, and delay against time."""
     capture, fix = found.capture, found.fix
     pairs = pairs_of(fix, with_deaf=True)[:_MOST_PAIRS]
     if (
         capture is None
         or fix.signal is None
         or not pairs
-        or not {one.id for one in fix.arrivals} <= set(_channels(capture))
+        or not {arrival.id for arrival in fix.arrivals} <= set(_channels(capture))
     ):
         return ""
     channels, peak_s = _channels(capture), 1 / (fix.signal.band_hz[1] - fix.signal.band_hz[0])
-    arrivals = {one.id: one for one in fix.arrivals}
+    arrivals = {arrival.id: arrival for arrival in fix.arrivals}
     searches = [
         PairSearch(
             channels[pair.first.id],
@@ -101,8 +106,8 @@ def correlation_panels(found: Found) -> str:
     span_s = start_s, start_s + fix.signal.duration_s
     figures = "".join(
         f'<figure class="{pair.colour}"><figcaption><b class="swatch">{text(pair.name)}</b> {_verdict(pair)}'
-        f"</figcaption>{_over_delay(pair, one)}{_over_time(pair, one, found.start_s, span_s, peak_s)}</figure>"
-        for pair, one in zip(pairs, measured, strict=True)
+        f"</figcaption>{_over_delay(pair, curve)}{_over_time(pair, curve, found.start_s, span_s, peak_s)}</figure>"
+        for pair, curve in zip(pairs, measured, strict=True)
     )
     return (
         '<p class="note"><b>Correlations.</b> A sound pair has one clear peak at the dashed line, which is the delay '
@@ -149,7 +154,9 @@ def _measured_s(pair: Pair) -> float | None:
 
 
 def _allowed_s(pair: Pair) -> float:
-    first, second = ((one.geolocation.latitude, one.geolocation.longitude, 0.0) for one in (pair.first, pair.second))
+    first, second = (
+        (arrival.geolocation.latitude, arrival.geolocation.longitude, 0.0) for arrival in (pair.first, pair.second)
+    )
     return float(travel_time_s(first, second))
 
 

@@ -1,7 +1,8 @@
-"""The places that fit a fix's times of arrival: where the solver's cost is little above its least. Pure.
+"""Compute the non-elliptical confidence regions of a fix, as contours of the solver's cost function.
 
-An ellipse is such a region of the linearised cost. A result states the residuals and the covariance, but not the
-weights, so those are chosen that give its covariance. The regions then differ from its ellipses by geometry alone.
+An error ellipse is the same contour of the linearised cost. A result contains residuals and a covariance but not the
+solver's weights, so weights are fitted to reproduce that covariance. The regions then differ from the ellipses only
+because of the nonlinear geometry.
 """
 
 import math
@@ -22,37 +23,47 @@ from heimdall.wire.result import Fix
 LEVELS: Final = (0.95, 0.68)
 _FEWEST: Final = 3
 _VISIBLE: Final = 0.3
-"""A region is drawn if the ellipse's outline is off by this share of its size somewhere."""
+"""Relative deviation from the error ellipse above which the exact confidence region is drawn."""
 _ROUNDS: Final = 30
-"""Of fitting the weights. Each takes about half of the remaining difference away."""
+"""Number of iterations for fitting the receivers' weights. Each roughly halves the remaining error."""
 _MATCH: Final = 0.2
-"""If no weights give the ellipse's axes to this share, it has been widened for a reason that the cost does not know."""
+"""Relative tolerance within which the fitted weights must reproduce the ellipse's axes.
+
+A larger mismatch means that the ellipse was widened by an effect that the cost function does not model.
+"""
 _FIRST_CELLS: Final = (24, 48)
-"""Outwards from the receivers' middle, and around it."""
+"""Initial numbers of radial and angular cells in the polar grid around the receivers."""
 _SMOOTH_SIGMAS: Final = 0.3
-"""Cells are halved until the residuals change by less than this across one."""
+"""Largest change in the residuals across a grid cell, in sigmas, at which grid refinement stops."""
 _MOST_CELLS, _MOST_HALVINGS = 4000, 48
-"""Bound the time for a long, thin region."""
+"""Limits on grid refinement, which bound the time spent on a long, thin region."""
 _CURVATURE: Final = 1.5
-"""Within a cell, the residuals are taken to stray up to this many times as far from their mean as at its corners."""
+"""Safety factor for how much more the residuals may vary inside a grid cell than between its corners."""
 _CORNERS: Final = np.array([[0, 0], [0, 1], [1, 1], [1, 0]])
 
 
 class Region(NamedTuple):
-    """A confidence, and closed outlines (N, 2) of latitudes and longitudes. One within another is a hole."""
+    """A confidence region, as closed rings of (latitude, longitude) points. A ring inside another is a hole."""
 
     confidence: float
     rings: list[Array]
 
 
 def regions_of(fix: Fix) -> list[Region]:
-    """The regions of `LEVELS`; none if the ellipses show them, or the fix is not that of a solver of arrivals."""
-    used = {one.id for one in fix.receivers_used}
-    arrivals = [one for one in fix.arrivals if one.id in used and one.heard and one.residual_ns is not None]
+    """Return a fix's 95 % and 68 % confidence regions.
+
+    The list is empty if the ellipses approximate them well, or if the fix did not come from the TDOA solver.
+    """
+    used = {receiver.id for receiver in fix.receivers_used}
+    arrivals = [
+        arrival for arrival in fix.arrivals if arrival.id in used and arrival.heard and arrival.residual_ns is not None
+    ]
     if len(arrivals) < _FEWEST or fix.path is None or not fix.ellipse.semi_minor_m:
         return []
-    sites = np.array([(at.latitude, at.longitude, at.altitude_m or 0) for at in (one.geolocation for one in arrivals)])
-    residuals_m = 1e-9 * SPEED_OF_LIGHT_M_S * np.array([one.residual_ns for one in arrivals])
+    sites = np.array(
+        [(at.latitude, at.longitude, at.altitude_m or 0) for at in (arrival.geolocation for arrival in arrivals)]
+    )
+    residuals_m = 1e-9 * SPEED_OF_LIGHT_M_S * np.array([arrival.residual_ns for arrival in arrivals])
     try:
         with np.errstate(all="raise", under="ignore"):
             cost = _Cost(fix, sites, residuals_m)
@@ -62,12 +73,12 @@ def regions_of(fix: Fix) -> list[Region]:
     reached = np.sqrt(np.abs(np.square(cost.residuals(*outline.T)).sum(axis=-1) - cost.least) / _rise(LEVELS[0]))
     if not cost.matches or (fix.second_position is None and np.abs(reached - 1).max() < _VISIBLE):
         return []
-    found = [Region(level, _outlines(cost, math.sqrt(cost.least + _rise(level)))) for level in LEVELS]
-    return found if all(one.rings for one in found) else []
+    regions = [Region(level, _outlines(cost, math.sqrt(cost.least + _rise(level)))) for level in LEVELS]
+    return regions if all(region.rings for region in regions) else []
 
 
 def _rise(confidence: float) -> float:
-    """The quantile of χ² with two degrees of freedom."""
+    """Return the quantile of χ² with two degrees of freedom for a confidence level."""
     return float(chi_square_scale(confidence)) ** 2
 
 
@@ -75,8 +86,8 @@ class _Cost:
     """The solver's cost as a sum of squares, with the time of transmission and the height eliminated.
 
     Attributes:
-        least: at the fix.
-        matches: whether it gives the fix's covariance.
+        least: the cost at the fix, which is its minimum.
+        matches: whether the fitted weights reproduce the fix's covariance.
     """
 
     def __init__(self, fix: Fix, sites: Array, residuals_m: Array) -> None:
@@ -105,10 +116,15 @@ class _Cost:
         self.least = float(np.square(here - self._shift).sum())
 
     def residuals(self, latitudes: Array | float, longitudes: Array | float) -> Array:
-        """What is squared and summed, on a new last axis: of each receiver, of the height, and of the priors."""
+        """Return the weighted residuals at the given positions, whose squares sum to the cost.
+
+        The last axis holds the terms for the receivers, the height and the position priors.
+        """
         lengths_m, upwards = self._lengths_m(latitudes, longitudes)
         share, root = self._weights / self._weights.sum(), np.sqrt(self._weights)
-        misfit, slope = (root * (one - (one @ share)[..., None]) for one in (self._measured_m - lengths_m, upwards))
+        misfit, slope = (
+            root * (values - (values @ share)[..., None]) for values in (self._measured_m - lengths_m, upwards)
+        )
         higher_m = (misfit * slope).sum(-1, keepdims=True) / (np.square(slope).sum(-1, keepdims=True) + self._of_height)
         outwards = (earth_centred_m(latitudes, longitudes) - self._centre) / self.reach_m
         of_circle, _ = self._circle(latitudes, longitudes)
@@ -116,7 +132,7 @@ class _Cost:
         return np.asarray(np.concatenate(parts, axis=-1) - self._shift)
 
     def _circle(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
-        """For a stated circle: a vector whose square is its cost, and the weight with which it enters a covariance."""
+        """Return the residual vector of the search-circle prior (`within`), and that prior's inverse variance."""
         points = earth_centred_m(latitudes, longitudes)
         if self._within is None or (centre := self._within.centre) is None:
             return points[..., :0], np.zeros(1)
@@ -126,7 +142,7 @@ class _Cost:
         return away_m * np.sqrt(strength * np.log1p(away_m2 / width_m2) / away_m2), strength / (width_m2 + away_m2)
 
     def _lengths_m(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
-        """The travel times to the receivers as lengths, and their slopes with the height."""
+        """Return the travel times to the receivers in metres, and their derivatives with respect to height."""
         heights_m = (self._path.height_m or 0.0) + np.array([[0.0], [self._step_m]])
         place = np.asarray(latitudes)[..., None, None], np.asarray(longitudes)[..., None, None], heights_m
         propagation = self._path.propagation
@@ -139,7 +155,7 @@ class _Cost:
         return low, (high - low) / self._step_m
 
     def _fit_weights(self, slopes: Array, covariance_m2: Array, of_place: float) -> None:
-        """Scale each weight by the information that is stated, over the present one, in its receiver's direction."""
+        """Iteratively adjust the receivers' weights until they reproduce the fix's reported covariance."""
         stated, height_m2 = np.linalg.inv(covariance_m2), max(self._path.height_sigma_m or 0.0, self._step_m) ** 2
         self._weights, self._of_height = np.full(len(slopes), np.trace(stated)), 1 / height_m2
         for _ in range(_ROUNDS):
@@ -154,9 +170,10 @@ class _Cost:
 
 
 def _outlines(cost: _Cost, limit: float) -> list[Array]:
-    """Where the length of the residuals is `limit`. Only cells that the outline may cross are halved.
+    """Trace the contours on which the norm of the residuals equals `limit`, refining the grid only near them.
 
-    The grid is polar about the receivers' middle, with ever longer cells: far regions point away from the network.
+    The grid is polar, centred on the receivers. Its cells get longer with distance, because distant regions are
+    elongated radially.
     """
     farthest = math.asinh(min(2 * limit * cost.reach_m, 3 * MEAN_RADIUS_M) / cost.radius_m)
     counts, cells = np.array(_FIRST_CELLS), np.indices(_FIRST_CELLS).reshape(2, -1).T
@@ -186,7 +203,7 @@ def _outlines(cost: _Cost, limit: float) -> list[Array]:
 
 
 def _rings(corners: NDArray[np.intp], numbers: NDArray[np.intp], values: Array) -> list[Array]:
-    """Where values (cells, 4) change sign along edges, joined from cell to cell."""
+    """Join the zero crossings on the edges of grid cells into closed rings. `values` has four corners per cell."""
     crossed, at = crossings(corners @ np.array([1, 1j]), values)
     edges = list(map(frozenset, np.stack([numbers, np.roll(numbers, -1, axis=1)], axis=-1)[crossed].tolist()))
     points = dict(zip(edges, np.stack([at.real, at.imag], axis=-1), strict=True))
@@ -198,7 +215,7 @@ def _rings(corners: NDArray[np.intp], numbers: NDArray[np.intp], values: Array) 
         ring, edge = [], start
         while edge in points:
             ring.append(points.pop(edge))
-            edge = next((one for one in joined[edge] if one in points), edge)
+            edge = next((neighbour for neighbour in joined[edge] if neighbour in points), edge)
         if len(ring) >= _FEWEST:
             rings.append(np.array([*ring, ring[0]]))
     return rings

@@ -1,4 +1,4 @@
-"""Draw a small map as SVG: the live map's land and places in the Mercator projection, and marks on top of them."""
+"""Draw small SVG maps in the Mercator projection, with land, towns and overlaid symbols."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -14,46 +14,46 @@ from heimdall.output.places import Array, Position, nearest_town, surface, towns
 from heimdall.wire.text import printable
 
 Frame = Callable[[Position], tuple[float, float]]
-"""Gives x and y in metres."""
+"""A function that converts (latitude, longitude) to local x and y in metres."""
 
 WIDTH: Final = 480
 HEIGHT: Final = 400
 _SIZE: Final = np.array([WIDTH, HEIGHT])
 _FILLED: Final = 0.78
-"""Share of the width or height that the content takes; the rest is for its labels."""
+"""Fraction of a map's width or height that its content fills. The remainder is a margin for labels."""
 _LAST_LATITUDE_DEG: Final = 89.99
 _LEAST_WIDTH_M: Final = 0.1
 _LAND_FROM_M: Final = 30_000.0
-"""Narrower maps have no coasts, because those are only right to about 3 km. They are all land, all sea, or blank."""
+"""Minimum map width for drawing coastlines, which are accurate to about 3 km. Narrower maps get a plain fill."""
 _TOWNS_FROM_M: Final = 8000.0
-"""Narrower maps name the nearest town instead of drawing it, because towns are only right to about 1 km."""
+"""Minimum map width for drawing towns, which are accurate to about 1 km. Narrower maps just name the nearest."""
 _PLACES: Final = 10
 _LETTER: Final = (7.5, 15.0)
-"""Average width and height of a letter."""
+"""Average width and height of a letter, in pixels."""
 _LONGEST_LABEL: Final = 26
 _LABELS_BEGIN: Final = 60
-"""Distance of the grid's labels from the corners."""
+"""Minimum distance of the grid's labels from the map's corners, in pixels."""
 _BUTTONS: Final = (WIDTH - 45, 20, WIDTH, 140)
-"""Where page.js puts those for zooming."""
+"""The rectangle that page.js uses for its zoom buttons, which labels must avoid."""
 _LONG_LINE: Final = 1000
-"""Points; more of them are a track, not an ellipse."""
+"""Number of points above which a line is treated as a long track, and simplified more strongly."""
 _FINEST: Final = 4
-"""Decimals of a pixel that still show at the largest zoom of page.js."""
+"""Maximum number of decimals in pixel coordinates. More would be invisible even at the highest zoom."""
 _STEPS: Final = 300
-"""A line is given to this part of its own size, so that it stays smooth when it is zoomed to fill the map."""
+"""Ratio of a line's size to the resolution of its coordinates, which keeps it smooth when zoomed in."""
 _MOST_DOTS: Final = 3000
 _NEAR_FOCUS: Final = 2.0 ** np.arange(-6, 3)
-"""Pixels on either side of a fix at which curves are also traced, so that they still meet there when zoomed."""
+"""Pixel offsets of extra grid lines around a fix, so that traced curves still intersect there when zoomed in."""
 _KILOMETRE_M: Final = 1000.0
 
 
 class SvgMap:
-    """A map that is drawn in the order of the calls, with all labels on top.
+    """An SVG map. Shapes are drawn in call order, with all labels on top.
 
     Args:
-        positions: what must be visible; they may lie on both sides of the antimeridian.
-        least_width_m: the map is at least this wide.
-        frame: for receivers with local coordinates; the map then has a grid in metres, and no geography.
+        positions: the positions that must be visible. They may lie on both sides of the antimeridian.
+        least_width_m: the minimum width of the map.
+        frame: converts positions to local coordinates. If given, the map has a grid in metres and no geography.
     """
 
     def __init__(self, positions: Sequence[Position], least_width_m: float, frame: Frame | None = None) -> None:
@@ -79,7 +79,7 @@ class SvgMap:
         self._draw_scale()
 
     def shows(self, position: Position, times: float) -> bool:
-        """Whether a map of so many times the size would show a position."""
+        """Return whether a position would be visible if the map's extent were multiplied by `times`."""
         return bool((np.abs(self._pixel(position) - _SIZE / 2) < times * _SIZE / 2).all())
 
     def line(self, lines: Sequence[Sequence[Position] | Array], kind: str) -> None:
@@ -94,7 +94,7 @@ class SvgMap:
         self._shapes.append(f'<path class="{kind}" d="{path}"/>')
 
     def dots(self, positions: Array, kind: str) -> None:
-        """Draw many positions (N, 2) as small dots. The more there are, the nearer ones become one."""
+        """Draw positions as small dots. If there are very many, nearby dots are merged."""
         pixels = self._pixels(self._mercator(*positions.T))
         visible = pixels[((pixels >= 0) & (pixels <= _SIZE)).all(axis=1)] @ (1, 1j)
         for decimals in range(_FINEST - 1, -1, -1):
@@ -106,7 +106,7 @@ class SvgMap:
     def contour(
         self, function: Callable[[Array, Array], Array], kind: str, name: str, *, cells: int, focus: Position
     ) -> None:
-        """Draw and name the curve on which a function of latitudes and longitudes is zero, on `cells` by `cells`."""
+        """Draw and label the zero contour of `function(latitudes, longitudes)`, traced on `cells` cells per axis."""
         near = self._pixel(focus)[:, None] + np.append(-_NEAR_FOCUS, _NEAR_FOCUS)
         x, y = np.meshgrid(*(np.union1d(np.linspace(0, _SIZE[axis], cells + 1), near[axis]) for axis in (0, 1)))
         segments, path = _zero_segments(x + 1j * y, function(*self._position(x, y))), ""
@@ -117,7 +117,7 @@ class SvgMap:
         self._curves.append(([start for start, _ in segments], name, kind))
 
     def mark(self, position: Position, shape: str, kind: str, title: str, answer: int | None = None) -> None:
-        """Draw a symbol, given as an SVG path around the origin, which may lead to the answer of a number."""
+        """Draw the SVG path `shape` at a position, optionally linked to the report section numbered `answer`."""
         x, y = self._pixel(position)
         if not (0 <= x <= WIDTH and 0 <= y <= HEIGHT):
             return
@@ -127,18 +127,18 @@ class SvgMap:
         self._taken.append((x - 5, y - 5, x + 5, y + 5))
 
     def taps(self, answers: Sequence[tuple[int, Position]]) -> None:
-        """Let a tap near each position show the answer of its number."""
+        """Register clickable positions, each of which opens the report section with the given number."""
         pixels = self._pixels(self._mercator(*np.reshape([at for _, at in answers], (-1, 2)).T)).tolist()
         self._taps += [f"{x:.3f} {y:.3f} {number}" for (number, _), (x, y) in zip(answers, pixels, strict=True)]
 
     def label(self, position: Position, name: str, kind: str) -> None:
-        """Write a name beside a position, where it covers nothing; without such a place, only once it is zoomed."""
+        """Draw a label in free space beside a position. If there is no room, it appears only when zoomed in."""
         x, y = self._pixel(position)
         if not self._label(x, y, name, kind) and 0 <= x <= WIDTH and 0 <= y <= HEIGHT:
             self._spare_labels.append(_text(x + 9, y + 4, _shortened(name), f"{kind} spare", at=(x, y)))
 
     def svg(self, description: str) -> str:
-        """Name the curves and the largest places that fit, and return the element."""
+        """Label the curves and the largest towns that fit, and return the finished SVG element."""
         for points, name, kind in self._curves:
             # Curves are farthest apart at the edge.
             for point in sorted(points, key=lambda point: -abs(point - complex(*_SIZE) / 2)):
@@ -148,7 +148,7 @@ class SvgMap:
             self._draw_places()
         content = "".join([*self._shapes, *self._labels, *self._spare_labels])
         middle = math.radians(self._longitude) + self._centre[0], self._centre[1]
-        view = " ".join(f"{one:.15g}" for one in (*middle, self._scale, MEAN_RADIUS_M, _LAND_FROM_M))
+        view = " ".join(f"{number:.15g}" for number in (*middle, self._scale, MEAN_RADIUS_M, _LAND_FROM_M))
         about = f'viewBox="0 0 {WIDTH} {HEIGHT}" role="group" aria-label="{text(description)}" data-view="{view}"'
         return f'<svg class="map on-{self._background}" {about} data-fixes="{",".join(self._taps)}">{content}</svg>'
 
@@ -181,7 +181,7 @@ class SvgMap:
         return np.degrees(2 * np.arctan(np.tanh(north / 2))), np.degrees(east) + self._longitude
 
     def _draw_ground(self) -> str:
-        """Draw land and borders, or say where a close-up is. Returns what lies beneath."""
+        """Draw land and borders, or name the nearest town on a close-up. Return the type of background."""
         if self._frame is not None:
             return "nothing"
         if self.width_m >= _LAND_FROM_M:
@@ -251,7 +251,10 @@ def text(words: str) -> str:
 def _text(  # noqa: PLR0913
     x: float, y: float, words: str, kind: str, anchor: str = "start", *, at: tuple[float, float] | None = None
 ) -> str:
-    """A label. When zoomed, it follows the point `at`; a coordinate of 0 stays at the map's edge."""
+    """Return an SVG text element that stays attached to the point `at` when the map is zoomed.
+
+    A coordinate of 0 in `at` pins the text to that edge of the map.
+    """
     follows = f' data-at="{at[0]:.{_FINEST}f} {at[1]:.{_FINEST}f}"' if at else ""
     return f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}"{follows}>{text(words)}</text>'
 
@@ -261,12 +264,12 @@ def _shortened(name: str) -> str:
 
 
 def _decimals(step: float) -> int:
-    """The decimals of a pixel that resolve a step."""
+    """Return the number of decimals needed to resolve `step` pixels."""
     return max(1, math.ceil(-math.log10(max(step, 10.0**-_FINEST))))
 
 
 def _middle_longitude(longitudes: Array) -> float:
-    """The longitude opposite to the widest gap between the given ones."""
+    """Return the central longitude of a set, which lies opposite the widest gap between its members."""
     ordered = np.sort(longitudes % 360)
     gaps = np.diff(ordered, append=ordered[0] + 360)
     return float((ordered[gaps.argmax()] + gaps.max() / 2) % 360 - 180)
@@ -277,13 +280,13 @@ def _northing(latitudes: ArrayLike) -> Array:
 
 
 def _round_down(value: float) -> float:
-    """The next lower of 1, 2, 5, 10, 20 and so on."""
+    """Round down to a value of the series 1, 2, 5, 10, 20 and so on."""
     power = 10.0 ** math.floor(math.log10(value))
     return max((factor * power for factor in (2, 5) if factor * power <= value), default=power)
 
 
 def ticks(low: float, high: float, least: int = 2) -> list[tuple[float, str]]:
-    """From `least` to 2.5 times as many round numbers in a range, each with its text."""
+    """Return round axis ticks within a range, as (value, label). There are `least` to 2.5 · `least` of them."""
     step = _round_down((high - low) / least)
     decimals = max(0, -math.floor(math.log10(step)))
     indices = range(math.ceil(low / step), math.floor(high / step) + 1)
@@ -294,12 +297,13 @@ def _degree_ticks(low: float, high: float, hemispheres: str) -> list[tuple[float
     named = []
     for degrees, plain in ticks(low, high):
         wrapped, decimals = (degrees + 180) % 360 - 180, len(plain.partition(".")[2])
-        named.append((degrees, f"{abs(wrapped):.{decimals}f}° {hemispheres[wrapped < 0]}"))
+        hemisphere = hemispheres[1] if wrapped < 0 else hemispheres[0]
+        named.append((degrees, f"{abs(wrapped):.{decimals}f}° {hemisphere}"))
     return named
 
 
 def _thinned(pixels: Array, decimals: int) -> Array:
-    """A line without the points that stay within its last decimal. A long one is thinned to about `_STEPS` across."""
+    """Simplify a line by dropping points that coincide at the output precision. Long lines are simplified further."""
     step = 10.0**-decimals
     cells = np.floor(pixels / (max(step, np.ptp(pixels, axis=0).max() / _STEPS) if len(pixels) > _LONG_LINE else step))
     moves = np.diff(cells[:-1], axis=0, prepend=np.inf).any(axis=1)
@@ -311,9 +315,9 @@ def _path(pixels: Array, decimals: int = 1) -> str:
 
 
 def _visible_paths(pixels: Array, starts: NDArray[np.intp]) -> str:
-    """The lines that begin at `starts`, without the points that make no difference within the picture.
+    """Return SVG path data for the lines that begin at the indices `starts`, omitting points with no visible effect.
 
-    A point's code says beyond which edges it lies (Cohen-Sutherland). Of a run with the same code, the ends suffice.
+    Each point gets a Cohen-Sutherland outcode. For an off-screen run with one code, only the end points are kept.
     """
     codes = np.concatenate([pixels < 0, pixels > _SIZE], axis=1) @ (1, 2, 4, 8)
     ends = np.append(starts[1:], len(codes))
@@ -325,7 +329,11 @@ def _visible_paths(pixels: Array, starts: NDArray[np.intp]) -> str:
 
 
 def crossings(corners: NDArray[Any], values: Array) -> tuple[NDArray[np.bool_], NDArray[Any]]:
-    """Marching squares: the edges of cells (…, 4) along which values change sign, and where, as complex numbers."""
+    """Find the zero crossings on the edges of grid cells, as in marching squares.
+
+    The inputs have four corners on their last axis. Return a mask of the crossed edges, and the crossing points as
+    complex numbers.
+    """
     next_corners, next_values = np.roll(corners, -1, axis=-1), np.roll(values, -1, axis=-1)
     crossed = (values < 0) != (next_values < 0)  # Two or four edges of a cell, so neighbours in the list are pairs.
     share = values[crossed] / (values - next_values)[crossed]
@@ -333,7 +341,7 @@ def crossings(corners: NDArray[Any], values: Array) -> tuple[NDArray[np.bool_], 
 
 
 def _zero_segments(grid: NDArray[Any], values: Array) -> list[list[complex]]:
-    """A segment for each cell in which the values change sign. Points are complex numbers."""
+    """Return the line segments of the zero contour of gridded values, with points as complex numbers."""
 
     def corners(array: NDArray[Any]) -> NDArray[Any]:
         return np.stack([array[:-1, :-1], array[:-1, 1:], array[1:, 1:], array[1:, :-1]], axis=-1)
@@ -345,7 +353,7 @@ def _zero_segments(grid: NDArray[Any], values: Array) -> list[list[complex]]:
 
 @cache
 def _world() -> dict[str, tuple[Array, NDArray[np.intp]]]:
-    """For land and borders: the projected points of all lines, and the index at which each line starts."""
+    """Return land outlines and borders in the Mercator projection, as points and the start index of each line."""
     return {
         kind: (np.stack([np.radians(positions[:, 1]), _northing(positions[:, 0])], axis=-1), starts)
         for kind, (positions, starts) in world().items()

@@ -37,7 +37,7 @@ channels:
         bindingVersion: 0.3.0
   inference:
     address: heimdall.inference
-    description: Jobs that wait; full, it refuses publishers.
+    description: Waiting jobs. A full queue rejects new ones.
     messages:
       jobSigmf:
         $ref: '#/components/messages/jobSigmf'
@@ -94,7 +94,7 @@ channels:
         bindingVersion: 0.3.0
   control:
     address: worker.{target}
-    description: Each worker hears on its own queue.
+    description: Each worker has its own queue.
     messages:
       controlCommand:
         $ref: '#/components/messages/controlCommand'
@@ -134,7 +134,7 @@ channels:
         bindingVersion: 0.3.0
   deadLetters:
     address: heimdall.dead
-    description: 'Bounded: full, it drops the oldest.'
+    description: Failed jobs. A full queue drops the oldest.
     messages:
       deadLetter:
         $ref: '#/components/messages/deadLetter'
@@ -184,7 +184,7 @@ operations:
     action: send
     channel:
       $ref: '#/channels/complete'
-    summary: Tell of a position.
+    summary: Announce a position.
     bindings:
       amqp:
         mandatory: false
@@ -194,7 +194,7 @@ operations:
     action: send
     channel:
       $ref: '#/channels/failed'
-    summary: Tell of a failure.
+    summary: Announce a failure.
     bindings:
       amqp:
         mandatory: false

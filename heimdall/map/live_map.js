@@ -623,7 +623,7 @@ export default {
       const shown = [...this.drawn().values()].map((session) => session.shown().length);
       let ellipses = 0;
       for (const fix of rings.keys()) ellipses += fix.rings.length + (fix.second ? 1 : 0);
-      const all = { receivers: receivers.length, sessions: shown.filter(Boolean).length, fixes: shown.reduce((sum, one) => sum + one, 0), ellipses };
+      const all = { receivers: receivers.length, sessions: shown.filter(Boolean).length, fixes: shown.reduce((sum, count) => sum + count, 0), ellipses };
       this.counts = Object.entries(all).map(([name, count]) => `${count} ${name}`).join(" · ");
     },
 

@@ -1,4 +1,4 @@
-"""Channels of Digital RF: however they are stored, tuned or extended, the right samples are read, and no others."""
+"""Tests for reading Digital RF channels with different storage options, retuning, gaps and ongoing writes."""
 
 import os
 import tracemalloc
@@ -24,7 +24,7 @@ SAMPLES = (CODES / 32768).view(complex)[..., 0].T
 
 
 def write(channel, second, codes=None, rate=RATE, **storage):
-    """The file of one second since noon; returns the file that stands for the channel."""
+    """Write the data file for the given second after noon, and return the channel's properties file."""
     (channel / "2024-01-01T12-00-00").mkdir(parents=True, exist_ok=True)
     codes = CODES[second * RATE :][:RATE] if codes is None else codes
     with h5py.File(channel / f"2024-01-01T12-00-00/rf@{NOON_S + second}.000.h5", "w") as file:
@@ -37,7 +37,7 @@ def write(channel, second, codes=None, rate=RATE, **storage):
 
 
 def tune(channel, frequencies):
-    """Digital Metadata, from samples since noon to the frequencies of the subchannels."""
+    """Write Digital Metadata. `frequencies` maps a sample index since noon to the subchannel frequencies."""
     (channel / "metadata/2024-01-01T12-00-00").mkdir(parents=True)
     with h5py.File(channel / f"metadata/2024-01-01T12-00-00/metadata@{NOON_S}.h5", "w") as file:
         for sample, values in frequencies.items():
@@ -45,12 +45,14 @@ def tune(channel, frequencies):
 
 
 def spans(captures):
-    """Milliseconds since noon, length and frequency of each."""
-    return [(one.start_ns // 10**6 - NOON_S * 1000, one.length, one.center_frequency) for one in captures]
+    """Return the start (in milliseconds since noon), length and centre frequency of each capture."""
+    return [
+        (capture.start_ns // 10**6 - NOON_S * 1000, capture.length, capture.center_frequency) for capture in captures
+    ]
 
 
-def test_every_kind_of_storage_is_read(tmp_path):
-    """Plain, in chunks, with checksums and compressed, in one channel; a damaged file is a gap with a note."""
+def test_all_supported_hdf5_storage_options_are_read(tmp_path):
+    """Contiguous, chunked, checksummed and compressed files are read. A corrupt file becomes a gap with a note."""
     kinds = [
         {},
         {"chunks": (300, 3)},
@@ -68,8 +70,8 @@ def test_every_kind_of_storage_is_read(tmp_path):
     assert "not a readable HDF5 file" in captures[0].notes[0]
 
 
-def test_only_what_is_asked_for_is_read(tmp_path, monkeypatch):
-    """The channel exceeds the limit for what is unpacked. Long gaps are still found, and short ones are silent."""
+def test_only_the_requested_window_is_read_into_memory(tmp_path, monkeypatch):
+    """A channel above the unpacking limit is read lazily. Long gaps split it, and short gaps read as zeros."""
     monkeypatch.setattr(digital_rf, "_SCANNED_BYTES", 0)
     rate = 200_000
     for second in range(12):
@@ -88,8 +90,8 @@ def test_only_what_is_asked_for_is_read(tmp_path, monkeypatch):
     assert spans(open_sources(channel, options)) == [(0, 2_250_000, None), (11_750, 50_000, None)]
 
 
-def test_a_retune_begins_another_capture(tmp_path):
-    """Repeated metadata do not; a single file has its channel's frequency, and the user's goes first."""
+def test_retuning_starts_a_new_capture(tmp_path):
+    """A frequency change splits a channel but repeated metadata does not, and `--freq` overrides the metadata."""
     for second in range(3):
         channel = write(tmp_path, second)
     tune(tmp_path, {0: [7e6] * 3, 500: [7e6] * 3, 1500: [9e6] * 3, 2500: [1e6, 2e6, 3e6]})
@@ -102,8 +104,8 @@ def test_a_retune_begins_another_capture(tmp_path):
     assert "states 7000000 Hz; --freq replaces that" in loaded.notes[0]
 
 
-def test_a_growing_channel_gives_each_window_under_one_number(tmp_path):
-    """Also across files, after a gap, and when a ring buffer deletes the oldest file."""
+def test_windows_of_a_growing_channel_keep_their_indices(tmp_path):
+    """Window indices stay stable across files, after a gap, and when a ring buffer deletes the oldest file."""
     folder, found = WatchedFolder(tmp_path, ReadOptions(), settled_s=1000), {}
     for second in (0, 1, 2, 4):
         write(tmp_path, second)
@@ -111,16 +113,16 @@ def test_a_growing_channel_gives_each_window_under_one_number(tmp_path):
             next(tmp_path.glob(f"*/rf@{NOON_S}*")).unlink()
         (captures,) = folder.look().values()
         assert not folder.look()
-        for one in captures:
-            for stretch in Windows(0.4).on_the_clock(one.start_ns, one.duration_s):
-                samples = one.read(stretch, None).array()
+        for capture in captures:
+            for stretch in Windows(0.4).on_the_clock(capture.start_ns, capture.duration_s):
+                samples = capture.read(stretch, None).array()
                 assert np.array_equal(found.setdefault(stretch.index - round(NOON_S / 0.4), samples), samples)
     assert list(found) == [*range(7), *range(10, 12)]
     assert all(np.array_equal(samples, SAMPLES[:, 400 * index :][:, :400]) for index, samples in found.items())
 
 
-def test_samples_of_another_filter_are_refused_by_name(tmp_path):
-    """They are never read as if they were plain."""
+def test_unsupported_compression_filter_is_rejected(tmp_path):
+    """LZF-compressed data raises an error instead of being read as uncompressed samples."""
     with pytest.raises(CaptureError, match="not compressed with gzip"):
         load(write(tmp_path, 0, np.ones_like(CODES), compression="lzf"))
 
@@ -135,10 +137,8 @@ def test_samples_of_another_filter_are_refused_by_name(tmp_path):
     ],
     ids=["windows", "a gap", "whole", "older files deleted"],
 )
-def test_a_journal_that_counts_from_the_first_sample_is_continued(
-    tmp_path, window_s, seconds, confirmed, written_s, left
-):
-    """Release 0.3.0 numbered so, under a key for each capture. Its numbers are taken over once."""
+def test_journal_with_legacy_window_numbering_is_migrated(tmp_path, window_s, seconds, confirmed, written_s, left):
+    """A journal from release 0.3.0, which numbered windows from the start of each capture, is converted once."""
     for second in seconds:
         write(tmp_path / "channel", second)
     (captures,) = WatchedFolder(tmp_path / "channel", ReadOptions(), 0).look().values()
@@ -150,4 +150,4 @@ def test_a_journal_that_counts_from_the_first_sample_is_continued(
     for _ in range(2):
         with Journal(path) as journal:
             todo = Publishing(None, None, how, journal, None).todo
-            assert [one.index - NOON_S for capture in captures for one in todo(capture)] == left
+            assert [window.index - NOON_S for capture in captures for window in todo(capture)] == left

@@ -1,4 +1,4 @@
-"""A file of every format that `heimdall formats` lists, made here: rate, frequency, time, type and samples."""
+"""Tests that generate a file in each supported format and check the metadata and samples read from it."""
 
 import io
 import json
@@ -32,7 +32,7 @@ CRASHING = sorted(path.name for path in DAMAGED.iterdir())
 
 
 def components(kind: str) -> bytes:
-    """The samples, interleaved, of a numpy type."""
+    """Return `SAMPLES` as interleaved I and Q bytes of the NumPy dtype `kind`."""
     pairs = np.stack([SAMPLES.real, SAMPLES.imag], axis=1).astype(np.float64)
     number = np.dtype(kind)
     if number.kind == "f":
@@ -44,32 +44,32 @@ def components(kind: str) -> bytes:
 
 
 def chunk(name: bytes, content: bytes, size: int | None = None, order: str = "<") -> bytes:
-    """A chunk of a RIFF file."""
+    """Build a RIFF chunk."""
     return (
         name + struct.pack(f"{order}I", len(content) if size is None else size) + content + b"\0" * (len(content) % 2)
     )
 
 
 def fmt(tag: int = 1, bits: int = 16, channels: int = 2, rate: int = 48_000, order: str = "<") -> bytes:
-    """A chunk `fmt `."""
+    """Build a WAV `fmt ` chunk."""
     frame = channels * bits // 8
     return chunk(b"fmt ", struct.pack(f"{order}HHIIHH", tag, channels, rate, rate * frame, frame, bits), order=order)
 
 
 def auxi(hour: int = 12, frequency: int = int(FREQUENCY)) -> bytes:
-    """A chunk `auxi`: noon of New Year's Day 2024, 145.5 MHz."""
+    """Build an `auxi` chunk, by default for noon on 1 January 2024 and 145.5 MHz."""
     start = (2024, 1, 1, 1, hour, 0, 0, 0)
     return chunk(b"auxi", struct.pack("<8H8H9I", *start, *start, frequency, *([0] * 8)))
 
 
 def riff(*chunks: bytes, form: bytes = b"RIFF") -> bytes:
-    """A WAV file."""
+    """Build the bytes of a WAV file from chunks."""
     body = b"WAVE" + b"".join(chunks)
     return form + struct.pack("<I", len(body) if form == b"RIFF" else 0xFFFFFFFF) + body
 
 
 def write_sigmf(folder: Path, name: str) -> Path:
-    """A SigMF recording of one receiver."""
+    """Write a single-receiver SigMF recording."""
     place = {"type": "Point", "coordinates": [7.6, 45.0]}
     info = {"core:datatype": "cf32_le", "core:sample_rate": RATE, "core:version": "1.2.0", "core:geolocation": place}
     captures = [{"core:sample_start": 0, "core:frequency": FREQUENCY, "core:datetime": TIME}]
@@ -79,7 +79,7 @@ def write_sigmf(folder: Path, name: str) -> Path:
 
 
 def collection(folder: Path) -> Path:
-    """A SigMF collection of one stream."""
+    """Write a SigMF collection with one stream."""
     write_sigmf(folder, "a")
     path = folder / "all.sigmf-collection"
     path.write_text(json.dumps({"collection": {"core:streams": [{"name": "a"}]}}))
@@ -87,7 +87,7 @@ def collection(folder: Path) -> Path:
 
 
 def archive(folder: Path) -> Path:
-    """A SigMF archive."""
+    """Write a SigMF archive."""
     meta = write_sigmf(folder, "a")
     path = folder / "a.sigmf"
     with tarfile.open(path, "w") as file:
@@ -97,7 +97,10 @@ def archive(folder: Path) -> Path:
 
 
 def kiwi(folder: Path, fix_age_s: int = 1) -> Path:
-    """A WAV file of a KiwiSDR: blocks of 512 samples, a stale stamp first; noon is 129,618 s of that GPS week."""
+    """Write a KiwiSDR WAV file with blocks of 512 samples, the first of which has a stale timestamp.
+
+    The valid blocks start at noon, which is second 129,618 of that GPS week.
+    """
     data, blocks = components("<i2"), []
     for block in range(LENGTH // 512):
         seconds, nanoseconds = (
@@ -111,32 +114,32 @@ def kiwi(folder: Path, fix_age_s: int = 1) -> Path:
 
 
 def sdriq(folder: Path, bits: int = 16, time: int = 1_704_110_400_000) -> Path:
-    """A recording of SDRangel; 24 bits are in the lower bits of 32."""
+    """Write an SDRangel recording. 24-bit samples are stored in the low bits of 32-bit integers."""
     header = struct.pack("<IQQII", int(RATE), int(FREQUENCY), time, bits, 0)
     content = components("<i2") if bits == 16 else (np.frombuffer(components("<i4"), "<i4") >> 8).tobytes()
     return written(folder / "x.sdriq", header + struct.pack("<I", zlib.crc32(header)) + content)
 
 
 def portapack(folder: Path) -> Path:
-    """A recording of a PortaPack."""
+    """Write a PortaPack recording and its metadata file."""
     (folder / "BBD_0001.TXT").write_text("sample_rate=48000\ncenter_frequency=145500000\n")
     return written(folder / "BBD_0001.C16", components("<i2"))
 
 
 def npz(folder: Path) -> Path:
-    """An archive of numpy arrays."""
+    """Write a NumPy `.npz` archive."""
     np.savez(folder / "iq.npz", iq=SAMPLES, sample_rate=RATE, center_frequency=FREQUENCY)
     return folder / "iq.npz"
 
 
 def mat(folder: Path) -> Path:
-    """A file of MATLAB's, version 5."""
+    """Write a MATLAB version 5 file."""
     savemat(folder / "iq.mat", {"iq": SAMPLES[np.newaxis], "fs": RATE, "fc": FREQUENCY})
     return folder / "iq.mat"
 
 
 def mat73(folder: Path) -> Path:
-    """A file of MATLAB's, version 7.3: HDF5 behind 512 bytes, a complex number a record, the axes reversed."""
+    """Write a MATLAB 7.3 file, which is HDF5 with a 512-byte prefix, compound complex values and reversed axes."""
     h5py = pytest.importorskip("h5py")
     record = np.zeros((LENGTH, 1), [("real", "<f8"), ("imag", "<f8")])
     record["real"][:, 0], record["imag"][:, 0] = SAMPLES.real, SAMPLES.imag
@@ -146,7 +149,7 @@ def mat73(folder: Path) -> Path:
 
 
 def hdf5(folder: Path) -> Path:
-    """An HDF5 file with attributes."""
+    """Write an HDF5 file with the sample rate and frequency as attributes."""
     h5py = pytest.importorskip("h5py")
     with h5py.File(folder / "iq.h5", "w") as file:
         file["iq"] = SAMPLES
@@ -155,7 +158,7 @@ def hdf5(folder: Path) -> Path:
 
 
 def digital_rf(path: Path, data: np.ndarray, blocks: tuple[tuple[int, int], ...] = ((0, 0),)) -> Path:
-    """A file of Digital RF; a block is its samples since noon, and its first row."""
+    """Write a Digital RF data file. Each block is given as (sample index since noon, first row in `data`)."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with pytest.importorskip("h5py").File(path, "w") as file:
         file["rf_data"] = data
@@ -165,13 +168,13 @@ def digital_rf(path: Path, data: np.ndarray, blocks: tuple[tuple[int, int], ...]
 
 
 def written(path: Path, content: bytes) -> Path:
-    """A file."""
+    """Write `content` to `path` and return the path."""
     path.write_bytes(content)
     return path
 
 
 def npy(folder: Path) -> Path:
-    """A numpy array."""
+    """Write a NumPy `.npy` file."""
     np.save(folder / "iq.npy", SAMPLES)
     return folder / "iq.npy"
 
@@ -201,12 +204,12 @@ MADE: dict[str, tuple[Callable[[Path], Path], str]] = {
     "HDF5": (hdf5, "rf"),
     "Digital RF": (lambda folder: digital_rf(folder / "rf@1704110400.000.h5", SAMPLES[:, np.newaxis]), "rt"),
 }
-"""A file of each format, and which of rate, frequency and time it says itself."""
+"""The writer function of each format, and the metadata the format stores: r(ate), f(requency) and t(ime)."""
 
 
-@pytest.mark.parametrize("name", [one.name for one in FORMATS])
+@pytest.mark.parametrize("name", [file_format.name for file_format in FORMATS])
 def test_every_format_is_read(tmp_path: Path, name: str) -> None:
-    """The tone is at its frequency and level, on the right side; what the file says needs no option."""
+    """Each format gives back the original tone, and metadata stored in the file needs no option."""
     make, contained = MADE[name]
     path = make(tmp_path)
     options = ReadOptions(
@@ -215,7 +218,7 @@ def test_every_format_is_read(tmp_path: Path, name: str) -> None:
         capture_time=None if "t" in contained else TIME,
     )
     capture = load(path, options).capture
-    assert capture.sample_rate == pytest.approx(RATE, rel=1e-8)  # Stamps are whole nanoseconds.
+    assert capture.sample_rate == pytest.approx(RATE, rel=1e-8)  # Timestamps are whole nanoseconds.
     assert (capture.center_frequency, capture.capture_time) == (FREQUENCY, TIME)
     samples = capture.array()
     assert samples.shape[0] == 1
@@ -225,15 +228,15 @@ def test_every_format_is_read(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize(("bits", "time"), [(24, 1_704_110_400_000), (16, 1_704_110_400)])
-def test_other_headers_of_sdrangel(tmp_path: Path, bits: int, time: int) -> None:
-    """Samples of 24 bits have the same level; old files give the time in seconds."""
+def test_24_bit_and_legacy_sdrangel_files_are_read(tmp_path: Path, bits: int, time: int) -> None:
+    """24-bit samples are scaled to the same level as 16-bit ones, and legacy timestamps in seconds are accepted."""
     capture = load(sdriq(tmp_path, bits, time)).capture
     assert (capture.length, capture.capture_time) == (LENGTH, TIME)
     assert np.abs(capture.array()[0] - SAMPLES).max() < 0.01
 
 
-def test_a_damaged_header_of_sdrangel(tmp_path: Path) -> None:
-    """Neither the header nor the samples are guessed, and options do not contradict the header."""
+def test_corrupt_sdrangel_header_is_rejected(tmp_path: Path) -> None:
+    """A corrupt header, missing samples or a `--rate` that contradicts the header all raise an error."""
     path = sdriq(tmp_path)
     with pytest.raises(CaptureError, match="--rate"):
         load(path, ReadOptions(sample_rate=2 * RATE))
@@ -246,8 +249,8 @@ def test_a_damaged_header_of_sdrangel(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("suffix", "datatype"), BY_SUFFIX.items())
-def test_every_raw_suffix(tmp_path: Path, suffix: str, datatype: str) -> None:
-    """A tone of the type that the suffix stands for is that tone."""
+def test_each_raw_suffix_selects_the_right_datatype(tmp_path: Path, suffix: str, datatype: str) -> None:
+    """A tone written in the datatype implied by the file suffix is read back correctly."""
     kind = {"f": "f", "i": "i", "u": "u"}[datatype[1]]
     bits = int("".join(filter(str.isdigit, datatype)))
     path = written(tmp_path / f"x{suffix}", components(f"<{kind}{bits // 8}"))
@@ -266,8 +269,8 @@ def test_every_raw_suffix(tmp_path: Path, suffix: str, datatype: str) -> None:
         (3, 64, "<f8", "cf64_le"),
     ],
 )
-def test_types_of_wav(tmp_path: Path, tag: int, bits: int, kind: str, datatype: str) -> None:
-    """PCM of 8 to 32 bits and floating point, in the plain and in the extensible form."""
+def test_all_wav_sample_types_are_read(tmp_path: Path, tag: int, bits: int, kind: str, datatype: str) -> None:
+    """PCM from 8 to 32 bits and floating point are read, with both plain and extensible `fmt ` chunks."""
     content = components("<i4" if kind == "24" else kind)
     if kind == "24":
         content = np.frombuffer(content, np.uint8).reshape(-1, 4)[:, 1:].tobytes()
@@ -279,16 +282,16 @@ def test_types_of_wav(tmp_path: Path, tag: int, bits: int, kind: str, datatype: 
 
 
 @pytest.mark.parametrize("form", [b"RF64", b"BW64"])
-def test_files_of_more_than_four_gigabytes_say_so_in_ds64(tmp_path: Path, form: bytes) -> None:
-    """What follows the samples is none."""
+def test_rf64_data_size_is_taken_from_the_ds64_chunk(tmp_path: Path, form: bytes) -> None:
+    """A chunk that follows the data is not read as samples."""
     data = components("<i2")
     ds64 = chunk(b"ds64", struct.pack("<QQQI", 0, len(data), LENGTH, 0))
     content = riff(ds64, fmt(), chunk(b"data", data, 0xFFFFFFFF), chunk(b"LIST", bytes(40)), form=form)
     assert load(written(tmp_path / "x.dat", content)).capture.length == LENGTH
 
 
-def test_a_size_may_have_wrapped(tmp_path: Path) -> None:
-    """Some recorders write more than 4 GiB without `ds64`. All samples are read, and no chunk after them."""
+def test_wav_size_field_that_overflowed_32_bits_is_handled(tmp_path: Path) -> None:
+    """A file over 4 GiB without a `ds64` chunk is read in full, excluding any chunk that follows the samples."""
     data = components("<i2")
     path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", data)))
     with path.open("r+b") as file:
@@ -299,8 +302,8 @@ def test_a_size_may_have_wrapped(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stated", [0, 0xFFFFFFFF, 1 << 30])
-def test_a_wav_file_that_was_never_finished(tmp_path: Path, stated: int) -> None:
-    """The samples that are there are read."""
+def test_unfinished_wav_file_is_read_to_its_end(tmp_path: Path, stated: int) -> None:
+    """All complete samples are read, even if the header gives a wrong data size."""
     path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", components("<i2")[:-2], stated)))
     loaded = load(path)
     assert loaded.capture.length == LENGTH - 1
@@ -308,15 +311,15 @@ def test_a_wav_file_that_was_never_finished(tmp_path: Path, stated: int) -> None
     assert any("its header says" in note for note in loaded.notes) == (stated == 1 << 30)
 
 
-def test_an_unfinished_file_of_more_than_four_gigabytes(tmp_path: Path) -> None:
-    """Recorders write the sizes in `ds64` at the end, and 0 before."""
+def test_unfinished_rf64_file_is_read_to_its_end(tmp_path: Path) -> None:
+    """Sizes of 0 in `ds64` are ignored, because recorders fill them in only when they close the file."""
     ds64 = chunk(b"ds64", struct.pack("<QQQI", 0, 0, 0, 0))
     content = riff(ds64, fmt(), chunk(b"data", components("<i2"), 0xFFFFFFFF), form=b"RF64")
     assert load(written(tmp_path / "x.wav", content)).capture.length == LENGTH
 
 
-def test_samples_of_an_unfinished_file_may_look_like_a_chunk(tmp_path: Path) -> None:
-    """The first four may be printable ASCII, as the name of a chunk."""
+def test_samples_in_an_unfinished_wav_are_not_mistaken_for_a_chunk(tmp_path: Path) -> None:
+    """Samples are read even if their first four bytes are printable ASCII, like a chunk id."""
     content = riff(fmt(bits=8), chunk(b"data", b"zzzz" + components("u1")[4:], 0))
     assert load(written(tmp_path / "x.wav", content)).capture.length == LENGTH
 
@@ -330,16 +333,18 @@ def test_samples_of_an_unfinished_file_may_look_like_a_chunk(tmp_path: Path) -> 
         ("SDRSharp_20240101_120000Z_5800000000Hz_IQ.wav", 12, 5.8e9, "its name and its chunk auxi"),
     ],
 )
-def test_auxi_is_read_with_the_name(tmp_path: Path, name: str, hour: int, frequency: float, where: str) -> None:
-    """SDRangel writes local time, and frequencies have 32 bits; the sources are reported."""
+def test_auxi_chunk_and_file_name_metadata_are_combined(
+    tmp_path: Path, name: str, hour: int, frequency: float, where: str
+) -> None:
+    """The file name corrects a local time or an overflowed 32-bit frequency in the `auxi` chunk."""
     content = riff(fmt(), auxi(hour, int(frequency) % (1 << 32)), chunk(b"data", components("<i2")))
     loaded = load(written(tmp_path / name, content))
     assert (loaded.capture.capture_time, loaded.capture.center_frequency) == (TIME, frequency)
     assert f"{name}: {frequency:.0f} Hz, the time from {where}" in loaded.notes
 
 
-def test_a_pair_of_channels_is_a_receiver(tmp_path: Path) -> None:
-    """Four channels are I and Q of two receivers."""
+def test_each_pair_of_wav_channels_is_one_receiver(tmp_path: Path) -> None:
+    """A four-channel WAV file is read as I and Q from two receivers."""
     pairs = np.frombuffer(components("<i2"), "<i2").reshape(-1, 2)
     path = written(tmp_path / "x.wav", riff(fmt(channels=4), chunk(b"data", np.hstack([pairs, pairs]).tobytes())))
     assert load(path).capture.array().shape == (2, LENGTH)
@@ -358,8 +363,8 @@ def test_a_pair_of_channels_is_a_receiver(tmp_path: Path) -> None:
         (b"RIFF", "begins like a WAV file, but is not one"),
     ],
 )
-def test_wav_files_that_are_no_iq(tmp_path: Path, content: bytes, message: str) -> None:
-    """The message names the file and says why; options do not make raw IQ of it."""
+def test_wav_files_without_valid_iq_are_rejected(tmp_path: Path, content: bytes, message: str) -> None:
+    """The error gives the file name and the reason. The file is never read as raw IQ instead."""
     for name in ("x.wav", "x.cs16"):
         if name == "x.cs16" and "RIFF" not in content[:4].decode():
             continue
@@ -369,30 +374,30 @@ def test_wav_files_that_are_no_iq(tmp_path: Path, content: bytes, message: str) 
             )
 
 
-def test_options_that_contradict_a_wav_file(tmp_path: Path) -> None:
-    """Its header is right, or the file is another one."""
+def test_options_that_contradict_the_wav_header_are_rejected(tmp_path: Path) -> None:
+    """A sample rate, datatype or channel count that differs from the WAV header raises an error."""
     path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", components("<i2"))))
     for options in (ReadOptions(sample_rate=1e6), ReadOptions(datatype="cu8"), ReadOptions(channels=2)):
         with pytest.raises(CaptureError, match=r"x\.wav: its header's"):
             load(path, options)
 
 
-def test_stamps_of_a_kiwi_are_kept_to_the_nanosecond(tmp_path: Path) -> None:
-    """A stale first stamp is none; what was lost between two blocks parts two captures."""
+def test_kiwisdr_timestamps_keep_nanosecond_precision(tmp_path: Path) -> None:
+    """A block with a stale timestamp is skipped, and a lost block splits the file into two captures."""
     loaded = load(kiwi(tmp_path))
     assert loaded.capture.length == LENGTH - 512
     assert any("1 block(s) with inconsistent time stamps: skipped" in note for note in loaded.notes)
     body = (tmp_path / "20240101T115950Z_145500000_NAME_iq.wav").read_bytes()
     lost = 4 * (8 + 10 + 8 + 2048)
     holed = written(tmp_path / "20240101T115950Z_145500000_B_iq.wav", body[: 36 + lost] + body[36 + lost + 2074 :])
-    assert [load(holed, ReadOptions(capture=one)).capture.length for one in (0, 1)] == [3 * 512, 3 * 512]
+    assert [load(holed, ReadOptions(capture=index)).capture.length for index in (0, 1)] == [3 * 512, 3 * 512]
     second = load(holed, ReadOptions(capture=1)).capture
     assert second.capture_time == "2024-01-01T12:00:00.042666667Z"
 
 
 @pytest.mark.parametrize("age_s", [252, 254, 255])
-def test_stamps_of_a_kiwi_without_a_fix_are_ignored(tmp_path: Path, age_s: int) -> None:
-    """The server stamps on, from its start or the last fix; the time is that of the name, and no accuracy is stated."""
+def test_kiwisdr_timestamps_without_a_gnss_fix_are_ignored(tmp_path: Path, age_s: int) -> None:
+    """Without a recent GNSS fix, the start time comes from the file name and no clock sigma is set."""
     place = receiver("NAME", latitude=45, longitude=7)
     loaded = load(kiwi(tmp_path, age_s), ReadOptions(receivers=(place,)))
     assert (loaded.capture.capture_time, loaded.capture.length) == ("2024-01-01T11:59:50.000000000Z", LENGTH)
@@ -401,17 +406,17 @@ def test_stamps_of_a_kiwi_without_a_fix_are_ignored(tmp_path: Path, age_s: int) 
 
 
 @pytest.mark.parametrize(("age_s", "least_ns", "limit_ns"), [(0, 50, 100), (200, 1000, 5000)])
-def test_stamps_of_a_kiwi_are_no_better_than_its_fix(
+def test_kiwisdr_time_sigma_grows_with_the_age_of_the_gnss_fix(
     tmp_path: Path, age_s: int, least_ns: float, limit_ns: float
 ) -> None:
-    """They are extrapolated from the last fix, and therefore lie exactly on a line."""
+    """The sigma reflects the age of the fix, because timestamps extrapolated from it show no scatter."""
     place = receiver("NAME", latitude=45, longitude=7)
     capture = load(kiwi(tmp_path, age_s), ReadOptions(receivers=(place,))).capture
     assert least_ns < (capture.receivers[0].time_sigma_ns or 0) < limit_ns
 
 
-def test_stamps_without_a_week_take_it_from_the_user(tmp_path: Path) -> None:
-    """They count from the beginning of a week; a rough time tells which."""
+def test_gps_week_is_taken_from_the_time_option_if_the_name_has_no_date(tmp_path: Path) -> None:
+    """KiwiSDR timestamps count from the start of the GPS week, so an approximate date is needed."""
     path = kiwi(tmp_path).rename(tmp_path / "iq.wav")
     with pytest.raises(CaptureError, match="which its name does not give: give --time"):
         load(path)
@@ -439,15 +444,17 @@ def test_stamps_without_a_week_take_it_from_the_user(tmp_path: Path) -> None:
         ("holiday.wav", None, None, False),
     ],
 )
-def test_what_names_tell(name: str, rate: float | None, frequency: float | None, time: bool) -> None:  # noqa: FBT001
-    """Rate and frequency of the programs that write them; a time only where it is UTC."""
+def test_rate_frequency_and_time_are_parsed_from_file_names(
+    name: str, rate: float | None, frequency: float | None, *, time: bool
+) -> None:
+    """File names written by common SDR programs are parsed. A time is used only if it is known to be UTC."""
     hints = hints_in_name(name)
     assert (hints.sample_rate, hints.center_frequency) == (rate, frequency)
     assert hints.start_ns == (1_704_110_400_000_000_000 if time else None)
 
 
-def test_an_option_goes_before_a_name(tmp_path: Path) -> None:
-    """A name is easily wrong; what is taken from it is said."""
+def test_options_override_values_from_the_file_name(tmp_path: Path) -> None:
+    """Values taken from a file name are reported in a note, and explicit options take precedence."""
     path = written(tmp_path / "g001_433.92M_250k.cu8", components("u1"))
     loaded = load(path)
     assert any("250000 S/s, 433920000 Hz from its name" in note for note in loaded.notes)
@@ -456,8 +463,8 @@ def test_an_option_goes_before_a_name(tmp_path: Path) -> None:
     assert not any("from its name" in note and "Hz" in note for note in other.notes)
 
 
-def test_several_recordings_in_an_archive(tmp_path: Path) -> None:
-    """Each is a capture; what is no recording is left out by name, and a compressed one is refused."""
+def test_each_recording_in_a_sigmf_archive_is_a_capture(tmp_path: Path) -> None:
+    """Archive members other than recordings are skipped with a note, and a gzipped `.sigmf` file is rejected."""
     path = tmp_path / "two.sigmf"
     with tarfile.open(path, "w") as file:
         for name in ("a", "b"):
@@ -487,38 +494,38 @@ def test_several_recordings_in_an_archive(tmp_path: Path) -> None:
     ],
     ids=lambda value: str(value)[:16],
 )
-def test_damaged_files_are_named(tmp_path: Path, suffix: str, content: bytes) -> None:
-    """No reader's own error reaches the user."""
+def test_corrupt_files_are_reported_by_name(tmp_path: Path, suffix: str, content: bytes) -> None:
+    """A corrupt file raises `CaptureError` rather than an exception from the underlying library."""
     path = written(tmp_path / f"iq.{suffix}", content)
     with pytest.raises(CaptureError, match=rf"iq\.{suffix}"):
         load(path)
 
 
 @pytest.mark.parametrize("make", [npz, hdf5])
-def test_arrays_that_are_too_large_when_unpacked(tmp_path: Path, make: Callable[[Path], Path]) -> None:
-    """A compressed file can be a thousandth of its array, so the array has a limit of its own."""
+def test_arrays_above_the_unpacked_size_limit_are_rejected(tmp_path: Path, make: Callable[[Path], Path]) -> None:
+    """The unpacked size has its own limit, because it can be a thousand times the size of a compressed file."""
     path, size = make(tmp_path), SAMPLES.nbytes
     with pytest.raises(CaptureError, match=r"bytes when unpacked; the limit is"):
         load(path, ReadOptions(unpacked_bytes=size - 1))
     assert load(path, ReadOptions(unpacked_bytes=size + 1000)).capture.samples.size
 
 
-@pytest.mark.parametrize("name", [CRASHING[0], *(pytest.param(one, marks=pytest.mark.slow) for one in CRASHING[1:])])
-def test_what_crashes_its_reader_crashes_nobody_else(name: str) -> None:
-    """SciPy's reader of MATLAB files dies of these, in a process of its own."""
+@pytest.mark.parametrize("name", [CRASHING[0], *(pytest.param(name, marks=pytest.mark.slow) for name in CRASHING[1:])])
+def test_file_that_crashes_the_matlab_reader_raises_capture_error(name: str) -> None:
+    """Files that crash SciPy's MATLAB reader do no harm, because the reader runs in a subprocess."""
     with pytest.raises(CaptureError, match=rf"{name}: not a readable MATLAB file"):
         load(DAMAGED / name)
 
 
-def test_hdf5_without_its_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The message says what to install."""
+def test_missing_h5py_gives_an_installation_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reading HDF5 without h5py raises an error that shows the `pip install` command."""
     monkeypatch.setattr(arrays, "find_spec", lambda _: None)
     with pytest.raises(CaptureError, match=r"iq\.h5: HDF5 needs h5py: .* pip install .\.\[hdf5\]"):
         load(written(tmp_path / "iq.h5", b"\x89HDF\r\n\x1a\n"))
 
 
-def test_arrays_that_say_too_little_or_too_much(tmp_path: Path) -> None:
-    """One complex array; which are there is said."""
+def test_npz_with_ambiguous_arrays_or_sample_rate_is_rejected(tmp_path: Path) -> None:
+    """An archive is rejected if it has several complex arrays, or a missing or conflicting sample rate."""
     np.savez(tmp_path / "two.npz", a=SAMPLES, b=SAMPLES)
     with pytest.raises(CaptureError, match=r"two\.npz: 2 complex arrays.*a, b"):
         load(tmp_path / "two.npz", ReadOptions(sample_rate=RATE))
@@ -534,12 +541,12 @@ def test_the_command_lists_every_format() -> None:
     """`heimdall formats` prints a row per format."""
     ran = CliRunner().invoke(app, ["formats"])
     assert ran.exit_code == 0
-    assert all(f"{one.name}  " in ran.stdout for one in FORMATS)
-    assert set(MADE) == {one.name for one in FORMATS}
+    assert all(f"{file_format.name}  " in ran.stdout for file_format in FORMATS)
+    assert set(MADE) == {file_format.name for file_format in FORMATS}
 
 
-def test_real_kiwis_say_when_to_the_nanosecond(recordings: Path) -> None:
-    """The same session as SigMF and as the receiver wrote it: one start, one rate."""
+def test_real_kiwisdr_wav_matches_its_sigmf_conversion(recordings: Path) -> None:
+    """The WAV and SigMF versions of a recording give the same start time, sample rate and samples."""
     name = "20200813T065220Z_77500_HB9ODP_iq.wav"
     capture = load(recordings / "kiwi-dcf77-2020-wav" / name, ReadOptions(window=Window(samples=1000))).capture
     other = load(

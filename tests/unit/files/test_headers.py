@@ -1,4 +1,4 @@
-"""Headers are never read as samples, and what they state is used."""
+"""Tests that file headers are parsed for metadata and never read as samples."""
 
 import gzip
 import io
@@ -26,10 +26,10 @@ FIRST = {"core:sample_start": 0, "core:frequency": FREQUENCY, "core:datetime": T
 
 
 def captures_in(path: Path) -> list[tuple[int, int | None, float | None]]:
-    """Length, microseconds since noon and frequency of each capture."""
+    """Return the length, start (in microseconds since noon) and centre frequency of each capture in a file."""
     return [
-        (one.length, one.start_ns and round((one.start_ns - NOON_NS) / 1000), one.center_frequency)
-        for one in open_sources(path, ReadOptions())
+        (source.length, source.start_ns and round((source.start_ns - NOON_NS) / 1000), source.center_frequency)
+        for source in open_sources(path, ReadOptions())
     ]
 
 
@@ -45,40 +45,43 @@ def captures_in(path: Path) -> list[tuple[int, int | None, float | None]]:
     ],
     ids=["full segment", "tag", "crash", "overflow", "retuned"],
 )
-def test_segments_of_gnu_radio(tmp_path, later, captures, detached):
-    """Segments are one capture unless their headers state a gap or another frequency."""
+def test_gnu_radio_segments_are_split_only_at_gaps_and_retunes(tmp_path, later, captures, detached):
+    """Segments form one capture unless their headers indicate a gap or a frequency change."""
     parts = [SAMPLES[:480].tobytes(), SAMPLES[480:].tobytes()]
     headers = [gr_header(len(parts[0])), gr_header(**{"size": len(parts[1])} | later)]
     path = written(tmp_path / "x.cfile", b"".join(parts if detached else [headers[0], parts[0], headers[1], parts[1]]))
     if detached:
         written(tmp_path / "x.cfile.hdr", b"".join(headers))
     assert captures_in(path) == captures
-    assert b"".join(one.samples.read(0, one.length) for one in open_sources(path, ReadOptions())) == SAMPLES.tobytes()
+    assert (
+        b"".join(source.samples.read(0, source.length) for source in open_sources(path, ReadOptions()))
+        == SAMPLES.tobytes()
+    )
     assert files_in(tmp_path).note(tmp_path) is None
 
 
 def gnu_radio(folder: Path, *segments: tuple[int, dict]) -> Path:
-    """A file of segments, each with its number of samples and the arguments of its header."""
+    """Write a GNU Radio file from segments given as (number of samples, header arguments)."""
     return written(
         folder / "x.cfile", b"".join(gr_header(8 * count, **tags) + bytes(8 * count) for count, tags in segments)
     )
 
 
-def test_tags_of_gnu_radio_behind_a_filter(tmp_path):
-    """They come 24 samples late, and hold for those too."""
+def test_gnu_radio_tags_delayed_by_a_filter_apply_from_the_first_sample(tmp_path):
+    """Time and frequency tags that arrive 24 samples late also apply to those first 24 samples."""
     path = gnu_radio(tmp_path, (24, {"dated": False, "frequency": None}), (960, {"after_s": 0.5}))
     assert captures_in(path) == [(984, 499_500, FREQUENCY)]
     assert load(path, ReadOptions(capture_time=TIME)).capture.capture_time == TIME
 
 
 @pytest.mark.parametrize("floats", [3, 5000])
-def test_a_vector_among_the_tags_of_gnu_radio(tmp_path, floats):
-    """The frequency is found beside it."""
+def test_vector_valued_gnu_radio_tag_is_skipped(tmp_path, floats):
+    """The frequency tag is found even if the header also contains a vector."""
     assert captures_in(gnu_radio(tmp_path, (480, {"vector": floats}))) == [(480, 0, FREQUENCY)]
 
 
-def test_a_sink_with_a_relative_rate(tmp_path):
-    """Its times tell the rate. With time tags they might be those of regular bursts, so the user decides."""
+def test_sample_rate_of_a_gnu_radio_sink_with_relative_rate_is_inferred(tmp_path):
+    """The rate is inferred from the segment times, unless time tags mean that the segments could be bursts."""
     loaded = load(gnu_radio(tmp_path, *((1200, {"dated": False, "after_s": index / 10}) for index in range(4))))
     assert (loaded.capture.length, loaded.capture.sample_rate) == (4800, 12_000)
     assert "give 12000 S/s, as with relative_rate" in loaded.notes[0]
@@ -87,8 +90,8 @@ def test_a_sink_with_a_relative_rate(tmp_path):
     assert load(path, ReadOptions(sample_rate=12_000)).capture.length == 4800
 
 
-def test_gnu_radio_states_the_type(tmp_path, monkeypatch):
-    """The header goes before the suffix; a damaged one, or one in a pipe, is refused."""
+def test_datatype_is_taken_from_the_gnu_radio_header(tmp_path, monkeypatch):
+    """The header overrides the file suffix. A corrupt header, or a header on standard input, is rejected."""
     content = gr_header(4 * LENGTH, kind=(1, 4)) + made.components("<i2")
     assert np.abs(load(written(tmp_path / "x.cfile", content)).capture.array() - SAMPLES).max() < 1e-4
     with pytest.raises(CaptureError, match=r"header at byte \d+ is damaged"):
@@ -100,15 +103,15 @@ def test_gnu_radio_states_the_type(tmp_path, monkeypatch):
         load("-", ReadOptions(sample_rate=RATE, datatype="ci16"))
 
 
-def test_a_channel_of_digital_rf(tmp_path):
-    """Its files are joined, integers scaled, subchannels kept apart, and fill values and gaps left out."""
+def test_digital_rf_channel_is_read_across_files_and_gaps(tmp_path):
+    """Reading a channel joins its files, scales integers, separates subchannels and skips fill values and gaps."""
     pairs = np.frombuffer(made.components("<i2"), [("r", "<i2"), ("i", "<i2")])
     data = np.stack([pairs] * 3, axis=1)
     data[:48] = (-32768, -32768)
     made.digital_rf(tmp_path / "roof/2024/rf@1.h5", data[:960])
     made.digital_rf(tmp_path / "roof/2024/rf@2.h5", data[960:], ((960, 0), (4800, 960)))
     first, second = open_sources(written(tmp_path / "roof/drf_properties.h5", b""), ReadOptions())
-    assert [(one.name, one.channels, one.start_ns - NOON_NS) for one in (first, second)] == [
+    assert [(source.name, source.channels, source.start_ns - NOON_NS) for source in (first, second)] == [
         ("roof.0", 3, 10**6),
         ("roof.1", 3, 10**8),
     ]
@@ -116,7 +119,7 @@ def test_a_channel_of_digital_rf(tmp_path):
 
 
 def vita49(order: str) -> bytes:
-    """A context packet, then data packets with a stream id and time stamps."""
+    """Build a VITA 49 context packet followed by data packets with a stream id and timestamps."""
     payload = made.components(f"{order}i2")
     packets = [struct.pack(f"{order}3I", 0x4000_0003, 1, 0)]
     for count in range(4):
@@ -130,28 +133,28 @@ def vita49(order: str) -> bytes:
     [(struct.pack("<I", 0x2BF7B95A) + bytes(2044), "KrakenSDR"), (vita49(">"), "VITA 49"), (vita49("<"), "VITA 49")],
     ids=["kraken", "vita", "vita little-endian"],
 )
-def test_packets_are_refused_by_name(tmp_path, content, name):
-    """Whatever the suffix and the options say."""
+def test_packet_streams_are_identified_and_rejected(tmp_path, content, name):
+    """KrakenSDR and VITA 49 streams are rejected even if the suffix and options suggest raw IQ."""
     with pytest.raises(CaptureError, match=f"x.cs16: it is a stream of {name}"):
         load(written(tmp_path / "x.cs16", content), ReadOptions(sample_rate=RATE))
 
 
-def test_noise_is_not_taken_for_packets(tmp_path):
-    """VITA 49 has no signature, and weak noise has many small words that could be lengths."""
+def test_noise_is_not_mistaken_for_vita_49_packets(tmp_path):
+    """Weak noise is read as raw IQ, although its small values resemble VITA 49 packet lengths."""
     for seed in range(100):
         noise = np.random.default_rng(seed).normal(8 * (seed % 2), 2 + seed // 10, 8192).astype("<i2")
         assert load(written(tmp_path / "x.cs16", noise.tobytes()), ReadOptions(sample_rate=RATE)).capture.length == 4096
 
 
-def test_the_header_of_sdrangel_twice_and_under_another_name(tmp_path):
-    """Neither is read as samples."""
+def test_duplicated_sdrangel_header_is_skipped_whatever_the_suffix(tmp_path):
+    """Neither copy of a duplicated SDRangel header is read as samples."""
     content = made.sdriq(tmp_path).read_bytes()
     assert load(written(tmp_path / "x.cs16", content[:32] + content)).capture.body() == content[32:]
 
 
 @pytest.mark.parametrize("time", ['UTCSeconds="1704110400"', 'CurrentTimeUTC="01-01-2024 12:00:00"'])
-def test_xml_of_sdr_console(tmp_path, time):
-    """Its chunk `auxi` is text."""
+def test_sdr_console_xml_metadata_is_read(tmp_path, time):
+    """Time and frequency are read from the XML that SDR Console stores in the `auxi` chunk."""
     xml = f'<?xml version="1.0"?><SDR-XML-Root><Definition {time} RadioCenterFreq="145500000"/></SDR-XML-Root>'
     chunks = made.chunk(b"auxi", xml.encode("utf-16-le")), made.chunk(b"data", made.components("<i2"))
     capture = load(written(tmp_path / "x.wav", made.riff(made.fmt(), *chunks))).capture
@@ -163,23 +166,26 @@ def test_xml_of_sdr_console(tmp_path, time):
 @pytest.mark.parametrize(
     ("value", "words"), [(np.nan, "not finite"), (1e25, "absurdly large: probably integers"), (2000, "counts")]
 )
-def test_implausible_samples_get_one_message(tmp_path, suffix, at, value, words):
-    """It names the likely cause, wherever they are."""
+def test_implausible_sample_values_give_exactly_one_note(tmp_path, suffix, at, value, words):
+    """The note gives the likely cause of a NaN or huge value, wherever in the file it occurs."""
     samples = np.tile(SAMPLES, 3)
     samples[at] = value
     path = tmp_path / f"x.{suffix}"
-    np.save(path, samples) if suffix == "npy" else samples.tofile(path)
+    if suffix == "npy":
+        np.save(path, samples)
+    else:
+        samples.tofile(path)
     assert sum(words in note for note in load(path, ReadOptions(sample_rate=RATE)).notes) == 1
 
 
 def test_columns_of_a_tall_array_are_channels(tmp_path):
-    """There are no 4,096 receivers."""
+    """An array of shape (4096, 3) is read as three channels, not 4,096."""
     np.save(tmp_path / "x.npy", np.stack([SAMPLES] * 3, axis=1))
     assert np.array_equal(load(tmp_path / "x.npy", ReadOptions(sample_rate=RATE)).capture.array(), [SAMPLES] * 3)
 
 
-def test_24_bits_of_sdrangel_in_sigmf(tmp_path):
-    """They are the lower bits of 32."""
+def test_24_bit_sdrangel_samples_in_sigmf_are_scaled_correctly(tmp_path):
+    """SDRangel's 24-bit samples, stored in the low bits of 32-bit integers, are read at the right level."""
     meta = write(tmp_path, core__datatype="ci32_le", sdrangel__rx_bits=24)
     (np.frombuffer(made.components("<i4"), "<i4") >> 8).tofile(meta.with_suffix(".sigmf-data"))
     assert np.abs(load(meta).capture.array() - SAMPLES).max() < 1e-4
@@ -196,16 +202,16 @@ def test_24_bits_of_sdrangel_in_sigmf(tmp_path):
         ({"rx:gain": 20}, (10_000, FREQUENCY)),
     ],
 )
-def test_equivalent_captures_are_one(tmp_path, later, second):
-    """A gap or a change parts them; after a gap, the time follows from the index."""
+def test_contiguous_sigmf_capture_segments_are_merged(tmp_path, later, second):
+    """Only a gap or a changed setting splits a recording. After a gap, `core:global_index` gives the time."""
     meta = write(tmp_path, captures=[FIRST, {"core:sample_start": 480} | later])
     assert captures_in(meta) == ([(480, 0, FREQUENCY), (LENGTH - 480, *second)] if second else [(LENGTH, 0, FREQUENCY)])
     assert load(meta, ReadOptions(capture=1)).capture.body() == SAMPLES[480:].tobytes()
 
 
 @pytest.mark.parametrize("suffix", ["gz", "xz", "zip"])
-def test_compressed_archives_of_the_sigmf_library(tmp_path, suffix):
-    """They are read, with their hash, within the limit on their unpacked size."""
+def test_compressed_archives_from_the_sigmf_library_are_read(tmp_path, suffix):
+    """Compressed archives are read and verified, subject to the limit on their unpacked size."""
     path = tmp_path / f"x.sigmf.{suffix}"
     sigmf.fromfile(made.write_sigmf(tmp_path, "a")).archive(path)
     capture = load(path, ReadOptions(verify=True)).capture
@@ -216,15 +222,15 @@ def test_compressed_archives_of_the_sigmf_library(tmp_path, suffix):
 
 
 def test_unpacking_stops_at_the_limit(tmp_path):
-    """The damaged end of this file is never reached."""
+    """Decompression stops at the size limit, before it reaches the truncated end of the file."""
     path = written(tmp_path / "x.sigmf.gz", gzip.compress(bytes(12 << 20), 1)[:-100])
     with pytest.raises(CaptureError, match="the limit is 1000"):
         load(path, ReadOptions(unpacked_bytes=1000))
 
 
 @pytest.mark.parametrize("time", [TIME, "2024-01-01T14:00:00+02:00", "2024-01-01T12:00:00", "2024-01-01t12:00:00z"])
-def test_what_we_write_is_valid_sigmf(time):
-    """The reference library accepts it, and the time is in UTC."""
+def test_generated_metadata_is_valid_sigmf(time):
+    """The metadata passes the SigMF reference validator and gives its time in UTC."""
     capture = Capture(
         samples=SAMPLES,
         sample_rate=RATE,

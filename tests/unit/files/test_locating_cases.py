@@ -1,4 +1,4 @@
-"""Simulated recordings that are easily located wrongly, and what `heimdall locate` must give."""
+"""Tests for `heimdall locate` on simulated recordings that are easy to locate wrongly."""
 
 import json
 import math
@@ -19,7 +19,7 @@ CHI_SQUARED_95 = 5.991
 
 @dataclass(frozen=True)
 class LocatingCase:
-    """A folder of recordings, and the right answer: a fix, or an error with these words."""
+    """A simulated set of recordings and the expected outcome, either a fix or an error that contains `words`."""
 
     folder: str
     within_m: float = math.inf
@@ -54,7 +54,7 @@ CASES = [
 
 
 def check_case(case, *backend):
-    """Run the command with these options for its backend, and assert the right answer."""
+    """Run `heimdall locate` on a case with the given backend options, and assert the expected outcome."""
     with tempfile.TemporaryDirectory() as name:
         _check(case, Path(name), write_scene(case.folder, Path(name)), backend)
 
@@ -69,21 +69,23 @@ def _check(case, folder, truths, backend):
         return
     (fix,) = map(json.loads, ran.stdout.splitlines())
     errors_m = [_east_north_m(fix["position"], truth) for truth in truths]
-    inside = any(one @ np.linalg.solve(fix["covariance_m2"], one) <= CHI_SQUARED_95 for one in errors_m)
+    inside = any(error_m @ np.linalg.solve(fix["covariance_m2"], error_m) <= CHI_SQUARED_95 for error_m in errors_m)
     assert min(map(np.linalg.norm, errors_m)) <= case.within_m
     assert inside or not case.inside
     assert fix["signal"]["duration_s"] >= case.at_least_s
     assert inside or (set(fix["flags"]) - {"stale"} and fix["warnings"]) or not case.inside_or_warned
-    assert case.warning in [None, *(one["code"] for one in fix["warnings"])]
-    assert tuple(one["id"] for one in fix["receivers_ignored"]) == case.ignored
+    assert case.warning in [None, *(warning["code"] for warning in fix["warnings"])]
+    assert tuple(rx["id"] for rx in fix["receivers_ignored"]) == case.ignored
 
 
 def _east_north_m(position, truth):
-    way = Geodesic.WGS84.Inverse(position["latitude"], position["longitude"], *truth)
-    return way["s12"] * np.array([math.sin(math.radians(way["azi1"])), math.cos(math.radians(way["azi1"]))])
+    geodesic = Geodesic.WGS84.Inverse(position["latitude"], position["longitude"], *truth)
+    return geodesic["s12"] * np.array(
+        [math.sin(math.radians(geodesic["azi1"])), math.cos(math.radians(geodesic["azi1"]))]
+    )
 
 
 @pytest.mark.parametrize("case", CASES, ids=str)
-def test_a_case_is_located_in_this_process(case):
-    """With no option but the receivers."""
+def test_difficult_recording_gives_the_expected_outcome_locally(case):
+    """`heimdall locate --local` handles each case without any options specific to that case."""
     check_case(case, "--local")

@@ -1,4 +1,4 @@
-"""Input as people give it is accepted, and their mistakes are named."""
+"""Tests that convenient forms of input are accepted and that common user mistakes get clear errors."""
 
 import logging
 from datetime import UTC, datetime, timedelta, timezone
@@ -15,24 +15,24 @@ SECOND = 10**9
 
 
 def placed(folder, starts_s, count=2400):
-    """A recording of each start, with its receiver's position."""
+    """Write one recording per start time, each with a different receiver's position in its metadata."""
     return [
-        sigmf(folder, one.id, start_s * SECOND + 123, count, place=one.geolocation)
-        for one, start_s in zip(STATIONS, starts_s, strict=False)
+        sigmf(folder, rx.id, start_s * SECOND + 123, count, place=rx.geolocation)
+        for rx, start_s in zip(STATIONS, starts_s, strict=False)
     ]
 
 
 @pytest.mark.parametrize("options", [ReadOptions(), LISTED])
-def test_a_file_given_twice_is_named(tmp_path, options):
-    """It does not pass for two receivers; beside three others it does no harm."""
+def test_file_given_twice_does_not_count_as_two_receivers(tmp_path, options):
+    """A duplicated file is an error only if fewer than three distinct files remain."""
     first, second, third = placed(tmp_path, [0, 0, 0])
     with pytest.raises(CaptureError, match=r"Torino\.sigmf-meta: the same file is given twice"):
         scene([first, first, second], options)
     assert ids(scene([first, first, second, third], options)) == list(NAMES[:3])
 
 
-def test_a_link_is_not_another_receiver(tmp_path):
-    """Both names are given."""
+def test_hard_link_does_not_count_as_another_receiver(tmp_path):
+    """The error for two links to the same file gives both names."""
     files = [kiwi(tmp_path, name) for name in NAMES[:3]]
     files[1].unlink()
     files[1].hardlink_to(files[0])
@@ -45,14 +45,14 @@ def test_a_link_is_not_another_receiver(tmp_path):
     ("late_s", "cause"),
     [(3600, "1 h apart: is one in local time"), (-19_800, "5.5 h apart"), (18, "GPS time"), (300, "T12:05:00")],
 )
-def test_a_file_on_another_time_scale_is_named(tmp_path, options, late_s, cause):
-    """Of three receivers none can be spared."""
+def test_file_in_local_or_gps_time_is_rejected_with_the_likely_cause(tmp_path, options, late_s, cause):
+    """With only three receivers, a file that does not overlap the other two in time is an error."""
     with pytest.raises(CaptureError, match=f"do not overlap in time: .*{cause}"):
         scene(placed(tmp_path, [0, late_s, 0]), options)
 
 
-def test_another_time_scale_is_named_where_the_fix_goes_on(tmp_path):
-    """A fourth receiver is left out, and recordings longer than the leap seconds get a note."""
+def test_time_scale_mismatch_is_reported_even_if_a_fix_is_still_possible(tmp_path):
+    """A fourth receiver in local time is excluded. An 18 s offset between long recordings gives a GPS-time note."""
     (left_out,) = scene(placed(tmp_path, [0, 0, 7200, 0])).ignored
     assert "2 h apart: is one in local time" in left_out.reason
     notes = scene(placed(tmp_path, [0, 18, 0], count=round(20 * RATE))).notes
@@ -60,21 +60,21 @@ def test_another_time_scale_is_named_where_the_fix_goes_on(tmp_path):
 
 
 @pytest.mark.parametrize("edges", [(76.5, 78.5), (0.0765, 0.0785), (76.5, 78_500.0)])
-def test_a_band_without_its_unit_is_refused(tmp_path, edges):
-    """The message has the right spelling."""
+def test_band_without_a_unit_prefix_is_rejected(tmp_path, edges):
+    """The error shows the band with the k or M prefix that was probably meant."""
     with pytest.raises(CaptureError, match=r"--band has no unit: write (76\.5k:78\.5k|0\.0765M:0\.0785M)"):
         load(sigmf(tmp_path, "a"), ReadOptions(band_hz=edges))
 
 
-def test_a_band_of_a_few_hertz_is_doubted(tmp_path):
-    """Offsets without a sign remain valid."""
+def test_band_only_a_few_hertz_wide_gives_a_note(tmp_path):
+    """A 4 Hz band gives a note, while a plausible band of positive offsets is accepted silently."""
     assert "only 4 Hz wide" in load(sigmf(tmp_path, "a"), ReadOptions(band_hz=(-2, 2))).notes[-1]
     loaded = load(sigmf(tmp_path, "a"), ReadOptions(band_hz=(300, 3000)))
     assert (loaded.capture.transmitter.band_hz, loaded.notes) == ((300, 3000), ())
 
 
-def test_patterns_are_expanded(tmp_path):
-    """A name that exists is never a pattern."""
+def test_glob_patterns_are_expanded(tmp_path):
+    """Glob patterns are expanded, but the name of an existing file is always taken literally."""
     for name in NAMES[:3]:
         kiwi(tmp_path, name)
     assert sorted(ids(scene([tmp_path / "*.wav"]))) == sorted(NAMES[:3])
@@ -95,7 +95,7 @@ def test_patterns_are_expanded(tmp_path):
     ],
 )
 def test_lists_paths_and_datetimes_are_accepted(tmp_path, time):
-    """By a capture, and by the options for reading one."""
+    """`Capture` and `ReadOptions` both accept a path for `receivers` and a datetime for `capture_time`."""
     table = tmp_path / "receivers.csv"
     table.write_text("name,latitude,longitude\na,45,7\nb,46,8\n")
     rows = [np.full(10, 0.5j), np.full(10, 0.25j)]
@@ -116,14 +116,14 @@ def test_lists_paths_and_datetimes_are_accepted(tmp_path, time):
         ({"capture_time": 1.7e9}, "give a datetime"),
     ],
 )
-def test_other_types_are_refused_by_name(given, message):
-    """No AttributeError comes later."""
+def test_capture_arguments_of_the_wrong_type_are_rejected(given, message):
+    """An argument of the wrong type raises a helpful `CaptureError` at once, not an `AttributeError` later."""
     with pytest.raises(CaptureError, match=message):
         Capture(**{"samples": np.ones(5, "c8"), "sample_rate": RATE} | given)
 
 
 def test_load_warns_when_it_reduces_a_recording(tmp_path, caplog):
-    """A part that the caller chose is no reason for that, and states its start."""
+    """`load` warns if it shrinks a recording to fit a job, but not if the caller selected a window."""
     file = sigmf(tmp_path, "long", count=1_200_000)
     assert load(file, ReadOptions(window=Window(0.5, 1.0))).start_s == 0.5
     assert not caplog.records
@@ -133,8 +133,8 @@ def test_load_warns_when_it_reduces_a_recording(tmp_path, caplog):
     assert "to fit 4 MiB" in record.getMessage()
 
 
-def test_assumptions_are_logged_above_routine_notes(tmp_path, caplog):
-    """Matching files by name is routine; matching them by order is a guess."""
+def test_assumptions_are_logged_at_a_higher_level_than_routine_notes(tmp_path, caplog):
+    """Matching files to receivers by order is a guess and shows at INFO level, unlike matching them by name."""
     (named,) = load_scenes([kiwi(tmp_path, name) for name in NAMES], LISTED, None)
     assert named.notes
     assert all(isinstance(note, Routine) for note in named.notes)

@@ -1,4 +1,4 @@
-"""Raw IQ, numpy arrays and standard input."""
+"""Tests for reading raw IQ files, NumPy arrays and standard input."""
 
 import gzip
 import io
@@ -28,8 +28,8 @@ RATE = ReadOptions(sample_rate=1e6)
         ("CU8", "cu8"),
     ],
 )
-def test_datatype_is_guessed_and_said(tmp_path: Path, suffix: str, datatype: str) -> None:
-    """A suffix in common use decides, and the user is told."""
+def test_datatype_is_inferred_from_the_suffix_and_reported(tmp_path: Path, suffix: str, datatype: str) -> None:
+    """A well-known file suffix determines the datatype, and a note reports the choice."""
     path = tmp_path / f"iq.{suffix}"
     path.write_bytes(b"\x01" * 64)
     loaded = load(path, RATE)
@@ -37,29 +37,29 @@ def test_datatype_is_guessed_and_said(tmp_path: Path, suffix: str, datatype: str
     assert f"taken for {datatype}" in loaded.notes[0]
 
 
-def test_said_datatype_is_not_remarked_upon(tmp_path: Path) -> None:
-    """--datatype wins over the suffix, silently."""
+def test_explicit_datatype_overrides_the_suffix_without_a_note(tmp_path: Path) -> None:
+    """`--datatype` takes precedence over the file suffix and produces no note."""
     (tmp_path / "iq.cu8").write_bytes(b"\x41" * 64)
     loaded = load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, datatype="ci16_le"))
     assert (loaded.capture.datatype, loaded.notes) == ("ci16_le", ())
 
 
-def test_interleaved_channels_follow_the_receivers(tmp_path: Path) -> None:
-    """One channel per receiver, unless the number is given."""
+def test_channel_count_defaults_to_the_number_of_receivers(tmp_path: Path) -> None:
+    """A raw file is read with one interleaved channel per receiver unless `channels` is given."""
     (tmp_path / "iq.cu8").write_bytes(bytes(range(12)))
     pair = tuple(receiver(name, latitude=45, longitude=7) for name in "ab")
     assert load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, receivers=pair)).capture.num_channels == 2
     assert load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, channels=3)).capture.length == 2
 
 
-def test_last_incomplete_sample_is_left_out(tmp_path: Path) -> None:
-    """A recorder that was stopped in mid-sample leaves a file that can be used."""
+def test_incomplete_last_sample_is_dropped(tmp_path: Path) -> None:
+    """A file is still usable if the recorder was stopped in the middle of a sample."""
     (tmp_path / "iq.cf32").write_bytes(b"\0" * 20)
     assert len(load(tmp_path / "iq.cf32", RATE).capture.body()) == 16
 
 
-def test_long_recordings_are_cut_and_that_is_reported(tmp_path: Path) -> None:
-    """Without a word about length, a job takes what fits, and says how to take more."""
+def test_long_recording_is_truncated_with_a_note(tmp_path: Path) -> None:
+    """By default a recording is truncated to the job size, and a note explains how to select more."""
     (tmp_path / "iq.cu8").write_bytes(b"\x80" * (JOB_BYTES + 2))
     loaded = load(tmp_path / "iq.cu8", RATE)
     assert len(loaded.capture.body()) == JOB_BYTES
@@ -68,8 +68,8 @@ def test_long_recordings_are_cut_and_that_is_reported(tmp_path: Path) -> None:
     assert len(whole.capture.body()) == JOB_BYTES + 2
 
 
-def test_window_and_time(tmp_path: Path) -> None:
-    """A cut takes the right bytes and moves the given time."""
+def test_window_selects_the_right_samples_and_shifts_the_start_time(tmp_path: Path) -> None:
+    """Reading a window returns its bytes and advances `capture_time` to the start of the window."""
     (tmp_path / "iq.cu8").write_bytes(bytes(range(100)))
     options = ReadOptions(sample_rate=1e6, capture_time="2026-01-01T00:00:00Z", window=Window(start_s=5e-6, samples=3))
     capture = load(tmp_path / "iq.cu8", options).capture
@@ -77,8 +77,8 @@ def test_window_and_time(tmp_path: Path) -> None:
     assert capture.capture_time == "2026-01-01T00:00:00.000005000Z"
 
 
-def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`-` reads raw IQ from a pipe; its datatype must be said."""
+def test_raw_iq_is_read_from_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The path `-` reads raw IQ from standard input and requires `--datatype`."""
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(bytes(range(8)))))
     options = ReadOptions(sample_rate=1e6, datatype="cu8", window=Window(start_s=1e-6))
     assert load("-", options).capture.body() == bytes(range(2, 8))
@@ -89,31 +89,31 @@ def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "part", [{"start_s": math.inf}, {"start_s": 1e305}, {"duration_s": math.inf}, {"duration_s": math.nan}]
 )
-def test_a_part_without_an_end_is_refused(tmp_path: Path, part: dict[str, float]) -> None:
-    """Where it begins and how long it is are numbers."""
+def test_non_finite_window_start_or_duration_is_rejected(tmp_path: Path, part: dict[str, float]) -> None:
+    """`--start` and `--duration` must be finite numbers of a sensible size."""
     (tmp_path / "iq.cu8").write_bytes(bytes(8))
     with pytest.raises(CaptureError, match=r"iq\.cu8: --start and --duration are numbers of seconds"):
         load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, window=Window(**part)))
 
 
 @pytest.mark.parametrize(("shape", "channels"), [((50,), 1), ((2, 50), 2)])
-def test_numpy_arrays(tmp_path: Path, shape: tuple[int, ...], channels: int) -> None:
-    """(N,) and (R, N) complex arrays of either width."""
+def test_one_and_two_dimensional_complex_arrays_are_read(tmp_path: Path, shape: tuple[int, ...], channels: int) -> None:
+    """Complex arrays of shape (N,) or (R, N) are read and converted to complex64."""
     np.save(tmp_path / "iq.npy", np.ones(shape, dtype=np.complex128))
     capture = load(tmp_path / "iq.npy", RATE).capture
     assert (capture.num_channels, capture.length, capture.array().dtype) == (channels, 50, np.complex64)
 
 
 @pytest.mark.parametrize("array", [np.ones(5), np.ones((1, 2, 3), np.complex64), np.array([{}], dtype=object)])
-def test_other_arrays_are_refused(tmp_path: Path, array: np.ndarray) -> None:
-    """Real, cubic and pickled arrays are no IQ."""
+def test_arrays_that_are_not_iq_are_rejected(tmp_path: Path, array: np.ndarray) -> None:
+    """Real-valued, three-dimensional and pickled arrays are rejected."""
     np.save(tmp_path / "iq.npy", array, allow_pickle=True)
     with pytest.raises(CaptureError, match=r"iq.npy"):
         load(tmp_path / "iq.npy", RATE)
 
 
-def test_resampling_while_reading(tmp_path: Path) -> None:
-    """--resample brings any file to the rate asked for, and says so."""
+def test_resample_option_converts_the_sample_rate(tmp_path: Path) -> None:
+    """`--resample` converts a file to the requested rate and reports this in a note."""
     np.save(tmp_path / "iq.npy", np.ones(1000, dtype=np.complex64))
     loaded = load(tmp_path / "iq.npy", ReadOptions(sample_rate=1e6, resample=5e5))
     assert (loaded.capture.sample_rate, loaded.capture.length) == (5e5, 500)
@@ -132,7 +132,7 @@ def test_resampling_while_reading(tmp_path: Path) -> None:
         ("iq.cu8", ReadOptions(sample_rate=1e6, datatype="cf32"), "6 bytes are less than one sample of 1 x cf32_le"),
     ],
 )
-def test_messages_say_what_would_be_right(tmp_path: Path, name: str, options: ReadOptions, message: str) -> None:
+def test_invalid_input_gives_an_actionable_error(tmp_path: Path, name: str, options: ReadOptions, message: str) -> None:
     """Each wrong input has a message that a user can act on."""
     for file in ("iq.cu8", "iq.dat", "iq.sigmf"):
         (tmp_path / file).write_bytes(b"\x80" * 6)
@@ -150,8 +150,10 @@ def test_messages_say_what_would_be_right(tmp_path: Path, name: str, options: Re
         ("sigmf-logo-real/sigmf_logo.sigmf-meta", "ri16_le", 288_000),
     ],
 )
-def test_real_recordings(recordings: Path, name: str, datatype: str, samples: int) -> None:
-    """Real files of all kinds are read as what they are; what is complex decodes to finite samples."""
+def test_real_recordings_are_read_with_the_right_datatype_and_length(
+    recordings: Path, name: str, datatype: str, samples: int
+) -> None:
+    """Real-world files have the expected datatype and length, and the complex ones decode to finite samples."""
     capture = load(recordings / name, None if "sigmf" in name else RATE).capture
     assert (capture.datatype, capture.length) == (datatype, samples)
     capture.metadata()
@@ -167,14 +169,14 @@ def test_real_recordings(recordings: Path, name: str, datatype: str, samples: in
         ("iq.csv", b"0.1,0.2\r\n0.3,0.4\r\n", "it is text, not raw IQ"),
     ],
 )
-def test_all_that_is_missing_is_reported_at_once(tmp_path: Path, name: str, content: bytes, message: str) -> None:
-    """And nobody is asked for the rate of a file that holds no IQ."""
+def test_all_missing_options_are_reported_in_one_error(tmp_path: Path, name: str, content: bytes, message: str) -> None:
+    """One error lists all missing options. A gzip or text file is identified as such instead."""
     (tmp_path / name).write_bytes(content)
     with pytest.raises(CaptureError, match=message):
         load(tmp_path / name)
 
 
-def test_kilohertz_typed_as_hertz_are_noticed(tmp_path: Path) -> None:
-    """`--rate 48` is 48 samples a second, which hardly anybody means."""
+def test_implausibly_low_sample_rate_suggests_kilohertz(tmp_path: Path) -> None:
+    """`--rate 48` gives a note that suggests `--rate 48k`."""
     (tmp_path / "iq.cu8").write_bytes(bytes(64))
     assert any("48 kHz is --rate 48k" in note for note in load(tmp_path / "iq.cu8", ReadOptions(sample_rate=48)).notes)

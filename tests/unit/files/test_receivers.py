@@ -1,4 +1,4 @@
-"""Files of receivers, as maps write them and as spreadsheets save them."""
+"""Tests for reading receiver tables as saved by spreadsheets and mapping tools."""
 
 import codecs
 import os
@@ -14,9 +14,9 @@ READ = [("Cuorgnè", (7.65, 45.391, 414.0)), ("Torino", (7.672, 45.044, 250.0))]
 
 
 def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
-    """Ids and coordinates that a file of this content gives."""
+    """Write `text` to a file, and return the receiver ids and coordinates read from it."""
     path.write_bytes(text.encode() if isinstance(text, str) else text)
-    return [(one.id, one.geolocation.coordinates) for one in read_receivers(path)]
+    return [(rx.id, rx.geolocation.coordinates) for rx in read_receivers(path)]
 
 
 @pytest.mark.parametrize(
@@ -48,13 +48,13 @@ def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
         "other columns",
     ],
 )
-def test_tables(tmp_path: Path, text: str | bytes) -> None:
-    """However a spreadsheet saves a table, the receivers are the same."""
+def test_common_csv_dialects_give_the_same_receivers(tmp_path: Path, text: str | bytes) -> None:
+    """Different encodings, delimiters, number formats and column names all give the same receivers."""
     assert read(tmp_path / "rx.csv", text) == READ
 
 
 def test_a_pipe_can_be_read_twice() -> None:
-    """The calibration reads the same table again."""
+    """A table given as a pipe can be read twice, because the calibration is read from the same table."""
     reading, writing = os.pipe()
     with os.fdopen(writing, "wb") as pipe:
         pipe.write(TABLE.encode())
@@ -62,8 +62,8 @@ def test_a_pipe_can_be_read_twice() -> None:
         assert [len(read_receivers(Path(f"/dev/fd/{reading}"))) for _ in range(2)] == [2, 2]
 
 
-def test_what_a_receiver_states_of_itself(tmp_path: Path) -> None:
-    """Columns beside the place are taken over; an empty cell states nothing."""
+def test_optional_receiver_columns_are_read(tmp_path: Path) -> None:
+    """Columns such as `time_sigma_ns` are read, and an empty cell leaves the field unset."""
     path = tmp_path / "rx.csv"
     read(path, "name,lat,lon,time_sigma_ns,full_scale_dbm\na,45,7,100,\nb,45,\N{MINUS SIGN}7.5,,-46\n")
     first, second = read_receivers(path)
@@ -71,8 +71,8 @@ def test_what_a_receiver_states_of_itself(tmp_path: Path) -> None:
     assert (second.time_sigma_ns, second.full_scale_dbm, second.geolocation.longitude) == (None, -46, -7.5)
 
 
-def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """An accuracy is used however its column is written; a column that is not used is named."""
+def test_column_names_may_be_written_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The heading "Time Sigma (ns)" is recognised as `time_sigma_ns`, and unrecognised columns are logged."""
     caplog.set_level("INFO")
     path = tmp_path / "rx.csv"
     read(path, "Name,Lat,Lon,Time Sigma (ns),Altitude (ft),\na,45,7,100,3000,\n")
@@ -102,8 +102,8 @@ def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixt
         ("name,lat,lon\n" + "a" * 200_000, "line 2|not a valid table"),
     ],
 )
-def test_what_is_wrong_is_reported(tmp_path: Path, text: str | bytes, message: str) -> None:
-    """With the file, the line, and what would be right; nothing ambiguous is guessed."""
+def test_invalid_table_is_rejected_with_a_specific_error(tmp_path: Path, text: str | bytes, message: str) -> None:
+    """The error gives the file, the line and a remedy. Ambiguous numbers are never guessed."""
     with pytest.raises(CaptureError, match=message) as refused:
         read(tmp_path / "rx.csv", text)
     assert "rx.csv" in str(refused.value)

@@ -1,4 +1,4 @@
-"""Recordings that deviate from the specifications are read, or refused with the file name."""
+"""Tests that recordings which deviate from their specification are either read or clearly rejected."""
 
 import hashlib
 import json
@@ -21,7 +21,10 @@ OK = {"core:sample_start": 0, "core:datetime": "2024-01-01T00:00:00Z"}
 
 
 def write(folder: Path, name: str = "x", *, text: str | None = None, **changes: Any) -> Path:
-    """Write a recording of one channel with these captures and global fields, where `__` stands for a colon."""
+    """Write a single-channel SigMF recording.
+
+    `changes` overrides `captures` or global fields, with `__` standing for the colon in a field name.
+    """
     captures = changes.pop("captures", [OK])
     info = {"core:datatype": "cf32_le", "core:sample_rate": RATE, "core:version": "1.2.0"}
     info |= {key.replace("__", ":"): value for key, value in changes.items()}
@@ -49,15 +52,15 @@ def collection(folder: Path, streams: list[Any], name: str = "all") -> Path:
         ("2016-12-31T23:59:60.1Z", "2017-01-01T00:00:00.100000000Z"),
     ],
 )
-def test_instants_as_recorders_write_them(tmp_path: Path, written: str, read: str) -> None:
-    """A space instead of T, a zone without a colon; a leap second is read as the next second."""
+def test_non_standard_datetime_formats_are_accepted(tmp_path: Path, written: str, read: str) -> None:
+    """Common variants of ISO 8601 are accepted, and a leap second is read as the following second."""
     meta = write(tmp_path, captures=[OK | {"core:datetime": written}])
     assert load(meta).capture.capture_time == read
 
 
 @pytest.mark.parametrize("written", ["2024-01-01T00:00:61Z", "noon", "2024-13-01T00:00:00Z", "9999-12-31T23:59:60Z"])
-def test_no_instants(tmp_path: Path, written: str) -> None:
-    """The message names the file and the field."""
+def test_invalid_datetimes_are_rejected(tmp_path: Path, written: str) -> None:
+    """The error for an invalid `core:datetime` identifies the recording."""
     meta = write(tmp_path, captures=[OK | {"core:datetime": written}])
     with pytest.raises(
         CaptureError, match=r"x\.sigmf-meta: captures/0/core:datetime|x: a time .* outside the calendar"
@@ -66,8 +69,8 @@ def test_no_instants(tmp_path: Path, written: str) -> None:
 
 
 @pytest.mark.parametrize("datatype", ["cf32", "CF32_LE", "complex64", "fc32", "cf32le"])
-def test_datatypes_by_other_names(tmp_path: Path, datatype: str) -> None:
-    """The samples are sent with SigMF's datatype, and an assumed byte order is reported."""
+def test_datatype_aliases_are_accepted(tmp_path: Path, datatype: str) -> None:
+    """An alias is converted to the SigMF datatype, with a note if the byte order had to be assumed."""
     loaded = load(write(tmp_path, core__datatype=datatype))
     assert loaded.capture.datatype == "cf32_le"
     loaded.capture.metadata()
@@ -75,17 +78,17 @@ def test_datatypes_by_other_names(tmp_path: Path, datatype: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["\ufeff{DOCUMENT}", '{DOCUMENT, "x": NaN}', '{DOCUMENT, "x": [-Infinity, 1e999]}'])
-def test_json_as_programs_write_it(tmp_path: Path, text: str) -> None:
+def test_non_standard_json_is_accepted(tmp_path: Path, text: str) -> None:
     """A byte order mark and literals outside the JSON standard are accepted."""
     assert load(write(tmp_path, text=text)).capture.length == LENGTH
 
 
 @pytest.mark.parametrize("extensions", [{"antenna": "0.9.0"}, ["antenna"], [{"name": "antenna", "version": "1"}], None])
-def test_extensions_of_old_dialects(tmp_path: Path, extensions: Any) -> None:
-    """They are converted to the form of the wire."""
+def test_legacy_forms_of_core_extensions_are_accepted(tmp_path: Path, extensions: Any) -> None:
+    """Extensions declared as a mapping or as a list of names are converted to the current SigMF form."""
     capture = load(write(tmp_path, core__extensions=extensions)).capture
     declared = capture.metadata()["global"].get("core:extensions", [])
-    assert [one["name"] for one in declared] == (["antenna"] if extensions else [])
+    assert [extension["name"] for extension in declared] == (["antenna"] if extensions else [])
 
 
 @pytest.mark.parametrize(
@@ -96,26 +99,28 @@ def test_extensions_of_old_dialects(tmp_path: Path, extensions: Any) -> None:
         ({"coordinates": [7.6, 45.0, 250.0, 1.0]}, "coordinates after longitude, latitude and altitude"),
     ],
 )
-def test_places_with_more_than_a_position(tmp_path: Path, members: dict[str, Any], note: str) -> None:
-    """The position is read, and ignored members are reported with the file name."""
+def test_extra_geolocation_fields_are_ignored_with_a_note(tmp_path: Path, members: dict[str, Any], note: str) -> None:
+    """The position is read, and a note gives the file name and the ignored fields."""
     loaded = load(write(tmp_path, core__geolocation=PLACE | members))
     assert loaded.capture.receivers[0].geolocation.coordinates == (7.6, 45.0, 250.0)
-    assert any(note in one and "x.sigmf-meta" in one for one in loaded.notes)
+    assert any(note in text and "x.sigmf-meta" in text for text in loaded.notes)
 
 
 @pytest.mark.parametrize(
     ("starts", "lengths"),
     [((0, LENGTH), [LENGTH]), ((0, 0), [LENGTH]), ((0, 99 * LENGTH), [LENGTH]), ((7, 9), [4089])],
 )
-def test_captures_that_hold_nothing(tmp_path: Path, starts: tuple[int, ...], lengths: list[int]) -> None:
+def test_empty_capture_segments_are_skipped_with_a_note(
+    tmp_path: Path, starts: tuple[int, ...], lengths: list[int]
+) -> None:
     """The existing samples are used, and an empty capture is reported."""
-    meta = write(tmp_path, captures=[{"core:sample_start": one} for one in starts])
+    meta = write(tmp_path, captures=[{"core:sample_start": start} for start in starts])
     sources = open_sources(meta, ReadOptions())
-    assert [round(one.duration_s * RATE) for one in sources] == lengths
+    assert [round(source.duration_s * RATE) for source in sources] == lengths
     assert any("contains no samples" in note for note in sources[0].notes) == (starts != (7, 9))
 
 
-def test_a_tail_that_is_no_sample_is_noted(tmp_path: Path) -> None:
+def test_incomplete_last_sample_is_dropped_with_a_note(tmp_path: Path) -> None:
     """An interrupted recorder may leave a partial sample."""
     meta = write(tmp_path)
     data = meta.with_suffix(".sigmf-data")
@@ -125,8 +130,8 @@ def test_a_tail_that_is_no_sample_is_noted(tmp_path: Path) -> None:
     assert any("the last 5 bytes are an incomplete sample" in note for note in loaded.notes)
 
 
-def test_upper_case_suffixes(tmp_path: Path) -> None:
-    """Memory cards often have them."""
+def test_upper_case_suffixes_are_accepted(tmp_path: Path) -> None:
+    """Upper-case file names, which are common on memory cards, are recognised."""
     meta = write(tmp_path)
     for file in (meta, meta.with_suffix(".sigmf-data")):
         file.rename(tmp_path / file.name.upper())
@@ -134,8 +139,8 @@ def test_upper_case_suffixes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("dataset", ["../x.bin", "/etc/passwd", "", "a/../../b", "sub\0x", "x" * 300, ".", "sub"])
-def test_datasets_that_are_elsewhere_are_refused(tmp_path: Path, dataset: str) -> None:
-    """The message names the file; a folder is not a dataset."""
+def test_dataset_path_that_is_invalid_or_outside_the_folder_is_rejected(tmp_path: Path, dataset: str) -> None:
+    """`core:dataset` must refer to a file within the recording's folder. An empty value is ignored."""
     (tmp_path / "sub").mkdir()
     meta = write(tmp_path, core__dataset=dataset)
     if dataset:
@@ -145,16 +150,16 @@ def test_datasets_that_are_elsewhere_are_refused(tmp_path: Path, dataset: str) -
         assert load(meta).capture.length == LENGTH
 
 
-def test_a_dataset_below_its_folder_is_read(tmp_path: Path) -> None:
-    """It is not in the specification, but such recordings exist."""
+def test_dataset_in_a_subfolder_is_read(tmp_path: Path) -> None:
+    """`core:dataset` may point into a subfolder. SigMF does not allow this, but such recordings exist."""
     meta = write(tmp_path, core__dataset="sub/x.bin")
     (tmp_path / "sub").mkdir()
     meta.with_suffix(".sigmf-data").rename(tmp_path / "sub/x.bin")
     assert load(meta).capture.length == LENGTH
 
 
-def test_what_contradicts_the_file_is_refused(tmp_path: Path) -> None:
-    """Options are never ignored; one that agrees with the file is accepted."""
+def test_options_that_contradict_the_metadata_are_rejected(tmp_path: Path) -> None:
+    """An option is rejected if it contradicts the file's metadata, and accepted if it agrees."""
     meta = write(tmp_path)
     with pytest.raises(CaptureError, match="core:datatype is cf32_le: omit --datatype ci16_le"):
         load(meta, ReadOptions(datatype="ci16_le"))
@@ -164,7 +169,7 @@ def test_what_contradicts_the_file_is_refused(tmp_path: Path) -> None:
 
 
 def test_hashes_are_checked(tmp_path: Path) -> None:
-    """A wrong hash is reported; with `--verify`, wrong and missing hashes are errors."""
+    """A wrong hash gives a note, or an error with `--verify`. With `--verify`, a missing hash gives a note."""
     right = hashlib.sha512(SAMPLES.tobytes()).hexdigest()
     assert load(write(tmp_path, core__sha512=right), ReadOptions(verify=True)).notes == ()
     wrong = write(tmp_path, core__sha512="0" * 128)
@@ -184,17 +189,17 @@ def streams(tmp_path: Path) -> Path:
 
 
 def test_every_capture_of_every_stream_is_published(streams: Path) -> None:
-    """Each span shared by all streams is a source, so that nothing is lost."""
+    """Every time span that all streams cover becomes a separate source."""
     sources = open_sources(collection(streams, ["a", "c"]), ReadOptions())
-    assert [one.name for one in sources] == ["all.0", "all.1"]
-    assert sum(Windows(0.01).count(one.duration_s) for one in sources) == 8
+    assert [source.name for source in sources] == ["all.0", "all.1"]
+    assert sum(Windows(0.01).count(source.duration_s) for source in sources) == 8
     second = sources[1].read(next(iter(Windows(0.01).stretches(0.04))), None)
     assert second.capture_time == "2024-01-01T00:00:00.042750000Z"
     assert np.array_equal(second.array(), [SAMPLES[LENGTH // 2 + late :][:480] for late in (4, 0)])
 
 
-def test_streams_keep_their_gaps_whatever_they_list(streams: Path) -> None:
-    """Each stream is aligned by the times of its captures, so samples to locate do not join these."""
+def test_gaps_split_a_collection_even_if_streams_list_sample_ranges(streams: Path) -> None:
+    """In a collection, a `heimdall:samples` range does not join capture segments across a gap."""
     halves = [OK, {"core:sample_start": LENGTH // 2, "core:datetime": "2024-01-01T00:00:01Z"}]
     listed = [{"sample_start": 0, "sample_count": LENGTH}]
     for name in ("a", "c"):
@@ -202,8 +207,8 @@ def test_streams_keep_their_gaps_whatever_they_list(streams: Path) -> None:
     assert len(open_sources(collection(streams, ["a", "c"]), ReadOptions())) == 2
 
 
-def test_spans_that_are_left_out_are_named(streams: Path) -> None:
-    """These are spans where only one receiver retuned, and captures without a time."""
+def test_skipped_spans_of_a_collection_are_reported(streams: Path) -> None:
+    """Notes report the spans skipped because only one receiver retuned or because a segment has no time."""
     halves = [OK, {"core:sample_start": 2048, "core:datetime": "2024-01-01T00:00:00.0427Z", "core:frequency": 1e6}]
     write(streams, "c", core__geolocation=PLACE, captures=[*halves, {"core:sample_start": 4000, "core:frequency": 2e6}])
     (source,) = open_sources(collection(streams, ["a", "c"]), ReadOptions())
@@ -212,8 +217,8 @@ def test_spans_that_are_left_out_are_named(streams: Path) -> None:
 
 
 @pytest.mark.parametrize("form", [lambda name, sha: [name, sha], lambda name, sha: {"name": name, "hash": sha}])
-def test_streams_of_both_dialects_and_their_hashes(streams: Path, form: Any) -> None:
-    """Pairs of SigMF 1.0 and objects of 1.2; a wrong hash is reported, or an error."""
+def test_stream_hashes_are_checked_in_both_collection_formats(streams: Path, form: Any) -> None:
+    """A wrong hash is detected whether streams are listed as pairs (SigMF 1.0) or as objects (SigMF 1.2)."""
     sha = {name: hashlib.sha512((streams / f"{name}.sigmf-meta").read_bytes()).hexdigest() for name in "ac"}
     good = collection(streams, [form(name, sha[name]) for name in "ac"])
     assert not [note for note in load(good).notes if "hash" in note]
@@ -224,15 +229,15 @@ def test_streams_of_both_dialects_and_their_hashes(streams: Path, form: Any) -> 
 
 
 @pytest.mark.parametrize("name", ["../a", "/a", "sub/none", "", "a\0"])
-def test_streams_that_are_elsewhere_are_refused(streams: Path, name: str) -> None:
-    """The message names the collection or the stream."""
+def test_stream_path_that_is_invalid_or_outside_the_folder_is_rejected(streams: Path, name: str) -> None:
+    """The error for an invalid stream path mentions the collection or the missing stream."""
     with pytest.raises(CaptureError, match=r"all\.sigmf-collection|none\.sigmf-meta"):
         open_sources(collection(streams, [name, "c"]), ReadOptions())
 
 
 @pytest.mark.parametrize("mark", [b"RIFF", b"RF64", b"BW64", b"RIFX"])
-def test_a_wav_file_is_never_raw(tmp_path: Path, mark: bytes) -> None:
-    """Its header would be read as samples, and an odd length would swap I and Q."""
+def test_file_with_a_wav_signature_is_never_read_as_raw_iq(tmp_path: Path, mark: bytes) -> None:
+    """Reading a WAV file as raw IQ would turn its header into samples and could swap I and Q."""
     (tmp_path / "iq.cs16").write_bytes(mark + bytes(60))
     with pytest.raises(CaptureError, match=r"iq\.cs16: it begins like a WAV file, but is not one"):
         load(tmp_path / "iq.cs16", ReadOptions(sample_rate=RATE))
@@ -241,8 +246,8 @@ def test_a_wav_file_is_never_raw(tmp_path: Path, mark: bytes) -> None:
         load(meta)
 
 
-def test_twelve_bits_are_brought_to_full_scale(tmp_path: Path) -> None:
-    """With 12 of 16 bits used, -30 dBFS become -6 dBFS; without the option there is a message."""
+def test_bits_option_scales_12_bit_samples_to_full_scale(tmp_path: Path) -> None:
+    """`--bits 12` raises the level from -30 dBFS to -6 dBFS. Without the option, a note suggests it."""
     values = np.stack([SAMPLES.real, SAMPLES.imag], axis=1)
     (tmp_path / "q11.cs16").write_bytes(np.rint(values * 2048).astype("<i2").tobytes())
     low = load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE))
@@ -257,18 +262,18 @@ def test_twelve_bits_are_brought_to_full_scale(tmp_path: Path) -> None:
         load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE, bits=12, datatype="cf32_le"))
 
 
-def test_a_dataset_of_any_name_is_no_recording_of_its_own(tmp_path: Path) -> None:
-    """Its header would be published as samples; the same holds while its metadata are still being written."""
+def test_sigmf_data_file_with_a_raw_suffix_is_not_listed_separately(tmp_path: Path) -> None:
+    """A data file is not treated as a separate raw recording, even while its metadata is still being written."""
     write(tmp_path, "roof", core__dataset="other.cs16")
     (tmp_path / "roof.sigmf-data").rename(tmp_path / "other.cs16")
     write(tmp_path, "half", text="{")
     (tmp_path / "half.sigmf-data").rename(tmp_path / "half.cf32")
     (tmp_path / "alone.cf32").write_bytes(bytes(8))
-    assert [one.name for one in files_in(tmp_path).recordings] == ["alone.cf32", "half.sigmf-meta", "roof.sigmf-meta"]
+    assert [file.name for file in files_in(tmp_path).recordings] == ["alone.cf32", "half.sigmf-meta", "roof.sigmf-meta"]
 
 
-def test_files_that_are_left_out_of_a_folder_are_named(tmp_path: Path) -> None:
-    """The message has their number and the first names."""
+def test_ignored_files_in_a_folder_are_reported(tmp_path: Path) -> None:
+    """The note gives the number of ignored files and the first few names."""
     write(tmp_path)
     for number in range(7):
         (tmp_path / f"notes{number}.txt").touch()
@@ -279,8 +284,8 @@ def test_files_that_are_left_out_of_a_folder_are_named(tmp_path: Path) -> None:
     assert note.endswith("and 3 more")
 
 
-def test_what_could_not_be_sent_is_reported_by_name(tmp_path: Path) -> None:
-    """The check comes before anything of a folder is published."""
+def test_recording_that_cannot_be_published_is_reported_by_name(tmp_path: Path) -> None:
+    """`check` rejects a recording with an unsupported required extension before anything is published."""
     required = [{"name": "other", "version": "1.0.0", "optional": False}]
     (source,) = open_sources(write(tmp_path, "b", core__extensions=required), ReadOptions())
     with pytest.raises(CaptureError, match=r"^b: .*extension 'other' is not optional"):

@@ -1,4 +1,4 @@
-"""A long recording is sent whole, or as what gives the best fix within a size."""
+"""Tests for shrinking a long recording to a size limit while losing as little accuracy as possible."""
 
 import tracemalloc
 from dataclasses import replace
@@ -21,13 +21,13 @@ NOISE = (np.random.default_rng(0).normal(0, 0.01, (3, 2 * LENGTH)).astype(np.flo
 
 
 def fm(times_s):
-    """A narrow signal 200 kHz above the centre."""
+    """Return a narrowband FM signal 200 kHz above the centre frequency."""
     return 0.2 * np.exp(2j * np.pi * 200e3 * times_s + 6j * np.sin(2 * np.pi * 500 * times_s))
 
 
 @pytest.fixture
 def read(tmp_path):
-    """Save samples, and load them within a size."""
+    """Return a function that saves samples to a file and loads them again with a size limit."""
 
     def saved_and_loaded(samples, options, limit):
         np.save(tmp_path / "x.npy", samples.astype(np.complex64))
@@ -40,15 +40,15 @@ def read(tmp_path):
 
 
 @pytest.mark.parametrize("limit", [None, 2 * CI16_BYTES])
-def test_what_fits_is_unchanged(read, limit):
-    """All of it, exactly."""
+def test_recording_within_the_size_limit_is_unchanged(read, limit):
+    """A recording that fits is loaded exactly, without a note about reduction."""
     capture, notes = read(NOISE, TIMED, limit)
     assert np.array_equal(capture.array(), NOISE)
     assert "to fit" not in notes
 
 
-def test_16_bits_come_before_cutting(read):
-    """The level stays; what is cut is reported."""
+def test_conversion_to_16_bits_is_preferred_to_truncation(read):
+    """Conversion to 16 bits preserves the signal level, and any further truncation is reported."""
     capture, notes = read(NOISE, PLAIN, CI16_BYTES)
     assert np.abs(capture.array() - NOISE).max() < 1 / 32768
     assert "16-bit samples" in notes
@@ -58,18 +58,18 @@ def test_16_bits_come_before_cutting(read):
 
 
 @pytest.mark.parametrize("gain", [1e-4, 1e4])
-def test_samples_that_16_bits_would_spoil(read, gain):
-    """They are scaled for times of arrival, with the calibration; any other model gets half of them as they are."""
+def test_samples_unsuited_to_16_bits_are_rescaled_only_for_timing_models(read, gain):
+    """Very weak or strong samples are rescaled for TDOA, with `full_scale_dbm` adjusted, and otherwise truncated."""
     capture, _ = read(gain * NOISE, TIMED, CI16_BYTES)
-    to_original = np.array([[10 ** ((one.full_scale_dbm + 30) / 20)] for one in capture.receivers])
+    to_original = np.array([[10 ** ((rx.full_scale_dbm + 30) / 20)] for rx in capture.receivers])
     assert np.abs(capture.array() * to_original / gain - NOISE).max() < 2e-6
     capture, _ = read(gain * NOISE, PLAIN, CI16_BYTES)
     assert np.array_equal(capture.array(), gain * NOISE[:, : LENGTH // 2])
 
 
 @pytest.mark.parametrize("options", [TIMED, replace(PLAIN, band_hz=(145.19e6, 145.21e6))], ids=["evident", "stated"])
-def test_the_band_comes_before_cutting(read, options):
-    """The whole time is kept, and the signal stays at its radio frequency and its instants."""
+def test_decimation_to_the_signal_band_is_preferred_to_truncation(read, options):
+    """Decimation keeps the full duration and preserves the signal's absolute frequency and timing."""
     capture, notes = read(NOISE + fm(np.arange(LENGTH) / RATE), options, CI16_BYTES // 10)
     assert (capture.duration_s, capture.sample_rate) == (0.25, RATE / 10)
     times_s = np.arange(capture.length) / capture.sample_rate
@@ -79,8 +79,8 @@ def test_the_band_comes_before_cutting(read, options):
     assert capture.transmitter == (options.band_hz and Transmitter(band_hz=(-10e3, 10e3)))
 
 
-def test_the_band_stays_if_no_signal_is_evident(read):
-    """A spur is no signal, nor is what one receiver hears; and other models may need the whole band."""
+def test_recording_is_not_decimated_without_a_clear_common_signal(read):
+    """A spur or a signal at one receiver does not cause decimation, nor does a job for a non-TDOA model."""
     times_s = np.arange(LENGTH) / RATE
     spur_and_local = NOISE + 0.1 * np.exp(2j * np.pi * 1e3 * times_s) + [[1], [0], [0]] * fm(times_s)
     for samples, options in ((spur_and_local, TIMED), (NOISE + fm(times_s), PLAIN)):
@@ -89,8 +89,8 @@ def test_the_band_stays_if_no_signal_is_evident(read):
 
 
 @pytest.mark.parametrize("begin_s", [0.0, 0.11, 0.24])
-def test_a_burst_is_not_cut_away(read, begin_s):
-    """Wherever it is."""
+def test_truncation_keeps_the_part_that_contains_a_burst(read, begin_s):
+    """A burst is kept whether it is at the start, in the middle or at the end of the recording."""
     samples = NOISE.copy()
     samples[:, round(begin_s * RATE) :][:, :9600] += 5 * NOISE[0, :9600]
     capture, _ = read(samples, TIMED, CI16_BYTES // 10)
@@ -98,8 +98,8 @@ def test_a_burst_is_not_cut_away(read, begin_s):
     assert start_s <= begin_s <= start_s + capture.duration_s - 0.01 + 1e-6
 
 
-def test_the_users_window_and_rate_are_kept(tmp_path):
-    """A window is never shortened; at a given rate, the job still fits."""
+def test_explicit_window_and_sample_rate_are_respected(tmp_path):
+    """An explicit window is never shortened. With an explicit rate, the job is truncated to fit."""
     np.save(tmp_path / "x.npy", NOISE)
     (loaded,) = load_scenes([tmp_path / "x.npy"], replace(TIMED, window=Window(samples=5000)), 1000)
     assert np.array_equal(loaded.capture.array(), NOISE[:, :5000])
@@ -107,14 +107,14 @@ def test_the_users_window_and_rate_are_kept(tmp_path):
     assert (loaded.capture.sample_rate, len(loaded.capture.body())) == (2 * RATE, 120_000)
 
 
-def test_a_capture_in_memory_is_fitted():
-    """As after resampling for a model."""
+def test_in_memory_capture_is_reduced_to_the_size_limit():
+    """`fit` shrinks a capture that is already in memory, as is needed after resampling for a model."""
     fitted = fit(Capture(samples=NOISE, sample_rate=RATE), 12_000)
     assert (fitted.datatype, fitted.length) == ("ci16_le", 1000)
 
 
-def test_alignment_in_parts_has_no_seams_and_no_copies(tmp_path, monkeypatch):
-    """Memory is the result's size and a constant."""
+def test_chunked_alignment_is_seamless_and_avoids_copies(tmp_path, monkeypatch):
+    """Aligning recordings in chunks needs little more memory than the result itself."""
     monkeypatch.setattr("heimdall.dsp.streamed._PIECE_SAMPLES", 4096)
     files = [kiwi(tmp_path, name, range(400), rate=12_001 + n / 10) for n, name in enumerate(NAMES[:3])]
     options = ReadOptions(receivers=scene(files).capture.receivers)

@@ -1,4 +1,4 @@
-"""Who is told that a recording was reduced to the size of a job."""
+"""Tests for the warning that is logged when a recording is shrunk to fit into a job."""
 
 import numpy as np
 import pytest
@@ -9,8 +9,8 @@ from heimdall.files.notes import Reduced
 
 
 @pytest.mark.parametrize("warn", [True, False])
-def test_a_caller_that_shows_the_notes_needs_no_warning(tmp_path, caplog, warn):
-    """`evaluate` prints the note itself, and its advice is not for the log of a gateway."""
+def test_reduction_warning_can_be_turned_off(tmp_path, caplog, warn):
+    """`warn=False` keeps the note but suppresses the log warning, as `evaluate` and the gateway require."""
     path = tmp_path / "long.cs16"
     np.random.default_rng(0).integers(-999, 999, JOB_BYTES, np.int16).tofile(path)
     loaded = load(path, ReadOptions(sample_rate=1e6), warn=warn)

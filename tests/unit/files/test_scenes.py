@@ -1,4 +1,4 @@
-"""What real receivers leave on disk becomes one aligned scene, with the signal at the stated instants."""
+"""Tests for assembling the files of several receivers into one time-aligned capture (a scene)."""
 
 import json
 import struct
@@ -26,7 +26,7 @@ RATE, CENTRE, TONE_HZ = 12_000.0, 77_500.0, 1234.5
 
 
 def tone(start_ns, count, rate=RATE, centre=CENTRE):
-    """What a receiver records from nanoseconds after noon on."""
+    """Return the test tone as recorded by a receiver that starts `start_ns` after noon."""
     return 0.5 * np.exp(2j * np.pi * (CENTRE + TONE_HZ - centre) * (start_ns * 1e-9 + np.arange(count) / rate))
 
 
@@ -44,7 +44,7 @@ def sigmf(folder, name, start_ns=123, count=2400, centre=CENTRE, place=None, ban
 
 
 def kiwi(folder, name, blocks=range(8), rate=12_001.1, age_s=1):
-    """Write some of a KiwiSDR's blocks; its stamps scatter by 30 ns."""
+    """Write a KiwiSDR file that contains the given blocks, with a timestamp jitter of 30 ns."""
     chunks = []
     for block in blocks:
         start_ns = round(block * 512e9 / rate)
@@ -57,21 +57,21 @@ def kiwi(folder, name, blocks=range(8), rate=12_001.1, age_s=1):
 
 
 def scene(files, options=LISTED) -> Loaded:
-    """Load one scene, and check that every channel has the tone at the instants that its metadata state."""
+    """Load the files as one scene, and assert that the tone in every channel agrees with its timestamp."""
     (loaded,) = load_scenes(files, options, None)
     capture = loaded.capture
     capture.metadata()
-    for samples, one in zip(capture.array(), capture.receivers, strict=True):
-        start_ns = parse_datetime_ns(capture.capture_time) - NOON_NS - (one.time_error_ns or 0)
+    for samples, rx in zip(capture.array(), capture.receivers, strict=True):
+        start_ns = parse_datetime_ns(capture.capture_time) - NOON_NS - (rx.time_error_ns or 0)
         ratio = (samples / tone(start_ns, capture.length, capture.sample_rate, capture.center_frequency))[60:-60]
-        phase = 1 if capture.center_frequency == CENTRE else ratio[0]  # Each oscillator has its own.
+        phase = 1 if capture.center_frequency == CENTRE else ratio[0]  # Retuning changes the phase.
         assert np.abs(ratio - phase).max() < 2e-3  # 260 ns
     return loaded
 
 
 def ids(loaded):
-    """The receivers of the channels."""
-    return [one.id for one in loaded.capture.receivers]
+    """Return the receiver ids in channel order."""
+    return [rx.id for rx in loaded.capture.receivers]
 
 
 @pytest.mark.parametrize(
@@ -89,8 +89,8 @@ def ids(loaded):
     ],
     ids=["csv", "geojson"],
 )
-def test_files_match_the_id_or_the_name(tmp_path, table):
-    """A number in a date or a counter is no id; further names are not sent."""
+def test_files_are_matched_by_receiver_id_or_name(tmp_path, table):
+    """Digits in a date or counter are not mistaken for a receiver id, and only ids go into the metadata."""
     (tmp_path / "rx").write_text(table)
     options = ReadOptions(receivers=read_receivers(tmp_path / "rx"))
     by_name = scene([sigmf(tmp_path, f"20240101_{name}_1") for name in NAMES[:3]], options)
@@ -109,14 +109,14 @@ def test_files_match_the_id_or_the_name(tmp_path, table):
         (["R1", "R10"], ["myr1", "myr10"]),
     ],
 )
-def test_names_as_people_write_them(listed, files):
-    """Without accents and spaces, in any case, and never as part of a longer one."""
+def test_name_matching_ignores_case_accents_and_spaces(listed, files):
+    """Receiver names match loosely, but never as part of another receiver's longer name."""
     receivers = [receiver(name, latitude=45, longitude=7) for name in listed]
     assert named_in(files, receivers) == receivers
 
 
-def test_a_receiver_that_is_listed_twice_is_not_guessed(tmp_path):
-    """That matters only if a file is named after it."""
+def test_file_that_matches_a_duplicated_receiver_is_rejected(tmp_path):
+    """A receiver that is listed twice is an error only if a file is named after it."""
     options = ReadOptions(receivers=(*STATIONS, receiver("Aosta", latitude=0, longitude=0)))
     files = [sigmf(tmp_path, name) for name in NAMES]
     assert ids(scene(files[:3], options)) == [*NAMES[:3]]
@@ -124,29 +124,29 @@ def test_a_receiver_that_is_listed_twice_is_not_guessed(tmp_path):
         scene(files, options)
 
 
-def test_folders_may_name_the_receivers(tmp_path):
-    """Recorders give every file the same name."""
+def test_receivers_can_be_matched_by_folder_name(tmp_path):
+    """Folder names identify the receivers when all the files have the same name."""
     assert ids(scene([sigmf(tmp_path / name, "rec") for name in NAMES[::-1]])) == [*NAMES[::-1]]
 
 
 def test_streams_of_a_collection_match_by_name(tmp_path):
-    """The table's order does not matter."""
+    """Streams are matched to receivers by name, regardless of the order of the receiver table."""
     for name in NAMES:
         sigmf(tmp_path, name)
     (tmp_path / "all.sigmf-collection").write_text(json.dumps({"collection": {"core:streams": NAMES[::-1]}}))
     assert ids(scene([tmp_path / "all.sigmf-collection"])) == [*NAMES[::-1]]
 
 
-def test_a_file_of_an_unlisted_receiver_is_named(tmp_path):
-    """It is not dropped in silence."""
+def test_file_from_an_unlisted_receiver_is_rejected(tmp_path):
+    """A file that matches no receiver raises an error instead of being silently dropped."""
     with pytest.raises(CaptureError, match=r"^Aosta: 4 files, 3 receivers"):
         scene([sigmf(tmp_path, name) for name in NAMES], ReadOptions(receivers=STATIONS[:3]))
 
 
-def test_files_that_continue_each_other_are_one_recording(tmp_path):
-    """In any order, wherever each receiver began a new one; both files of a SigMF recording may be named."""
+def test_consecutive_files_of_a_receiver_are_joined(tmp_path):
+    """Contiguous files are joined in any order, even if each receiver started a new file at a different time."""
     parts = [(name, part) for at, name in enumerate(NAMES[:3], 3) for part in (range(at, 12), range(at))]
-    assert scene([kiwi(tmp_path, *one) for one in parts]).capture.length == pytest.approx(12 * 512, abs=1)
+    assert scene([kiwi(tmp_path, *part) for part in parts]).capture.length == pytest.approx(12 * 512, abs=1)
     for name in NAMES:
         for part in range(3):
             sigmf(tmp_path / "sigmf", f"{name}_{part}", 123 + part * 200_000_000)
@@ -154,18 +154,18 @@ def test_files_that_continue_each_other_are_one_recording(tmp_path):
 
 
 def test_files_with_a_gap_are_not_joined(tmp_path):
-    """The longest span counts; after a long pause, files are another scene."""
+    """After a short gap the longest contiguous span is used, and after a long gap a new scene starts."""
     files = [sigmf(tmp_path, f"{name}_a") for name in NAMES]
     files += [sigmf(tmp_path, f"{name}_b", 200_020_123, 3000) for name in NAMES]
     assert scene(files).capture.length == 3000
     files += [sigmf(tmp_path, f"{name}_c", 3600 * 10**9, 1000) for name in NAMES]
-    assert [one.capture.length for one in load_scenes(files, LISTED)] == [3000, 1000]
+    assert [loaded.capture.length for loaded in load_scenes(files, LISTED)] == [3000, 1000]
     with pytest.raises(CaptureError, match="both named after Torino, but overlap in time"):
         scene([*files, sigmf(tmp_path, "Torino_copy")])
 
 
-def test_a_lost_block_leaves_the_longest_span(tmp_path):
-    """The rest is reported; a window that the first span holds stays there."""
+def test_longest_span_is_used_when_a_block_is_lost(tmp_path):
+    """The longest span is used and the rest is reported, unless the requested window fits in the first span."""
     files = [kiwi(tmp_path, name, [0, 1, *range(3 if name == "Genova" else 2, 10)]) for name in NAMES]
     loaded = scene(files)
     assert loaded.capture.length == pytest.approx(7 * 512, abs=1)
@@ -174,12 +174,12 @@ def test_a_lost_block_leaves_the_longest_span(tmp_path):
     assert parse_datetime_ns(early.capture_time) == pytest.approx(NOON_NS, abs=1000)
 
 
-def test_a_kiwi_without_gnss_is_left_out(tmp_path):
-    """Among too few others it is an error, because the time in its name is no better than a second."""
+def test_kiwisdr_without_a_gnss_fix_is_excluded(tmp_path):
+    """A KiwiSDR without GNSS time is excluded, which is an error if fewer than three receivers remain."""
     files = [kiwi(tmp_path, name, age_s=255 if name == "Aosta" else 1) for name in NAMES]
     loaded = scene(files)
     assert ids(loaded) == [*NAMES[:3]]
-    assert [(one.id, "no GNSS fix" in one.reason) for one in loaded.ignored] == [("Aosta", True)]
+    assert [(rx.id, "no GNSS fix" in rx.reason) for rx in loaded.ignored] == [("Aosta", True)]
     with pytest.raises(CaptureError, match=r"Aosta_iq\.wav: the receiver had no GNSS fix"):
         scene(files[1:])
     assert ids(scene([files[3], *(sigmf(tmp_path, name) for name in NAMES[:3])])) == [*NAMES[:3]]
@@ -189,49 +189,49 @@ def test_a_kiwi_without_gnss_is_left_out(tmp_path):
     ("fault", "reason"),
     [({"start_ns": None}, "datetime"), ({"start_ns": 10**10}, "shares no time"), ({"centre": 1e6}, "shares no band")],
 )
-def test_a_receiver_that_does_not_fit_is_left_out(tmp_path, fault, reason):
-    """Three others remain."""
+def test_receiver_without_a_common_time_or_band_is_excluded(tmp_path, fault, reason):
+    """An unusable fourth receiver is excluded with a reason, and the remaining three form the scene."""
     loaded = scene([sigmf(tmp_path, "Aosta", **fault), *(sigmf(tmp_path, name) for name in NAMES[:3])])
-    assert [(one.id, reason in one.reason) for one in loaded.ignored] == [("Aosta", True)]
+    assert [(rx.id, reason in rx.reason) for rx in loaded.ignored] == [("Aosta", True)]
 
 
-def test_a_renamed_kiwi_takes_week_and_frequency_from_the_others(tmp_path):
-    """Its own stamps give the rest."""
+def test_renamed_kiwisdr_file_takes_gps_week_and_frequency_from_the_other_files(tmp_path):
+    """A KiwiSDR file is still usable after renaming has removed the date and frequency from its name."""
     files = [kiwi(tmp_path, name) for name in NAMES]
     files[0] = files[0].rename(tmp_path / "temp_torino.wav")
     assert ids(scene(files)) == [*NAMES]
 
 
-def test_files_that_state_their_positions_are_one_scene(tmp_path):
-    """But not those of one receiver that moves."""
+def test_files_with_embedded_positions_are_combined_without_a_receiver_table(tmp_path):
+    """Simultaneous files from different positions are combined, but successive files of a moving receiver are not."""
     files = [
-        sigmf(tmp_path, f"{one.id}{part}", 123 + part * 200_000_000, place=one.geolocation)
-        for one in STATIONS
+        sigmf(tmp_path, f"{rx.id}{part}", 123 + part * 200_000_000, place=rx.geolocation)
+        for rx in STATIONS
         for part in range(2)
     ]
     assert scene(files, ReadOptions()).capture.array().shape == (4, 4800)
-    drive = [sigmf(tmp_path, f"at{n}", n * 10**9, place=one.geolocation) for n, one in enumerate(STATIONS, 1)]
+    drive = [sigmf(tmp_path, f"at{n}", n * 10**9, place=rx.geolocation) for n, rx in enumerate(STATIONS, 1)]
     assert len(list(load_scenes(drive, ReadOptions()))) == len(open_scenes(drive, ReadOptions())) == 4
 
 
-def test_different_centres_are_shifted_to_their_common_band(tmp_path):
-    """A band that a file marks stays at its radio frequency."""
+def test_differently_tuned_recordings_are_shifted_to_their_common_band(tmp_path):
+    """An annotated band keeps its absolute frequency when the recordings are shifted to a common centre."""
     centres = zip(NAMES, (CENTRE - 500, CENTRE + 1500, CENTRE), strict=False)
     capture = scene([sigmf(tmp_path, name, centre=hz, band=[(78e3, 79e3)]) for name, hz in centres]).capture
     assert (capture.center_frequency, capture.sample_rate) == (78_000, 10_000)
     assert capture.transmitter.band_hz == (0, 1000)
 
 
-def test_a_stated_clock_error_of_seconds_decides_what_is_shared(tmp_path):
-    """One receiver stamps GPS time instead of UTC."""
+def test_known_clock_error_is_applied_before_finding_the_time_overlap(tmp_path):
+    """A receiver that uses GPS time instead of UTC is included if its `time_error_ns` is 18 s."""
     files = [sigmf(tmp_path, name) for name in NAMES]
     files[0].write_text(files[0].read_text().replace("12:00:00", "12:00:18"))
     late = STATIONS[0].model_copy(update={"time_error_ns": 18e9})
     assert ids(scene(files, ReadOptions(receivers=(late, *STATIONS[1:])))) == [*NAMES]
 
 
-def test_an_annotation_says_which_signal_is_meant(tmp_path):
-    """The band stays through windows and resampling; of several bands none is guessed."""
+def test_sigmf_annotation_selects_the_signal_band(tmp_path):
+    """An annotated band survives windowing and resampling. If several bands are annotated, none is chosen."""
     path = sigmf(tmp_path, "x", band=[(78e3, 79e3)])
     capture = load(path).capture
     (source,) = open_scenes([path], ReadOptions())
@@ -241,7 +241,7 @@ def test_an_annotation_says_which_signal_is_meant(tmp_path):
         next(cut(capture, window_s=0.1)),
         source.read(Stretch(0, 0, 0.1), None),
     ]
-    assert {one.transmitter for one in derived} == {Transmitter(band_hz=(500, 1500))}
+    assert {variant.transmitter for variant in derived} == {Transmitter(band_hz=(500, 1500))}
     several = load(sigmf(tmp_path, "x", band=[(78e3, 79e3), (75e3, 76e3)]))
     assert several.capture.transmitter is None
     assert "choose one with --band" in several.notes[0]
@@ -258,8 +258,8 @@ def test_an_annotation_says_which_signal_is_meant(tmp_path):
         ({"height": "10km", "height_sigma": "300"}, {"height_m": 10_000, "height_sigma_m": 300}),
     ],
 )
-def test_options_about_the_transmitter(tmp_path, given, stated):
-    """They go before the file's annotation, and keep what they do not replace."""
+def test_transmitter_options_override_the_file_annotation(tmp_path, given, stated):
+    """Each transmitter option sets its own field and keeps the other values from the file."""
     capture = load(sigmf(tmp_path, "x", band=[(78e3, 79e3)]), FileOptions(**given).reading()).capture
     assert capture.transmitter == Transmitter(**{"band_hz": (500, 1500)} | stated)
 
@@ -276,7 +276,7 @@ def test_options_about_the_transmitter(tmp_path, given, stated):
         ({"height": "300km"}, "--height is at most 100 km; .* state the propagation sky"),
     ],
 )
-def test_wrong_options_about_the_transmitter(tmp_path: Path, given, message):
-    """The message names the option."""
+def test_invalid_transmitter_options_are_rejected(tmp_path: Path, given, message):
+    """An invalid `--band`, `--propagation` or `--height` raises an error that explains the problem."""
     with pytest.raises(CaptureError, match=message):
         load(sigmf(tmp_path, "x"), FileOptions(**given).reading())

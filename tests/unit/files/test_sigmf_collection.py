@@ -1,4 +1,4 @@
-"""Collections: streams of free-running receivers are aligned to one start time and rate."""
+"""Tests for aligning the streams of a SigMF collection to a common start time and sample rate."""
 
 from pathlib import Path
 from typing import Final
@@ -25,7 +25,7 @@ EARTH_RADIUS_KM: Final = 6371.0088
 
 
 def on_air(times_ns: np.ndarray) -> np.ndarray:
-    """The transmitted signal at instants in nanoseconds since the epoch."""
+    """Return the transmitted signal at the given times, in nanoseconds since `EPOCH_NS`."""
     seconds = times_ns[:, np.newaxis] * 1e-9
     return 0.15 * np.exp(2j * np.pi * TONES_HZ * seconds).sum(axis=1)
 
@@ -48,7 +48,7 @@ def write_stream(folder: Path, name: str, rate: float, start_ns: int, length: in
 
 
 def write_collection(folder: Path, **west: object) -> Path:
-    """Write three streams, with changes to the capture of the last."""
+    """Write a collection of three streams. Keyword arguments override capture fields of the stream "west"."""
     for name, (rate, start_ns) in STREAMS.items():
         write_stream(folder, name, rate, start_ns, **(west if name == "west" else {}))
     streams = {"core:version": "1.2.0", "core:streams": [{"name": name, "hash": "0"} for name in STREAMS]}
@@ -60,7 +60,7 @@ def write_collection(folder: Path, **west: object) -> Path:
 @pytest.mark.parametrize("rate", [None, 12000.0, 16000.0])
 @pytest.mark.parametrize("start_s", [0.0, 0.1])
 def test_streams_are_aligned_to_a_fraction_of_a_sample(tmp_path: Path, rate: float | None, start_s: float) -> None:
-    """Every channel has the signal at the capture's instants; an offset of 1 % of a sample would be detected."""
+    """Every channel matches the transmitted signal so closely that an offset of 1 % of a sample would fail."""
     window = Window(start_s=start_s, samples=4000)
     capture = load(write_collection(tmp_path), ReadOptions(resample=rate, window=window)).capture
     assert capture.capture_time is not None
@@ -72,7 +72,7 @@ def test_streams_are_aligned_to_a_fraction_of_a_sample(tmp_path: Path, rate: flo
 
 
 def test_a_collection_is_as_long_as_its_streams(tmp_path: Path) -> None:
-    """A collection of two seconds gives two seconds of windows, including the last."""
+    """A two-second collection gives ten windows of 0.2 s, and the last one is complete."""
     for name in ("one", "other"):
         write_stream(tmp_path, name, 4000.0, 0)
     streams = {"core:version": "1.2.0", "core:streams": [{"name": name, "hash": "0"} for name in ("one", "other")]}
@@ -87,10 +87,10 @@ def test_a_collection_is_as_long_as_its_streams(tmp_path: Path) -> None:
     assert np.abs(last - expected).max() < 2e-3
 
 
-def test_capture_is_what_the_streams_say(tmp_path: Path) -> None:
-    """One channel per stream, in the collection's order, with its name and the lowest rate."""
+def test_capture_metadata_is_derived_from_the_streams(tmp_path: Path) -> None:
+    """The capture has one channel per stream, in collection order, at the lowest of their sample rates."""
     loaded = load(write_collection(tmp_path))
-    assert [one.id for one in loaded.capture.receivers] == [*STREAMS]
+    assert [rx.id for rx in loaded.capture.receivers] == [*STREAMS]
     assert (loaded.capture.sample_rate, loaded.capture.center_frequency) == (12000.5, 77500.0)
     assert loaded.capture.capture_time == "2020-08-13T06:52:20.312462671Z"
     assert "3 streams share 0.6" in loaded.notes[0]
@@ -106,13 +106,13 @@ def test_capture_is_what_the_streams_say(tmp_path: Path) -> None:
         ({"core:datetime": "2021-01-01T00:00:00Z"}, "do not overlap.*west 2021"),
     ],
 )
-def test_streams_that_do_not_fit_are_named(tmp_path: Path, changes: dict[str, object], message: str) -> None:
-    """The message names the stream and the fault."""
+def test_incompatible_stream_is_reported_by_name(tmp_path: Path, changes: dict[str, object], message: str) -> None:
+    """The error identifies the stream and says why it cannot be aligned."""
     with pytest.raises(CaptureError, match=message):
         load(write_collection(tmp_path, **changes))
 
 
-def test_missing_stream_is_named(tmp_path: Path) -> None:
+def test_missing_stream_is_reported_by_name(tmp_path: Path) -> None:
     """If a recording of the collection is missing, there is an error."""
     path = write_collection(tmp_path)
     (tmp_path / "south.sigmf-meta").unlink()
@@ -126,12 +126,12 @@ def _distance_km(a: tuple[float, ...], b: tuple[float, ...]) -> float:
     return float(2 * EARTH_RADIUS_KM * np.arcsin(np.sqrt(squared)))
 
 
-def _delay_s(one: np.ndarray, other: np.ndarray, rate: float) -> float:
-    """Delay of `one` relative to `other`: peak of the cross-correlations of half-second pieces."""
+def _delay_s(samples: np.ndarray, other: np.ndarray, rate: float) -> float:
+    """Return the delay of `samples` relative to `other`, from cross-correlations of half-second segments."""
     length, finer = int(rate / 2), 8
     total = np.zeros(2 * length * finer)
-    for at in range(0, len(one) - length, length):
-        product = np.fft.fft(one[at : at + length], 2 * length) * np.conj(
+    for at in range(0, len(samples) - length, length):
+        product = np.fft.fft(samples[at : at + length], 2 * length) * np.conj(
             np.fft.fft(other[at : at + length], 2 * length)
         )
         wide = np.zeros(2 * length * finer, complex)
@@ -141,12 +141,12 @@ def _delay_s(one: np.ndarray, other: np.ndarray, rate: float) -> float:
     return lag / (rate * finer)
 
 
-def test_real_receivers_hear_dcf77_when_geometry_says(recordings: Path) -> None:
-    """Delays between three real receivers match the transmitter's position to a quarter of a sample (25 km)."""
+def test_real_dcf77_delays_match_the_geometry(recordings: Path) -> None:
+    """Delays between three real receivers match the path differences to 6 km, a quarter of a sample."""
     options = ReadOptions(resample=24000.0, window=Window(duration_s=8.0))
     capture = load(recordings / "kiwi-dcf77-2020/dcf77.sigmf-collection", options).capture
     transmitter = (9.0112, 50.0152)
-    places = [one.geolocation.coordinates for one in capture.receivers]
+    places = [rx.geolocation.coordinates for rx in capture.receivers]
     samples = capture.array()
     for a, b in ((0, 1), (0, 2), (1, 2)):
         heard_km = _delay_s(samples[a], samples[b], capture.sample_rate) * SPEED_OF_LIGHT_KM

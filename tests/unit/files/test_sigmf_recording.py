@@ -1,4 +1,4 @@
-"""Reading of SigMF recordings."""
+"""Tests for reading SigMF recordings."""
 
 from pathlib import Path
 
@@ -27,16 +27,16 @@ def write(folder: Path, captures: list[object], data: bytes = SAMPLES, name: str
     return folder / f"{name}.sigmf-meta"
 
 
-def test_either_file_names_the_recording(tmp_path: Path) -> None:
-    """The path may be that of the data file, whose bytes are passed on unchanged."""
+def test_recording_can_be_opened_by_its_meta_or_data_path(tmp_path: Path) -> None:
+    """Both paths give the same capture, with the sample bytes unchanged."""
     meta = write(tmp_path, [{"core:sample_start": 0, "core:frequency": 1e6}])
     for path in (meta, meta.with_suffix(".sigmf-data")):
         capture = load(path).capture
         assert (capture.body(), capture.num_channels, capture.center_frequency) == (SAMPLES, 2, 1e6)
 
 
-def test_what_describes_the_file_is_left_behind(tmp_path: Path) -> None:
-    """Header and trailing bytes are removed with the fields about them; other fields are kept."""
+def test_header_trailer_and_file_specific_fields_are_removed(tmp_path: Path) -> None:
+    """Header bytes, trailing bytes and fields that describe the file are removed, while other fields are kept."""
     meta = write(
         tmp_path,
         [{"core:sample_start": 0, "core:header_bytes": 3}],
@@ -54,15 +54,15 @@ def test_what_describes_the_file_is_left_behind(tmp_path: Path) -> None:
     }
 
 
-def test_dataset_of_another_name(tmp_path: Path) -> None:
-    """core:dataset names the file with the samples."""
+def test_core_dataset_selects_the_data_file(tmp_path: Path) -> None:
+    """Samples are read from the file given in `core:dataset`."""
     meta = write(tmp_path, [], core__dataset="samples.raw")
     meta.with_suffix(".sigmf-data").rename(tmp_path / "samples.raw")
     assert load(meta).capture.body() == SAMPLES
 
 
-def test_one_of_several_captures(tmp_path: Path) -> None:
-    """One capture is read, and the others are reported; indices include core:offset."""
+def test_capture_option_selects_one_capture_segment(tmp_path: Path) -> None:
+    """The selected segment is read, taking `core:offset` into account, and a note mentions `--capture`."""
     captures = [
         {"core:sample_start": 100, "core:frequency": 1e6},
         {"core:sample_start": 104, "core:frequency": 2e6, "core:datetime": "2026-01-01T00:00:00.000000001Z"},
@@ -76,8 +76,8 @@ def test_one_of_several_captures(tmp_path: Path) -> None:
 SAMPLES_TO_LOCATE = [{"sample_start": 0, "sample_count": 4}, {"sample_start": 4, "sample_count": 6}]
 
 
-def test_samples_to_locate_may_be_in_several_captures(tmp_path: Path) -> None:
-    """The recording is one batch job, with frequency and time of its first capture."""
+def test_batch_sample_ranges_may_span_several_capture_segments(tmp_path: Path) -> None:
+    """A recording with `heimdall:samples` is one batch job, with the frequency and time of its first segment."""
     captures = [
         {"core:sample_start": 0, "core:frequency": 1e6, "core:datetime": "2026-01-01T00:00:00Z"},
         {"core:sample_start": 4, "core:frequency": 1e6, "core:datetime": "2026-01-01T00:01:00Z"},
@@ -90,23 +90,25 @@ def test_samples_to_locate_may_be_in_several_captures(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("difference", [{"core:frequency": 2e6}, {"core:header_bytes": 8}, {"core:geolocation": PLACE}])
-def test_samples_to_locate_cannot_be_in_different_captures(tmp_path: Path, difference: dict[str, object]) -> None:
-    """A job has one frequency and place, and its samples follow each other without other bytes."""
+def test_batch_sample_ranges_across_incompatible_segments_are_rejected(
+    tmp_path: Path, difference: dict[str, object]
+) -> None:
+    """The segments of a batch job must share one frequency and position, with no header bytes between them."""
     captures = [{"core:frequency": 1e6}, {"core:sample_start": 4, "core:frequency": 1e6} | difference]
     with pytest.raises(CaptureError, match=r"x\.sigmf-meta: heimdall:samples needs captures with one core:frequency"):
         load(write(tmp_path, captures, heimdall__samples=SAMPLES_TO_LOCATE))
 
 
-def test_window_moves_the_time(tmp_path: Path) -> None:
-    """The start time moves by whole samples, to the nanosecond."""
+def test_window_shifts_the_start_time(tmp_path: Path) -> None:
+    """The start time advances by a whole number of samples and keeps its nanosecond precision."""
     meta = write(tmp_path, [{"core:sample_start": 0, "core:datetime": "2026-01-01T00:00:00.123456789Z"}])
     capture = load(meta, ReadOptions(window=Window(start_s=0.003, samples=2))).capture
     assert capture.capture_time == "2026-01-01T00:00:00.126456789Z"
     assert capture.body() == SAMPLES[24:40]
 
 
-def test_receivers_come_from_the_file(tmp_path: Path) -> None:
-    """A single channel gets the recording's geolocation; heimdall:receivers are used as they are."""
+def test_receivers_are_read_from_the_metadata(tmp_path: Path) -> None:
+    """Receivers come from `heimdall:receivers` or, for a single channel, from `core:geolocation`."""
     single = write(tmp_path, [{"core:geolocation": PLACE}], name="one", core__num_channels=1)
     assert load(single).capture.receivers[0].id == "one"
     stated = [{"id": name, "geolocation": PLACE} for name in "ab"]
@@ -114,12 +116,12 @@ def test_receivers_come_from_the_file(tmp_path: Path) -> None:
         tmp_path, [], heimdall__receivers=stated, core__extensions=[{"name": "heimdall", "version": "1.0.0"}]
     )
     capture = load(several).capture
-    assert [one.id for one in capture.receivers] == ["a", "b"]
+    assert [rx.id for rx in capture.receivers] == ["a", "b"]
     assert len(capture.metadata()["global"]["core:extensions"]) == 1
 
 
-def test_real_samples_are_passed_on(tmp_path: Path) -> None:
-    """The worker refuses real samples; the client only computes their size."""
+def test_real_valued_recording_is_loaded_without_decoding(tmp_path: Path) -> None:
+    """The client only computes the length of real-valued data, and leaves it to the worker to reject it."""
     meta = write(tmp_path, [], core__datatype="ri16_le")
     assert load(meta).capture.length == 20
 
@@ -137,10 +139,10 @@ def test_real_samples_are_passed_on(tmp_path: Path) -> None:
         ([{"core:geolocation": {"type": "Point", "coordinates": [0, 99]}}], {}, "geolocation"),
     ],
 )
-def test_bad_metadata_names_the_field(
+def test_invalid_metadata_is_rejected_with_a_specific_error(
     tmp_path: Path, captures: list[object], fields: dict[str, object], message: str
 ) -> None:
-    """The message names file and field, and shows a valid value."""
+    """The error identifies the missing or invalid field."""
     with pytest.raises(CaptureError, match=message):
         load(write(tmp_path, captures, **fields))
 
@@ -155,14 +157,14 @@ def test_bad_metadata_names_the_field(
         (ReadOptions(window=Window(duration_s=0.0)), "nothing to locate in 0 samples"),
     ],
 )
-def test_options_that_do_not_fit(tmp_path: Path, options: ReadOptions, message: str) -> None:
+def test_options_inconsistent_with_the_file_are_rejected(tmp_path: Path, options: ReadOptions, message: str) -> None:
     """Options are checked against the file."""
     with pytest.raises(CaptureError, match=message):
         load(write(tmp_path, []), options)
 
 
-def test_meta_without_data_and_data_without_meta(tmp_path: Path) -> None:
-    """The message names the missing file."""
+def test_missing_meta_or_data_file_is_reported_by_name(tmp_path: Path) -> None:
+    """If one file of a SigMF pair is missing, the error gives its name."""
     meta = write(tmp_path, [])
     data = meta.with_suffix(".sigmf-data").rename(tmp_path / "lonely.sigmf-data")
     with pytest.raises(CaptureError, match=r"x.sigmf-data: no such file"):

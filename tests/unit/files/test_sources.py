@@ -1,4 +1,4 @@
-"""Recordings read in parts have the same samples as read at once, at any rate."""
+"""Tests that reading a recording window by window gives the same samples as reading it all at once."""
 
 import json
 import os
@@ -32,7 +32,7 @@ def write_recording(folder: Path, name: str, samples: np.ndarray[Any, Any], **ca
 
 
 def only(path: Path, **options: Any) -> Source:
-    """Return the only source of a file."""
+    """Open a file that contains exactly one capture, and return its `Source`."""
     (source,) = open_sources(path, ReadOptions(**options))
     return source
 
@@ -50,23 +50,23 @@ def source(request: pytest.FixtureRequest, tmp_path: Path) -> Source:
     return only(tmp_path / "tone.cf32", sample_rate=RATE)
 
 
-def test_windows_put_together_are_the_recording(source: Source) -> None:
+def test_concatenated_windows_equal_the_whole_recording(source: Source) -> None:
     """At the original rate, no sample is lost, repeated or changed."""
     assert (source.name, source.sample_rate, source.duration_s) == ("tone", RATE, 2.0)
-    parts = [source.read(one, None).array() for one in Windows(0.25).stretches(source.duration_s)]
+    parts = [source.read(window, None).array() for window in Windows(0.25).stretches(source.duration_s)]
     assert np.array_equal(np.concatenate(parts, axis=1)[0], tone(440, 16_000))
 
 
 @pytest.mark.parametrize(("samples", "windows"), [(36_003, 1), (144_012, 4), (144_011, 3)])
-def test_a_duration_that_was_rounded_down_keeps_its_last_window(samples: int, windows: int) -> None:
-    """At a KiwiSDR's measured rate, 3 s and 12 s are no whole numbers of samples."""
+def test_last_window_is_kept_when_its_length_is_rounded_down(samples: int, windows: int) -> None:
+    """No window is lost at a KiwiSDR's measured rate, at which 3 s is not a whole number of samples."""
     capture = Capture(samples=tone(440, samples), sample_rate=12_001.0256)
-    assert [one.length for one in cut(capture, window_s=3)] == [36_003] * windows
+    assert [window.length for window in cut(capture, window_s=3)] == [36_003] * windows
 
 
 @pytest.mark.parametrize("rate", [5000.0, 12_345.6, 48_000.0])
-def test_a_resampled_window_has_no_edges(source: Source, rate: float) -> None:
-    """From its first to its last sample, a window in the middle is the tone at the new rate."""
+def test_resampled_window_has_no_edge_effects(source: Source, rate: float) -> None:
+    """A window from the middle of a recording matches the ideal tone from its first sample to its last."""
     part = source.read(Stretch(3, 750_000_000, 0.25), rate)
     assert part.sample_rate == rate
     expected = tone(440, round(0.25 * rate), rate, shift_s=0.75)
@@ -74,20 +74,20 @@ def test_a_resampled_window_has_no_edges(source: Source, rate: float) -> None:
 
 
 @pytest.mark.parametrize("rate", [5000.0, 12_345.6, 48_000.0])
-def test_the_first_window_ends_without_an_edge(source: Source, rate: float) -> None:
-    """The second window provides the samples after the first; there are none before it."""
+def test_first_resampled_window_has_no_edge_effect_at_its_end(source: Source, rate: float) -> None:
+    """The resampling filter reads beyond the first window, so the end of that window is accurate."""
     part = source.read(Stretch(0, 0, 0.25), rate).array()[0]
     assert np.abs(part[-100:] - tone(440, round(0.25 * rate), rate)[-100:]).max() < 2e-3
 
 
-def test_a_stretch_without_an_end_is_the_rest(source: Source) -> None:
+def test_window_without_a_duration_extends_to_the_end_of_the_recording(source: Source) -> None:
     """A whole file can be one job."""
     assert source.read(Stretch(0, 0, None), None).length == 16_000
     assert source.read(Stretch(0, 0, None), 16_000.0).length == 32_000
 
 
-def test_named_samples_are_named_at_every_rate(tmp_path: Path) -> None:
-    """A batch job keeps its samples at another rate; a cut window has none."""
+def test_batch_sample_ranges_are_rescaled_when_resampling(tmp_path: Path) -> None:
+    """Batch sample ranges are converted to the new rate, and dropped if only part of the file is read."""
     meta = write_recording(tmp_path, "batch", tone(440, 8000))
     document = json.loads(meta.read_text())
     document["global"]["heimdall:samples"] = [
@@ -99,20 +99,20 @@ def test_named_samples_are_named_at_every_rate(tmp_path: Path) -> None:
     for rate in (RATE, RATE / 2):
         windows = batch.read(whole, rate).windows
         half = round(4000 * rate / RATE)
-        assert [(one.sample_start, one.sample_count) for one in windows] == [(0, half), (half, half)]
+        assert [(window.sample_start, window.sample_count) for window in windows] == [(0, half), (half, half)]
     assert not batch.read(Stretch(0, 0, 0.1), RATE).windows
 
 
-def test_each_capture_of_a_retuned_recording_is_a_source(tmp_path: Path) -> None:
-    """Windows never contain a gap or a retune, and names distinguish the captures."""
+def test_retuned_recording_is_split_into_separate_sources(tmp_path: Path) -> None:
+    """Each capture segment is a separately named source, so no window spans a gap or a retune."""
     captures = [
         {"core:sample_start": 0, "core:frequency": 1e6, "core:datetime": "2026-01-01T00:00:00Z"},
         {"core:sample_start": 6000, "core:frequency": 2e6, "core:datetime": "2026-01-01T01:00:00Z"},
     ]
     meta = write_recording(tmp_path, "hops", tone(100, 16_000), captures=captures)
     first, second = open_sources(meta, ReadOptions())
-    assert [one.name for one in (first, second)] == ["hops.0", "hops.1"]
-    assert [one.duration_s for one in (first, second)] == [0.75, 1.25]
+    assert [source.name for source in (first, second)] == ["hops.0", "hops.1"]
+    assert [source.duration_s for source in (first, second)] == [0.75, 1.25]
     part = second.read(Stretch(1, 500_000_000, 0.25), None)
     assert (part.center_frequency, part.capture_time) == (2e6, "2026-01-01T01:00:00.500000000Z")
 
@@ -128,8 +128,8 @@ def test_a_folder_lists_a_collection_once(tmp_path: Path) -> None:
     assert [file.name for file in files_in(tmp_path).recordings] == ["alone.sigmf-meta", "pair.sigmf-collection"]
 
 
-def test_another_content_is_another_identity(tmp_path: Path) -> None:
-    """Size, modification time and path count, so that a file recorded again is published again."""
+def test_file_identity_changes_with_the_modification_time(tmp_path: Path) -> None:
+    """A file's identity includes its modification time, so an overwritten recording is published again."""
     file = tmp_path / "iq.cu8"
     file.write_bytes(bytes(8))
     before = identity([file])
@@ -148,7 +148,7 @@ def test_another_content_is_another_identity(tmp_path: Path) -> None:
         ("-", "standard input"),
     ],
 )
-def test_what_cannot_be_opened(tmp_path: Path, name: str, message: str) -> None:
+def test_unreadable_input_is_rejected_when_it_is_opened(tmp_path: Path, name: str, message: str) -> None:
     """The message explains the fault before anything is published."""
     (tmp_path / "empty.cu8").write_bytes(b"")
     (tmp_path / "packed.sigmf").write_bytes(b"")
@@ -158,6 +158,6 @@ def test_what_cannot_be_opened(tmp_path: Path, name: str, message: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "made"), [("A b/ö.1", "A-b-.1"), ("x" * 99, "x" * 60), ("…", "recording")])
-def test_names_fit_job_ids(name: str, made: str) -> None:
+def test_file_names_are_sanitised_for_use_in_job_ids(name: str, made: str) -> None:
     """Any file name gives valid session and job ids."""
     assert slug(name) == made

@@ -1,4 +1,4 @@
-"""Long recordings stay in their files, and give what they would give in memory."""
+"""Tests that streaming a long recording from disk gives the same results as loading it into memory."""
 
 import gzip
 import io
@@ -32,7 +32,7 @@ NOISE = np.random.default_rng(1).normal(0, 0.1, (3, LENGTH, 2)).view(complex)[..
 
 @pytest.fixture
 def both(monkeypatch):
-    """A function that gives a scene's capture in memory, and streamed in many pieces."""
+    """Return a function that loads a scene twice: once into memory, and once streamed in small chunks."""
 
     def load(files, options):
         (held,) = load_scenes(files, options, None)
@@ -51,7 +51,7 @@ def both(monkeypatch):
 
 
 def codes(datatype, rng):
-    """Random bytes of three interleaved channels, a fiftieth of whose values are the greatest code."""
+    """Return random samples for three interleaved channels as bytes, with every 50th value at full scale."""
     kind = np.dtype(Datatype.parse(datatype).numpy_name)
     if kind.kind == "f":
         values, greatest = rng.uniform(-0.9, 0.9, 6 * LENGTH), 1
@@ -66,7 +66,7 @@ def codes(datatype, rng):
 @pytest.mark.parametrize("window", [Window(), Window(0.01), Window(0.05, 0.1), Window(samples=999)], ids=repr)
 @pytest.mark.parametrize("datatype", ["cu8", "ci8", "ci16_le", "cu16_be", "ci32_be", "cu32_le", "cf32_le", "cf64_be"])
 def test_every_datatype_is_streamed_exactly(tmp_path, both, datatype, window):
-    """Values and the share of clipped samples are those that a worker decodes."""
+    """Streamed samples and their clipped fraction are identical to those from decoding the whole body."""
     (tmp_path / "iq.bin").write_bytes(codes(datatype, np.random.default_rng(2)))
     held, long = both([tmp_path / "iq.bin"], replace(THREE, datatype=datatype, window=window))
     expected, clipped = decode(held.body(), Datatype.parse(datatype), 3)
@@ -79,9 +79,9 @@ def test_every_datatype_is_streamed_exactly(tmp_path, both, datatype, window):
 @pytest.mark.parametrize("dtype", ["<c8", ">c16"])
 @pytest.mark.parametrize("order", "CF")
 @pytest.mark.parametrize("shape", [(3, LENGTH), (LENGTH, 3), (3, 3), (LENGTH,)], ids=str)
-def test_numpy_arrays_are_read_in_place(tmp_path, both, shape, order, dtype):
-    """In either order of their axes."""
-    expected = NOISE[: 3 if shape[1:] else 1, : max(shape)].astype(np.complex64)
+def test_npy_files_are_streamed_in_any_layout(tmp_path, both, shape, order, dtype):
+    """`.npy` files are streamed correctly in C or Fortran order, with channels as rows or columns."""
+    expected = NOISE[: 3 if len(shape) > 1 else 1, : max(shape)].astype(np.complex64)
     np.save(
         tmp_path / "iq.npy",
         np.array((expected.T if shape[0] == LENGTH else expected).reshape(shape), dtype, order=order),
@@ -90,8 +90,8 @@ def test_numpy_arrays_are_read_in_place(tmp_path, both, shape, order, dtype):
         assert np.array_equal(capture.array(), expected)
 
 
-def test_receivers_are_aligned_as_they_are_read(tmp_path, both):
-    """Whether by whole samples, or by resampling and retuning files that continue each other."""
+def test_streamed_receivers_are_aligned_on_the_fly(tmp_path, both):
+    """Streamed alignment matches in-memory alignment, both for whole-sample shifts and with resampling."""
     held, long = both([sigmf(tmp_path, name, 123 + 7_000_000 * index) for index, name in enumerate(NAMES)], LISTED)
     assert np.array_equal(long.read(100, 2000), held.array()[:, 100:2000])
     files = [kiwi(tmp_path, "Torino", range(4)), kiwi(tmp_path, "Torino", range(4, 8)), kiwi(tmp_path, "Genova")]
@@ -102,8 +102,8 @@ def test_receivers_are_aligned_as_they_are_read(tmp_path, both):
     assert np.abs(slower.read(100, 900) - held.resampled(6000.0).read(100, 900)).max() < 1e-3
 
 
-def test_an_oscillator_is_corrected_as_it_is_read(tmp_path, both):
-    """A tone of a receiver that runs 0.1 % fast and is tuned 20 Hz too high comes out at its true frequency."""
+def test_clock_and_tuning_errors_are_corrected_on_the_fly(tmp_path, both):
+    """A tone is restored to its true frequency when the receiver samples 0.1 % fast and is tuned 20 Hz high."""
     np.save(tmp_path / "iq.npy", np.exp(2j * np.pi * (1000 - 20) * np.arange(LENGTH) / (1.001 * RATE)))
     _, long = both([tmp_path / "iq.npy"], ReadOptions(sample_rate=RATE))
     (tone,) = long.samples.steadied([Oscillator((0, LENGTH), (-LENGTH / 2000, LENGTH / 2000), 20.0)]).read(
@@ -112,19 +112,19 @@ def test_an_oscillator_is_corrected_as_it_is_read(tmp_path, both):
     assert np.angle(np.mean(tone[1:] / tone[:-1])) / (2 * np.pi) * RATE == pytest.approx(1000, abs=0.05)
 
 
-def test_windows_and_threads_read_the_same_samples(tmp_path, both):
-    """The estimator's spans and frames too, with the stated clock errors taken out."""
+def test_windows_and_concurrent_reads_match_the_in_memory_samples(tmp_path, both):
+    """Streamed windows and clock-aligned slices equal the in-memory ones, even when read from several threads."""
     np.save(tmp_path / "iq.npy", NOISE)
     held, long = both([tmp_path / "iq.npy"], THREE)
-    for one, other in zip(cut(held, window_s=0.1), cut(long, window_s=0.1), strict=True):
-        assert isinstance(other.samples, StreamedSamples)
-        assert (one.capture_time, one.body()) == (other.capture_time, other.body())
+    for in_memory, from_disk in zip(cut(held, window_s=0.1), cut(long, window_s=0.1), strict=True):
+        assert isinstance(from_disk.samples, StreamedSamples)
+        assert (in_memory.capture_time, in_memory.body()) == (from_disk.capture_time, from_disk.body())
     errors_s = np.array([0.0, 0.01, 0.002])
     views = [AlignedRecordings.aligned(iq, RATE, errors_s) for iq in (held.array(), long.samples)]
 
     def agree(start):
         frames, spans = zip(
-            *((one.row(1, start, start + 325), one.cut(start, start + 500)) for one in views), strict=True
+            *((view.row(1, start, start + 325), view.cut(start, start + 500)) for view in views), strict=True
         )
         return np.array_equal(*frames) and np.array_equal(*spans)
 
@@ -133,7 +133,7 @@ def test_windows_and_threads_read_the_same_samples(tmp_path, both):
 
 
 def test_a_streamed_recording_gives_the_same_fix_and_is_never_read_whole(tmp_path, both, monkeypatch):
-    """Its digest changes with any of its bytes."""
+    """Streaming gives the same fix as loading, and the input digest covers the file up to its last bytes."""
     scene = simulated()
     (tmp_path / "iq.cs16").write_bytes(scene.body())
     options = ReadOptions(scene.sample_rate, scene.center_frequency, receivers=scene.receivers, time_sigma_ns=100.0)
@@ -145,8 +145,8 @@ def test_a_streamed_recording_gives_the_same_fix_and_is_never_read_whole(tmp_pat
     assert locate(long).input_digest != found.input_digest
 
 
-def test_a_resampled_recording_is_converted_once(tmp_path, both):
-    """What the search then reads needs neither the files nor a filter."""
+def test_streamed_recording_is_resampled_only_once(tmp_path, both):
+    """After the first conversion, the samples can be read without the original files or further filtering."""
     _, long = both([kiwi(tmp_path, name, rate=12_001.1 + index / 9) for index, name in enumerate(NAMES)], LISTED)
     expected, (part,) = long.array(), read_capture(long)[0].body
     for file in tmp_path.iterdir():
@@ -155,8 +155,8 @@ def test_a_resampled_recording_is_converted_once(tmp_path, both):
     assert np.array_equal(part.read(), expected)
 
 
-def test_a_sample_that_is_not_finite_is_named(tmp_path, both):
-    """With its channel and its place in the recording, not in the piece."""
+def test_non_finite_sample_is_reported_with_its_index_in_the_recording(tmp_path, both):
+    """The error gives the channel and the sample's index in the whole recording, not in the current chunk."""
     for index, name in enumerate(NAMES[:3]):
         np.where((index == 1) & (np.arange(LENGTH) == 2500), np.nan, NOISE[index]).astype("c8").tofile(
             tmp_path / f"{name}.cf32"
@@ -167,7 +167,7 @@ def test_a_sample_that_is_not_finite_is_named(tmp_path, both):
 
 
 def test_memory_does_not_grow_with_length(tmp_path):
-    """Three files of 2 GiB each are opened, and a span of them is read."""
+    """Opening three 2 GiB files and reading a short span uses less than 8 MiB."""
     for name in NAMES[:3]:
         with (tmp_path / f"{name}.cu8").open("wb") as file:
             file.truncate(2 << 30)
@@ -182,8 +182,8 @@ def test_memory_does_not_grow_with_length(tmp_path):
     assert peak < 8 << 20
 
 
-def test_what_is_piped_or_packed_goes_to_a_temporary_file(tmp_path, both, monkeypatch):
-    """It is streamed from there. The files that macOS adds to an archive are ignored."""
+def test_piped_and_archived_input_is_spooled_to_a_temporary_file(tmp_path, both, monkeypatch):
+    """Large piped or archived input is streamed from a temporary file. macOS `._` archive members are ignored."""
     monkeypatch.setattr(samples, "_HELD_BYTES", 1000)
     meta = write_sigmf(tmp_path, "a")
     body = meta.with_suffix(".sigmf-data").read_bytes()
@@ -200,10 +200,11 @@ def test_what_is_piped_or_packed_goes_to_a_temporary_file(tmp_path, both, monkey
 
 
 @pytest.mark.parametrize("is_tar", [True, False])
-def test_an_archive_beyond_the_limit_is_refused_by_its_beginning(tmp_path, is_tar):
-    """The damaged rest of this file is never reached."""
+def test_oversized_archive_is_rejected_before_it_is_fully_unpacked(tmp_path, is_tar):
+    """The archive is rejected from its first bytes, so its truncated end is never reached."""
     member = tarfile.TarInfo("a/a.sigmf-data")
     member.size = 5 << 30
-    (tmp_path / "x.sigmf.gz").write_bytes(gzip.compress(member.tobuf() * is_tar + bytes(12 << 20), 1)[:-100])
+    header = member.tobuf() if is_tar else b""
+    (tmp_path / "x.sigmf.gz").write_bytes(gzip.compress(header + bytes(12 << 20), 1)[:-100])
     with pytest.raises(CaptureError, match=f"the limit is {4 << 30}"):
         next(load_scenes([tmp_path / "x.sigmf.gz"], ReadOptions(), None))

@@ -1,4 +1,4 @@
-"""Folders into which each receiver writes its own files: each group of files becomes one scene, once."""
+"""Tests for watching folders and grouping simultaneous files from several receivers into scenes."""
 
 import os
 from dataclasses import dataclass
@@ -20,71 +20,73 @@ THREE = NAMES[:3]
 
 @dataclass
 class Watched:
-    """A watched folder with a stopped clock."""
+    """A watched folder with a fake clock that the test advances."""
 
     folder: Path
     watcher: SceneWatcher | None = None
     now: float = 0.0
 
     def monotonic(self):
-        """The time of both the files and the groups."""
+        """Return the fake time, in place of `time.monotonic`."""
         return self.now
 
     def start(self, options=LISTED, journal=None, folders=None):
-        """Begin to watch, as after a restart."""
+        """Create a new watcher, as a restarted process would."""
         self.watcher = SceneWatcher(folders or [self.folder], options, journal or Journal(None), settled_s=SETTLED_S)
 
     def write(self, names, start_s=0.0, duration_s=1.0, centre=CENTRE, *, placed=False):
-        """A file of each receiver."""
+        """Write one recording for each of the named receivers."""
         for name in names:
             place = STATIONS[NAMES.index(name)].geolocation if placed else None
             count, start_ns = round(duration_s * RATE), round(start_s * 1e9) + 123
             sigmf(self.folder, f"{name}_{start_s:.2f}_{centre:.0f}".replace(".", "-"), start_ns, count, centre, place)
 
     def scenes(self, seconds=SETTLED_S):
-        """The scenes that come now and after some seconds."""
+        """Poll the folder, advance the clock by `seconds`, poll again, and return the new scenes."""
         found = list(self.watcher.look())
         self.now += seconds
         return [*found, *self.watcher.look()]
 
     def after(self, seconds=SETTLED_S):
-        """The receivers of each of those scenes."""
-        return [sorted(one.id for one in scene[0].receivers) for scene in self.scenes(seconds)]
+        """Return the sorted receiver ids of each scene that appears within `seconds`."""
+        return [sorted(rx.id for rx in scene[0].receivers) for scene in self.scenes(seconds)]
 
 
 @pytest.fixture
 def watched(tmp_path, monkeypatch):
-    """An empty folder, watched for four receivers."""
-    it = Watched(tmp_path / "incoming")
-    it.folder.mkdir()
-    monkeypatch.setattr(folders, "time", it)
-    monkeypatch.setattr(scenes, "time", it)
-    it.start()
-    return it
+    """Return an empty folder that is being watched for files from four receivers."""
+    harness = Watched(tmp_path / "incoming")
+    harness.folder.mkdir()
+    monkeypatch.setattr(folders, "time", harness)
+    monkeypatch.setattr(scenes, "time", harness)
+    harness.start()
+    return harness
 
 
 def test_files_are_grouped_by_time_and_frequency(watched):
-    """Recorders begin their files some tenths of a second apart; a complete group does not wait."""
+    """Files that start a few tenths of a second apart are grouped, and a complete group is used without delay."""
     for late_s, name in zip((0, 0.2, 0.1, 0.3), NAMES, strict=True):
         for start_s, centre in [(2, CENTRE), (0, CENTRE), (0, 60_000.0)]:
             watched.write([name], start_s + late_s, 2.0, centre)
-    found = [(one.start_ns // 10**9 % 60, one.center_frequency, one.channels) for (one,) in watched.scenes()]
+    found = [
+        (source.start_ns // 10**9 % 60, source.center_frequency, source.channels) for (source,) in watched.scenes()
+    ]
     assert sorted(found) == [(0, 60_000, 4), (0, CENTRE, 4), (2, CENTRE, 4)]
     assert watched.after(10 * WAIT_S) == []
 
 
-def test_recorders_out_of_step_give_what_they_share(watched):
-    """Each begins its files a third of their length after the other."""
+def test_staggered_files_yield_their_overlapping_spans(watched):
+    """Three-second files that start one second apart give scenes of one second."""
     watched.start(ReadOptions(receivers=STATIONS[:3]))
     found = []
     for index in range(9):
         watched.write([NAMES[index % 3]], index, 3.0)
         found += watched.scenes()
-    assert [round(one.duration_s, 3) for (one,) in found] == [1, 1, 1]
+    assert [round(source.duration_s, 3) for (source,) in found] == [1, 1, 1]
 
 
-def test_a_receiver_that_has_stopped_is_not_waited_for_for_ever(watched, caplog):
-    """It is named, and its file makes no second scene if it comes after all."""
+def test_missing_receiver_is_skipped_after_a_timeout(watched, caplog):
+    """A missing receiver is logged, and its file does not create a second scene if it arrives late."""
     watched.write(NAMES)
     assert watched.after() == [sorted(NAMES)]
     watched.write(THREE, 1)
@@ -96,8 +98,8 @@ def test_a_receiver_that_has_stopped_is_not_waited_for_for_ever(watched, caplog)
     assert "were used without it" in caplog.text
 
 
-def test_too_few_files_are_reported_and_kept_for_a_late_one(watched, caplog):
-    """A slow upload loses nothing."""
+def test_incomplete_group_is_reported_and_kept_until_more_files_arrive(watched, caplog):
+    """A group with too few files is kept, so a slow upload does not lose the scene."""
     watched.write(NAMES[:2])
     assert watched.after() + watched.after(WAIT_S) + watched.after(WAIT_S) == []
     assert caplog.text.count("only 2 receiver(s) have delivered") == 1
@@ -105,8 +107,8 @@ def test_too_few_files_are_reported_and_kept_for_a_late_one(watched, caplog):
     assert watched.after() == [sorted(NAMES)]
 
 
-def test_a_group_that_cannot_be_used_does_not_end_the_watch(watched, caplog):
-    """Here a file is deleted while its group waits, and another states no time."""
+def test_unusable_group_does_not_stop_the_watcher(watched, caplog):
+    """The watcher continues if a pending file is deleted or a file has no start time."""
     watched.write(THREE)
     sigmf(watched.folder, "Aosta", start_ns=None)
     assert watched.after() == []
@@ -117,8 +119,8 @@ def test_a_group_that_cannot_be_used_does_not_end_the_watch(watched, caplog):
     assert "no such file" in caplog.text
 
 
-def test_the_stub_of_a_dropped_connection_does_not_shorten_the_scene(watched, caplog):
-    """Three whole files remain."""
+def test_truncated_file_does_not_shorten_the_scene(watched, caplog):
+    """A very short file left by a dropped connection is excluded if three complete files remain."""
     watched.write(THREE)
     watched.write(NAMES[3:], duration_s=0.04)
     ((scene,),) = watched.scenes()
@@ -126,8 +128,8 @@ def test_the_stub_of_a_dropped_connection_does_not_shorten_the_scene(watched, ca
     assert "much shorter" in caplog.text
 
 
-def test_a_file_that_grows_again_counts_once(watched):
-    """Its connection had stalled."""
+def test_file_that_resumes_growing_is_counted_once(watched):
+    """A file that grows again after a stalled upload replaces its earlier, shorter version."""
     watched.write(NAMES[:1], duration_s=0.5)
     assert watched.after() == []
     watched.write(NAMES)
@@ -135,8 +137,8 @@ def test_a_file_that_grows_again_counts_once(watched):
     assert (scene.channels, round(scene.duration_s, 3)) == (4, 1)
 
 
-def test_positions_come_from_the_folder_unless_the_user_gives_them(watched, caplog):
-    """The files of kiwirecorder, and a table, may appear after the recordings."""
+def test_receiver_positions_are_read_from_the_folder_unless_given_explicitly(watched, caplog):
+    """Positions are read from kiwirecorder files or `receivers.csv`, even if these appear after the recordings."""
     watched.start(ReadOptions(receivers=STATIONS[:1]))
     for name in NAMES:
         kiwi(watched.folder, name)
@@ -147,12 +149,12 @@ def test_positions_come_from_the_folder_unless_the_user_gives_them(watched, capl
         (watched.folder / f"{name}.txt").write_text(text)
     (watched.folder / "receivers.csv").write_text("name,latitude,longitude\nMilano,1,2\nAosta,3,4\n")
     ((scene,),) = watched.scenes()
-    places = {one.id: (one.geolocation.latitude, one.geolocation.longitude) for one in scene.receivers}
+    places = {rx.id: (rx.geolocation.latitude, rx.geolocation.longitude) for rx in scene.receivers}
     assert places == {"Torino": (45, 7), "Genova": (-33.5, -70.25), "Milano": (1, 2), "Aosta": (3, 4)}
 
 
-def test_files_that_state_their_positions_need_no_table(watched):
-    """The first group waits; the later ones expect its receivers."""
+def test_files_with_embedded_positions_need_no_receiver_table(watched):
+    """Without a table, the first group waits for the timeout, and later groups expect the same receivers."""
     watched.start(ReadOptions())
     watched.write(NAMES, placed=True)
     assert watched.after() == []
@@ -161,22 +163,22 @@ def test_files_that_state_their_positions_need_no_table(watched):
     assert len(watched.after()[0]) == 4
 
 
-def test_each_receiver_may_have_a_folder(watched):
-    """The files then need no names."""
+def test_each_receiver_may_write_to_its_own_folder(watched):
+    """With one folder per receiver, the file names need not identify the receivers."""
     for name in NAMES:
         sigmf(watched.folder / name, "latest")
     watched.start(folders=[watched.folder / name for name in NAMES])
     assert watched.after() == [sorted(NAMES)]
 
 
-def test_a_restart_forms_the_scenes_that_the_journal_knows(watched, tmp_path):
-    """A file that has come since would make other jobs of the same time; so would a file that has changed."""
+def test_restart_recreates_the_scenes_recorded_in_the_journal(watched, tmp_path):
+    """After a restart, a new or modified file does not create different jobs for a time that was already processed."""
 
     def run():
         with Journal(tmp_path / "journal") as journal:
             watched.start(journal=journal)
             found = watched.scenes() + watched.scenes(WAIT_S)
-        return [(one.name, identity(one.files)) for (one,) in found]
+        return [(source.name, identity(source.files)) for (source,) in found]
 
     watched.write(THREE)
     (first,) = run()
@@ -186,8 +188,8 @@ def test_a_restart_forms_the_scenes_that_the_journal_knows(watched, tmp_path):
     assert run() == []
 
 
-def test_a_restart_waits_for_all_files_of_a_scene_in_the_journal(watched, tmp_path, caplog):
-    """They need not settle in the same look. If one stays away, that is said in the end."""
+def test_restart_waits_for_all_files_of_a_journalled_scene(watched, tmp_path, caplog):
+    """A journalled scene's files may appear in different polls. A file that never appears is eventually logged."""
     with Journal(tmp_path / "journal") as journal:
         watched.write(NAMES)
         watched.start(journal=journal)

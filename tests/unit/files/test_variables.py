@@ -1,4 +1,4 @@
-"""MATLAB and HDF5 files from people who may not read everything on this machine."""
+"""Tests that untrusted MATLAB and HDF5 files cannot read other files or exhaust memory."""
 
 import subprocess
 import sys
@@ -17,12 +17,15 @@ import resource, subprocess, sys
 subprocess.run(sys.argv[1:])
 print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)
 """
-"""Runs a program, and prints its memory in KiB. A child of the tests would start with theirs."""
+"""Script that runs a program and prints its peak memory use in KiB.
+
+The extra process is needed because a direct child would inherit the peak of the test process.
+"""
 
 
 @pytest.mark.parametrize("how", ["external", "virtual", "external link", "soft link"])
-def test_data_of_other_files_is_not_read(tmp_path: Path, how: str) -> None:
-    """An HDF5 file can name any file of the machine as the place of its data, and an error would quote the value."""
+def test_hdf5_references_to_other_files_are_not_followed(tmp_path: Path, how: str) -> None:
+    """External HDF5 data is ignored, because it could expose any file on the machine through an error message."""
     h5py = pytest.importorskip("h5py")
     (tmp_path / "secret").write_bytes(np.float32(1234).tobytes())
     with h5py.File(tmp_path / "secret.h5", "w") as file:
@@ -42,8 +45,8 @@ def test_data_of_other_files_is_not_read(tmp_path: Path, how: str) -> None:
     assert (capture.length, capture.center_frequency) == (64, 1.0)
 
 
-def test_samples_of_other_files_are_named(tmp_path: Path) -> None:
-    """The message says why the array is missing."""
+def test_externally_stored_samples_are_reported_in_the_error(tmp_path: Path) -> None:
+    """The error explains that the sample array is stored in another file."""
     h5py = pytest.importorskip("h5py")
     with h5py.File(tmp_path / "iq.h5", "w") as file:
         file["iq"] = h5py.ExternalLink("other.h5", "/iq")
@@ -53,8 +56,8 @@ def test_samples_of_other_files_are_named(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the reader's memory is only limited on Linux")
 @pytest.mark.parametrize("kind", [pytest.param("mat", marks=pytest.mark.slow), "hdf5"])
-def test_a_small_file_takes_little_memory(tmp_path: Path, kind: str) -> None:
-    """Zeros are compressed to a thousandth, so the size is checked before they are unpacked."""
+def test_decompression_bomb_is_rejected_without_using_much_memory(tmp_path: Path, kind: str) -> None:
+    """The size of an array is checked before it is unpacked, because zeros compress a thousandfold."""
     if kind == "mat":
         savemat(tmp_path / "iq", {"iq": np.zeros(10_000_000, np.complex128)}, appendmat=False, do_compression=True)
     else:

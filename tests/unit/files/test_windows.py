@@ -1,4 +1,4 @@
-"""Cutting of recordings into windows, which become jobs."""
+"""Tests for splitting recordings into windows, each of which becomes a job."""
 
 import math
 
@@ -26,10 +26,10 @@ MILLISECONDS = st.integers(1, 5000).map(lambda number: number / 1000)
         (None, None, 7.0, 1, 0.0),
     ],
 )
-def test_whole_windows_only(
+def test_only_complete_windows_are_produced(
     window_s: float | None, hop_s: float | None, duration_s: float, count: int, left_s: float
 ) -> None:
-    """As many as fit; the remainder is reported, not published."""
+    """A recording gives as many complete windows as fit, and `left_s` reports the remainder."""
     windows = Windows(window_s, hop_s)
     assert windows.count(duration_s) == len(list(windows.stretches(duration_s))) == count
     assert windows.left_s(duration_s) == pytest.approx(left_s, abs=1e-9)
@@ -37,28 +37,28 @@ def test_whole_windows_only(
 
 @given(window_s=MILLISECONDS, hop_s=MILLISECONDS, duration_s=MILLISECONDS)
 def test_windows_lie_within_the_recording(window_s: float, hop_s: float, duration_s: float) -> None:
-    """They start at multiples of the hop, none extends beyond the end, and no other would fit."""
+    """Windows start at multiples of the hop and end within the recording, and no further window would fit."""
     stretches = list(Windows(window_s, hop_s).stretches(duration_s))
-    assert [one.start_ns for one in stretches] == [round(index * hop_s * 1e9) for index in range(len(stretches))]
-    assert all(one.start_ns / 1e9 + window_s <= duration_s + 2e-6 for one in stretches)
+    assert [window.start_ns for window in stretches] == [round(index * hop_s * 1e9) for index in range(len(stretches))]
+    assert all(window.start_ns / 1e9 + window_s <= duration_s + 2e-6 for window in stretches)
     assert len(stretches) * hop_s + window_s > duration_s - 1e-6
 
 
-def test_hops_do_not_drift() -> None:
-    """With three windows per second, the last one after an hour is exact to the nanosecond."""
+def test_window_start_times_do_not_accumulate_rounding_errors() -> None:
+    """With a hop of 1/3 s, the start time is still exact to the nanosecond after an hour."""
     last = list(Windows(0.1, 1 / 3).stretches(3600.0))[-1]
     assert last.start_ns == round(last.index * 1e9 / 3)
 
 
 @pytest.mark.parametrize(("window_s", "hop_s"), [(0.0, None), (-1.0, None), (math.inf, None), (0.1, 0.0), (None, 0.2)])
-def test_no_such_windows(window_s: float | None, hop_s: float | None) -> None:
-    """Impossible lengths are refused, and so is a hop without a window length."""
+def test_invalid_window_length_or_hop_is_rejected(window_s: float | None, hop_s: float | None) -> None:
+    """Zero, negative and infinite lengths are rejected, as is a hop without a window length."""
     with pytest.raises(CaptureError):
         Windows(window_s, hop_s)
 
 
-def test_a_capture_is_cut() -> None:
-    """Samples and capture times match to the nanosecond, and nothing is copied."""
+def test_capture_is_split_into_windows_without_copying() -> None:
+    """Each window is a view of the original samples, with a start time exact to the nanosecond."""
     samples = np.arange(1000, dtype=np.complex64).reshape(2, 500)
     whole = Capture(samples=samples, sample_rate=1000.0, capture_time="2026-01-01T00:00:00.123456789Z")
     parts = list(cut(whole, window_s=0.1, hop_s=0.2))
@@ -69,8 +69,8 @@ def test_a_capture_is_cut() -> None:
     assert all(np.shares_memory(part.array(), samples) for part in parts)
 
 
-def test_bytes_are_cut_too() -> None:
-    """Interleaved integers are decoded once, and the windows are complex."""
+def test_capture_given_as_bytes_is_split_into_windows() -> None:
+    """Interleaved integer samples are decoded, and the windows have the datatype `cf32_le`."""
     whole = Capture(samples=bytes(range(200)), sample_rate=100.0, datatype="ci8", channels=1)
     parts = list(cut(whole, window_s=0.5))
     assert [part.datatype for part in parts] == ["cf32_le", "cf32_le"]
@@ -78,8 +78,8 @@ def test_bytes_are_cut_too() -> None:
 
 
 @pytest.mark.parametrize(("length", "rate", "window_s"), [(6_143_980, 30.72e6, 0.2), (999_999, 1e6, 1.0)])
-def test_a_capture_short_of_its_only_window_is_that_window(length: int, rate: float, window_s: float) -> None:
-    """A capture that is too short by less than a microsecond is one window, with its own start time."""
+def test_capture_slightly_shorter_than_a_window_counts_as_one_window(length: int, rate: float, window_s: float) -> None:
+    """A capture that is up to a microsecond too short still gives one window, with its start time unchanged."""
     samples = np.broadcast_to(np.complex64(1), (1, length))  # Takes no memory.
     (part,) = cut(
         Capture(samples=samples, sample_rate=rate, capture_time="2026-01-01T00:00:00.000000000Z"), window_s=window_s

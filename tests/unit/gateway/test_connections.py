@@ -1,4 +1,4 @@
-"""Connections of clients that ask for more than one answer at once, or never finish a request."""
+"""Tests for how the gateway handles pipelined, oversized and incomplete HTTP requests."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ CHUNKED = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 @asynccontextmanager
 async def serving(limits: GatewayLimits) -> AsyncIterator[tuple[str, int]]:
-    """A server that answers every request at once, without its body."""
+    """Run a server that replies to every request without reading its body, and yield the server's address."""
     config = Config(PlainTextResponse("ok"), ws="none", log_config=None)
     protocol = Connections(limits, GatewayMetrics()).protocol()
     server = await asyncio.get_running_loop().create_server(lambda: protocol(config, ServerState(), {}), "127.0.0.1", 0)
@@ -30,15 +30,15 @@ async def serving(limits: GatewayLimits) -> AsyncIterator[tuple[str, int]]:
 
 @asynccontextmanager
 async def connected() -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """A connection to such a server."""
+    """Start a test server with the default limits and yield a connection to it."""
     async with serving(GatewayLimits()) as address:
         reader, writer = await asyncio.open_connection(*address)
         yield reader, writer
         writer.close()
 
 
-async def test_many_upgrades_in_one_read_are_all_answered() -> None:
-    """Each leaves the rest of what was read to be parsed again; more of them than Python can nest calls."""
+async def test_many_pipelined_upgrade_requests_are_all_answered() -> None:
+    """A thousand Upgrade requests in one read do not exceed the recursion limit, although each restarts the parser."""
     async with connected() as (reader, writer):
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n" * COUNT)
         for _ in range(COUNT):
@@ -47,8 +47,8 @@ async def test_many_upgrades_in_one_read_are_all_answered() -> None:
 
 @pytest.mark.parametrize("endless", [b"x" * 60_000, b"x: " + b"y" * 60_000 + b"\r\n"])
 @pytest.mark.parametrize("body", [b"0\r\n", b"1\r\nz\r\n0\r\n"])
-async def test_headers_after_a_body_are_limited_too(body: bytes, endless: bytes) -> None:
-    """A body in chunks may end with headers, which would otherwise fill the memory, even without a token."""
+async def test_size_of_chunked_trailers_is_limited(body: bytes, endless: bytes) -> None:
+    """Endless trailers close the connection, so an unauthenticated client cannot use them to exhaust memory."""
     async with connected() as (_, writer):
         writer.write(CHUNKED + body + b"x: ")
         with suppress(ConnectionError):
@@ -58,16 +58,16 @@ async def test_headers_after_a_body_are_limited_too(body: bytes, endless: bytes)
             pytest.fail("60 MB were read")
 
 
-async def test_a_long_body_in_chunks_is_not_limited_as_a_head() -> None:
-    """Only what stands between two parts of the body counts."""
+async def test_long_chunked_body_does_not_count_towards_the_header_limit() -> None:
+    """In a chunked request, the header limit applies only to the bytes between chunks of the body."""
     async with connected() as (reader, writer):
         for _ in range(2):
             writer.write(CHUNKED + (b"1000\r\n" + b"x" * 4096 + b"\r\n") * 100 + b"0\r\nx: y\r\n\r\n")
             assert (await reader.readuntil(b"\r\n\r\nok")).startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_a_body_after_its_answer_does_not_keep_the_place() -> None:
-    """The connection is idle, and makes room like any other. Otherwise such clients could block the gateway."""
+async def test_body_sent_after_the_response_does_not_hold_a_connection_slot() -> None:
+    """A connection that has had its response counts as idle and can be evicted, so it cannot block the gateway."""
     async with serving(GatewayLimits(connections=1)) as address:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n")
@@ -81,8 +81,8 @@ async def test_a_body_after_its_answer_does_not_keep_the_place() -> None:
         other.close()
 
 
-async def test_connect_is_refused() -> None:
-    """The parser takes it for an upgrade, with or without the header."""
+async def test_connect_method_is_rejected() -> None:
+    """CONNECT gets status 400, although the HTTP parser treats it as an upgrade even without an Upgrade header."""
     async with connected() as (reader, writer):
         writer.write(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n")
         assert (await reader.read()).startswith(b"HTTP/1.1 400")
@@ -90,8 +90,8 @@ async def test_connect_is_refused() -> None:
 
 @pytest.mark.parametrize("end", [b"\r\n\r\n", b""])
 @pytest.mark.parametrize("size", [33_000, 1_000_000])
-async def test_a_head_over_the_limit_gets_431(size: int, end: bytes) -> None:
-    """Whether it comes in one read or in many, and is complete or not; the client may finish sending first."""
+async def test_oversized_request_headers_get_status_431(size: int, end: bytes) -> None:
+    """Oversized headers get status 431 whether or not they are complete, and the client can finish sending first."""
     async with connected() as (reader, writer):
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * size + end)
         await writer.drain()

@@ -1,4 +1,4 @@
-"""Event streams of a gateway."""
+"""Tests for the gateway's server-sent event streams."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -20,14 +20,14 @@ CALLER = Caller("everybody", Role.OPERATE, "amqp://localhost", None)
 
 
 async def reported(listener: Listener, count: int) -> list[bytes]:
-    """The first lines of a stream's frames, after the one that opens it."""
+    """Return the first line of each of the next `count` frames, skipping the stream's opening frame."""
     frames = listener.frames()
     await anext(frames)
     return [(await anext(frames)).splitlines()[0] for _ in range(count)]
 
 
-async def test_a_stream_opened_before_there_is_a_broker_has_a_gap() -> None:
-    """What was told until the gateway was connected is missing. Later streams miss nothing, or have one gap."""
+async def test_stream_opened_before_the_broker_connects_gets_a_gap_event() -> None:
+    """A `gap` event goes to streams opened before the broker connected, and to those resumed from an unknown id."""
     hub, backlog = EventHub("amqp://localhost", 10), cast("Backlog", SimpleNamespace(read=AsyncMock()))
     early = await hub.open(CALLER, None, None)
     hub._on_ready(backlog)
@@ -38,8 +38,8 @@ async def test_a_stream_opened_before_there_is_a_broker_has_a_gap() -> None:
     assert await reported(resumed, 2) == [b"event: gap", b"id: a/0"]
 
 
-async def test_a_stream_is_resumed_after_the_first_copy_of_its_last_event() -> None:
-    """A redelivered job tells its event again, and the listener may have seen only the first."""
+async def test_stream_resumes_after_the_first_occurrence_of_a_duplicated_event() -> None:
+    """A redelivered job repeats its event, and the client may have seen only the first occurrence."""
     hub = EventHub("amqp://localhost", 10)
     for job_id in (b"a", b"b", b"a", b"c"):
         hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "%s"}}' % job_id))
@@ -47,8 +47,8 @@ async def test_a_stream_is_resumed_after_the_first_copy_of_its_last_event() -> N
         assert await reported(await hub.open(CALLER, None, "a/0"), 2) == [b"id: b/0", b"id: c/0"]
 
 
-async def test_the_end_of_a_gateway_reaches_a_failed_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The library swallows a cancellation while it closes a connection; the gateway must not wait for ever."""
+async def test_event_hub_stops_even_if_its_cancellation_is_swallowed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shutdown does not hang when the AMQP library swallows a cancellation while closing a connection."""
 
     @asynccontextmanager
     async def open_backlog(*_: Any, **__: Any) -> AsyncIterator[None]:

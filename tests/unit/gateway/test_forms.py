@@ -1,4 +1,4 @@
-"""Forms, as clients write them."""
+"""Tests for parsing `multipart/form-data` request bodies."""
 
 import pytest
 
@@ -9,17 +9,17 @@ TYPE = "multipart/form-data; boundary=xyz"
 
 
 def body(*parts: bytes, end: bytes = b"--xyz--\r\n") -> bytes:
-    """Parts between boundaries."""
+    """Join parts into a multipart body."""
     return b"".join(b"--xyz\r\n" + part + b"\r\n" for part in parts) + end
 
 
 def named(name: str, content: bytes = b"x", more: str = "") -> bytes:
-    """A part."""
+    """Build a form part with the given field name."""
     return f'Content-Disposition: form-data; name="{name}"{more}\r\n\r\n'.encode() + content
 
 
-def test_parts_are_what_was_sent() -> None:
-    """Binary content to the byte, several of one name in their order, names of files as browsers write them."""
+def test_form_parts_are_parsed_byte_for_byte() -> None:
+    """Parsing preserves binary content, the order of repeated fields, and escaped file names."""
     content = b"\r\n--xy\r\n\r\n\0\xff--xyz\r\n"
     file = named("file", content, '; filename="a \\"b\\" \u00e9;.cf32"').replace(b"Content-D", b"content-d")
     form = read_form(TYPE, body(named("metadata", b"{}"), file, named("file", b"")))
@@ -27,8 +27,8 @@ def test_parts_are_what_was_sent() -> None:
     assert form["file"] == [FormPart(content, 'a "b" \u00e9;.cf32'), FormPart(b"", None)]
 
 
-def test_what_stands_around_the_parts_says_nothing() -> None:
-    """A preamble, an epilogue, further headers of a part, and a quoted boundary."""
+def test_preamble_epilogue_and_extra_part_headers_are_ignored() -> None:
+    """A form is parsed correctly despite a preamble, an epilogue, extra part headers and a quoted boundary."""
     part = b"Content-Type: text/plain\r\n" + named("a")
     form = read_form('multipart/form-data; boundary="xyz"', b"hello\r\n" + body(part) + b"bye")
     assert form == {"a": [FormPart(b"x", None)]}
@@ -36,7 +36,7 @@ def test_what_stands_around_the_parts_says_nothing() -> None:
 
 @pytest.mark.parametrize("boundary", ["Boundary=xyz; charset=utf-8", 'boundary="xyz";a=b', "boundary =xyz"])
 def test_a_boundary_may_be_written_in_several_ways(boundary: str) -> None:
-    """With other parameters, in other letters, and with a space before the equals sign."""
+    """The boundary parameter may be capitalised, followed by other parameters, or have a space before the `=`."""
     assert read_form(f"multipart/form-data; {boundary}", body(named("a"))) == {"a": [FormPart(b"x", None)]}
 
 
@@ -55,8 +55,8 @@ def test_a_boundary_may_be_written_in_several_ways(boundary: str) -> None:
         (TYPE, body(*[named("a")] * 100_000), "more than 130"),
     ],
 )
-def test_what_is_no_form(content_type: str, sent: bytes, why: str) -> None:
-    """Each is refused with its reason."""
+def test_malformed_form_is_rejected_with_status_400(content_type: str, sent: bytes, why: str) -> None:
+    """The error for a malformed or oversized form gives the reason."""
     with pytest.raises(GatewayProblem, match=why) as refused:
         read_form(content_type, sent)
     assert refused.value.status == 400

@@ -1,4 +1,4 @@
-"""Calls from web pages, and from behind a proxy."""
+"""Tests for using the gateway from browsers (CORS) and behind a reverse proxy."""
 
 import asyncio
 from typing import Any
@@ -18,7 +18,7 @@ from heimdall.gateway.workers import WorkerPages
 
 
 def served(*origins: str, **transport: Any) -> httpx.AsyncClient:
-    """A client of a gateway without a broker."""
+    """Return an HTTP client for an in-process gateway that has no broker."""
     options = GatewayOptions("amqp://localhost:1/", "redis://localhost:1/", origins=origins)
     return httpx.AsyncClient(
         transport=httpx.ASGITransport(make_app(Gateway(options)), **transport), base_url="http://localhost"
@@ -26,8 +26,8 @@ def served(*origins: str, **transport: Any) -> httpx.AsyncClient:
 
 
 @pytest.fixture
-def given(monkeypatch: pytest.MonkeyPatch) -> list[GatewayOptions]:
-    """The options with which the command would have served."""
+def started_with(monkeypatch: pytest.MonkeyPatch) -> list[GatewayOptions]:
+    """Stub out the server, and return a list that collects the options which the command passes to it."""
     options: list[GatewayOptions] = []
 
     async def serve(served: GatewayOptions, *_: Any) -> None:
@@ -47,15 +47,17 @@ def given(monkeypatch: pytest.MonkeyPatch) -> list[GatewayOptions]:
         ("null", "null"),
     ],
 )
-def test_a_page_is_allowed_by_its_address(option: str, origin: str, given: list[GatewayOptions]) -> None:
-    """Browsers state it in another form than people do."""
+def test_cors_origin_option_is_normalised_to_match_the_origin_header(
+    option: str, origin: str, started_with: list[GatewayOptions]
+) -> None:
+    """`--cors-origin` accepts URLs with capitals, a path or a default port, none of which browsers send."""
     CliRunner().invoke(app, ["gateway", "--cors-origin", option])
-    answer = asyncio.run(served(*given[0].origins).get("/health/live", headers={"Origin": origin}))
+    answer = asyncio.run(served(*started_with[0].origins).get("/health/live", headers={"Origin": origin}))
     assert (answer.status_code, answer.headers["access-control-allow-origin"]) == (200, origin)
 
 
-async def test_a_public_page_may_call_a_gateway_in_a_private_network() -> None:
-    """Some browsers ask for it before the request, and refuse to send it otherwise."""
+async def test_preflight_allows_private_network_access() -> None:
+    """The preflight response allows private network access, which some browsers require for public web pages."""
     requested = {
         "Origin": "https://map.example",
         "Access-Control-Request-Method": "POST",
@@ -67,37 +69,37 @@ async def test_a_public_page_may_call_a_gateway_in_a_private_network() -> None:
 
 
 @pytest.mark.parametrize("option", ["*", "map.example", "localhost:3000"])
-def test_what_is_no_address_of_a_page(option: str, given: list[GatewayOptions]) -> None:
-    """It would never match, and every request of the page would be refused."""
+def test_invalid_cors_origin_is_rejected(option: str, started_with: list[GatewayOptions]) -> None:
+    """An origin that could never match is rejected at start-up, rather than failing every browser request."""
     ran = CliRunner().invoke(app, ["gateway", "--cors-origin", option])
-    assert (ran.exit_code, ran.stdout, given) == (2, "", [])
+    assert (ran.exit_code, ran.stdout, started_with) == (2, "", [])
     assert f"--cors-origin {option}: it must be one address such as https://map.example" in ran.stderr
 
 
 @pytest.mark.parametrize("url", ["http://worker:80a0", "worker:8080", "worker", "ftp://worker", "http://"])
-def test_what_is_no_address_of_a_worker(url: str, given: list[GatewayOptions]) -> None:
-    """The gateway does not start, instead of finding no worker later."""
+def test_invalid_worker_url_is_rejected(url: str, started_with: list[GatewayOptions]) -> None:
+    """An invalid `--worker-url` stops the gateway from starting."""
     ran = CliRunner().invoke(app, ["gateway", "--worker-url", url])
-    assert (ran.exit_code, given) == (2, [])
+    assert (ran.exit_code, started_with) == (2, [])
     assert "--worker-url must be http://host:port, or https://" in ran.stderr
 
 
-async def test_a_slash_too_many_is_no_redirect() -> None:
-    """A redirect would name the gateway's own address, without the proxy's prefix and TLS."""
+async def test_trailing_slash_gives_404_instead_of_a_redirect() -> None:
+    """The gateway does not redirect, because the target URL would lack the proxy's path prefix and TLS."""
     async with served() as http:
         answer = await http.post("/api/v1/inference/predict/", json={})
     assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
 
 
-async def test_a_timeout_without_a_message_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The text of most timeouts is empty."""
+async def test_timeout_without_a_message_is_reported_by_its_class_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The error shows the exception's class name, because most timeout exceptions have an empty message."""
     monkeypatch.setattr(httpx.AsyncClient, "get", AsyncMock(side_effect=httpx.ReadTimeout("")))
     with pytest.raises(GatewayProblem, match="no worker answers: ReadTimeout"):
         await WorkerPages("http://localhost:1/", AsyncMock()).get("/model/info")
 
 
-async def test_an_unexpected_error_is_answered_and_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client gets a problem document, and the server the exception for its log."""
+async def test_unexpected_exception_gives_status_500_and_is_re_raised(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client gets a problem document, and the exception propagates so that the server logs it."""
     monkeypatch.setattr(Gateway, "predict", AsyncMock(side_effect=ZeroDivisionError))
     async with served(raise_app_exceptions=False) as http:
         answer = await http.post("/api/v1/inference/predict", json={})
@@ -107,14 +109,14 @@ async def test_an_unexpected_error_is_answered_and_passed_on(monkeypatch: pytest
             await http.post("/api/v1/inference/predict", json={})
 
 
-def test_keep_alive_is_a_setting(given: list[GatewayOptions]) -> None:
-    """It must exceed that of a load balancer, which would otherwise send requests on closed connections."""
+def test_keep_alive_timeout_is_configurable(started_with: list[GatewayOptions]) -> None:
+    """The keep-alive timeout can be raised above a load balancer's, which would otherwise reuse closed connections."""
     CliRunner().invoke(app, ["gateway"], env={"HEIMDALL_GATEWAY_KEEP_ALIVE_S": "75"})
-    assert given[0].limits.idle_s == 75
+    assert started_with[0].limits.idle_s == 75
 
 
-async def test_the_reference_names_its_server_and_purpose() -> None:
-    """The server is relative, so that generated clients work behind a proxy's prefix."""
+async def test_openapi_document_has_a_relative_server_url_and_a_description() -> None:
+    """The server URL is relative, so that generated clients work behind a proxy with a path prefix."""
     async with served() as http:
         document, page = (await http.get("/openapi.json")).json(), (await http.get("/docs")).text
     assert (

@@ -1,4 +1,4 @@
-"""One caller takes at most half of what a gateway holds for all."""
+"""Tests for per-caller quotas, which limit each caller to half of the gateway's capacity."""
 
 import pytest
 from fastapi import Request
@@ -13,7 +13,7 @@ URL = "amqp://localhost"
 
 
 def request(body: bytes) -> Request:
-    """A request with a body."""
+    """Build a POST request with the given body."""
 
     async def receive() -> dict[str, object]:
         return {"type": "http.request", "body": body}
@@ -21,8 +21,8 @@ def request(body: bytes) -> Request:
     return Request({"type": "http", "method": "POST", "headers": []}, receive)
 
 
-async def test_bodies() -> None:
-    """Whoever holds half of the bytes must wait; another's body is still taken, and all is given back."""
+async def test_one_caller_cannot_use_more_than_half_of_the_body_buffer() -> None:
+    """A caller at its byte quota gets status 429 while other callers are served, and all bytes are released."""
     bodies = Bodies(GatewayLimits(body_bytes=100, held_bytes=100))
     with bodies.reading(request(b"x" * 50), "mallory") as first:
         await first.read()
@@ -35,8 +35,8 @@ async def test_bodies() -> None:
     assert bodies.held == 0
 
 
-async def test_streams() -> None:
-    """Whoever has half of the streams gets no further one; another does."""
+async def test_one_caller_cannot_open_more_than_half_of_the_event_streams() -> None:
+    """A caller at its stream quota gets status 429, while another caller can still open a stream."""
     mallory, alice = (Caller(name, Role.SUBMIT, URL, name) for name in ("mallory", "alice"))
     hub = EventHub(URL, 4)
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""The jobs that the gateway publishes for requests."""
+"""Tests for the jobs that the gateway publishes in response to HTTP requests."""
 
 import json
 from unittest.mock import AsyncMock
@@ -22,7 +22,7 @@ TRANSMITTER = {"band_hz": [-2000.0, 500.0], "height_m": 1e4, "height_sigma_m": 3
 
 @pytest.fixture
 def ask(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
-    """Stands for broker and worker."""
+    """Replace the call to the broker and worker with a mock."""
     mock = AsyncMock(return_value=RawReply(body=b"{}", content_type="application/json"))
     monkeypatch.setattr(Gateway, "_ask", mock)
     return mock
@@ -34,8 +34,8 @@ async def post(**request) -> httpx.Response:
         return await http.post("/predict", **request)
 
 
-async def test_the_query_describes_the_transmitter_of_every_kind_of_body(ask: AsyncMock) -> None:
-    """Time stamps keep all their digits."""
+async def test_transmitter_query_parameters_apply_to_every_body_type(ask: AsyncMock) -> None:
+    """Transmitter parameters are added to JSON, SigMF and file uploads, and timestamps keep all their digits."""
     query = {"band_hz": "-2k:500", "height_m": 10000, "height_sigma_m": 3000}
     await post(json=ARRIVALS, params=query)
     assert json.loads(ask.call_args.args[1].body) == ARRIVALS | {"transmitter": TRANSMITTER}
@@ -59,21 +59,21 @@ async def test_the_query_describes_the_transmitter_of_every_kind_of_body(ask: As
         ("propagation=wire", "'sky'"),
     ],
 )
-async def test_a_transmitter_that_is_not_valid(ask: AsyncMock, query: str, why: str) -> None:
-    """Nothing is published."""
+async def test_invalid_transmitter_parameters_give_status_400(ask: AsyncMock, query: str, why: str) -> None:
+    """A request with invalid transmitter parameters is rejected without publishing a job."""
     answer = await post(json=ARRIVALS, params=query)
     assert (answer.status_code, ask.called) == (400, False)
     assert why in answer.json()["detail"]
 
 
-async def test_a_part_without_a_file_name_keeps_its_bytes(ask: AsyncMock) -> None:
-    """As `curl -F 'dataset=<file'` sends it."""
+async def test_form_part_without_a_file_name_is_kept_as_binary(ask: AsyncMock) -> None:
+    """Binary data sent with `curl -F 'dataset=<file'` reaches the job unchanged."""
     await post(files={"metadata": (None, json.dumps(metadata())), "dataset": (None, tone())})
     assert ask.call_args.args[1].body == tone()
 
 
-async def test_the_trace_is_passed_on(ask: AsyncMock) -> None:
-    """Also from a web page; a header that could overflow the message's frame is dropped."""
+async def test_trace_context_is_forwarded_to_the_job(ask: AsyncMock) -> None:
+    """`traceparent` is forwarded and allowed by CORS. A `tracestate` that could overflow the AMQP frame is dropped."""
     await post(json=ARRIVALS, headers={"traceparent": TRACE, "tracestate": "a=" + "b" * 600})
     assert ask.call_args.args[1].headers == {"traceparent": TRACE}
     asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "POST"}
@@ -82,8 +82,10 @@ async def test_the_trace_is_passed_on(ask: AsyncMock) -> None:
     assert answer.status_code == 200
 
 
-async def test_long_json_needs_a_sample_rate_from_somewhere(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SigMF must state one, and this model has none."""
+async def test_large_json_body_needs_a_sample_rate_if_the_model_has_none(
+    ask: AsyncMock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A large JSON body is converted to SigMF, which needs a sample rate from either the body or the model."""
     monkeypatch.setattr(WorkerPages, "get", AsyncMock(return_value=b'{"model": {}, "sample_rate": null}'))
     answer = await post(content='{"iq_data": [[0, 0]]}' + " " * 2**20, headers={"Content-Type": "application/json"})
     assert (answer.status_code, answer.json()["detail"]) == (400, "the body must state its sample_rate")
@@ -93,15 +95,17 @@ async def test_long_json_needs_a_sample_rate_from_somewhere(ask: AsyncMock, monk
     ("problem", "status"),
     [({"code": "receiver_mismatch", "reason": "no_common_signal"}, 422), ({"code": "of_a_later_worker"}, 500)],
 )
-async def test_reasons_and_unknown_codes_reach_the_caller(ask: AsyncMock, problem: dict[str, str], status: int) -> None:
-    """A recording without a common signal is valid, but cannot be processed."""
+async def test_worker_errors_are_forwarded_with_a_matching_http_status(
+    ask: AsyncMock, problem: dict[str, str], status: int
+) -> None:
+    """`no_common_signal` gives status 422 and an unknown error code gives 500, with the body unchanged."""
     ask.return_value = RawReply(body=json.dumps(problem).encode(), content_type=PROBLEM_CONTENT_TYPE)
     answer = await post(json=ARRIVALS)
     assert (answer.status_code, answer.json()) == (status, problem)
 
 
-async def test_a_ground_truth_can_state_its_uncertainty(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It travels in a header of its own, so that older workers still read the position."""
+async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The sigma of the ground truth is sent in a separate header, so older workers can still read the position."""
     monkeypatch.setattr(Caller, "anonymous", property(lambda _: False, lambda *_: None))
     await post(json=ARRIVALS, params={"truth": "45,7.5,sigma=0.05km"})
     headers = ask.call_args.args[1].headers

@@ -1,4 +1,4 @@
-"""Uploaded files that would take more than their request does."""
+"""Tests for the limits on uploaded files, especially those that expand when unpacked."""
 
 import io
 
@@ -13,16 +13,16 @@ from heimdall.gateway.uploads import FormPart, read_files
 QUERY = JobQuery.of(b"sample_rate=1M")
 
 
-def test_compressed_zeros_are_not_unpacked() -> None:
-    """A request of 80 KB would otherwise take 80 MB, and one of 4 MB all memory."""
+def test_decompression_bomb_is_rejected() -> None:
+    """An 80 KB upload that would expand to 80 MB is rejected before it is unpacked."""
     file = io.BytesIO()
     np.savez_compressed(file, iq=np.zeros(10_000_000, np.complex64))
     with pytest.raises(CaptureError, match="80000128 bytes when unpacked"):
         read_files({"file": [FormPart(file.getvalue(), "iq.npz")]}, QUERY)
 
 
-def test_compressed_files_share_the_limit() -> None:
-    """Otherwise a request with a file for each of 64 receivers could take 64 times as much."""
+def test_unpacked_size_limit_is_shared_by_all_files_of_a_request() -> None:
+    """The limit is divided among the files, so that 64 files cannot use 64 times as much memory."""
     file = io.BytesIO()
     np.savez_compressed(file, iq=np.zeros(5_000_000, np.complex64))
     files = [FormPart(file.getvalue(), f"{name}.npz") for name in ("a", "b")]
@@ -30,7 +30,7 @@ def test_compressed_files_share_the_limit() -> None:
         read_files({"file": files}, JobQuery.of(b"sample_rate=1M&rx=a=45,7&rx=b=45,8"))
 
 
-def test_long_names_are_refused() -> None:
-    """File systems limit names in bytes, not in characters."""
+def test_overlong_file_name_is_rejected() -> None:
+    """The length of a file name is measured in bytes, as file systems do, not in characters."""
     with pytest.raises(GatewayProblem, match="a filename of at most"):
         read_files({"file": [FormPart(b"", "я" * 150 + ".cf32")]}, QUERY)

@@ -9,7 +9,7 @@ SQUARE = np.array([[179.0, -1.0], [-179.0, -1.0], [-179.0, 1.0], [179.0, 1.0], [
 NORTH_CAP = np.array([[-90.0, 80.0], [0.0, 80.0], [90.0, 80.0], [180.0, 80.0], [-90.0, 80.0]])
 
 
-def test_square_is_cut_in_two_halves():
+def test_square_across_the_antimeridian_is_split_into_two_halves():
     """A square across ±180° becomes its eastern and its western half."""
     geometry = cut_at_antimeridian(SQUARE, 0, 6)
     assert geometry["type"] == "MultiPolygon"
@@ -20,8 +20,8 @@ def test_square_is_cut_in_two_halves():
 
 
 @pytest.mark.parametrize("size_deg", [1e-11, 1e-9, 1e-7, 1e-5, 1e-3])
-def test_cut_keeps_the_area_of_rings_of_any_size(size_deg):
-    """A ring of micrometres is cut as exactly as one of kilometres."""
+def test_splitting_preserves_the_area_of_rings_of_any_size(size_deg):
+    """Splitting at the antimeridian preserves the area, even for a ring only micrometres across."""
     t = np.linspace(0, 2 * np.pi, 65)
     longitude = 180 + size_deg * np.cos(t)
     ring = np.column_stack((np.where(longitude > 180, longitude - 360, longitude), 40 + size_deg * np.sin(t)))
@@ -32,8 +32,8 @@ def test_cut_keeps_the_area_of_rings_of_any_size(size_deg):
 
 
 @pytest.mark.parametrize(("sign", "winding"), [(1, 1), (-1, -1)])
-def test_cap_is_closed_over_its_pole(sign, winding):
-    """A ring about a pole becomes one polygon from the ring to the pole over all longitudes."""
+def test_ring_around_a_pole_becomes_a_polar_cap_polygon(sign, winding):
+    """A ring around a pole becomes one polygon that spans all longitudes and extends to the pole."""
     cap = NORTH_CAP[::sign] * [1, sign]
     geometry = cut_at_antimeridian(cap, winding, 6)
     assert geometry["type"] == "Polygon"
@@ -44,28 +44,28 @@ def test_cap_is_closed_over_its_pole(sign, winding):
 
 
 def test_piece_without_area_is_dropped():
-    """A sliver thinner than the rounding grid leaves one Polygon, without an empty piece."""
+    """A sliver thinner than the coordinate precision is dropped, leaving a single Polygon."""
     ring = np.array([[179.0, 0.0], [-179.9999999, 0.4], [-179.9999999, 0.6], [179.0, 1.0], [179.0, 0.0]])
     geometry = cut_at_antimeridian(ring, 0, 6)
     assert geometry["type"] == "Polygon"
     assert shapely.Polygon(geometry["coordinates"][0]).bounds == (179, 0, 180, 1)
 
 
-def test_box_across_the_antimeridian_has_west_above_east():
+def test_bbox_across_the_antimeridian_has_west_greater_than_east():
     """RFC 7946, section 5.2: the box runs eastwards from 179 to -179, wherever the ring starts."""
     assert bounding_box(SQUARE, 0) == [179, -1, -179, 1]
     rolled = np.concatenate((SQUARE[1:], SQUARE[1:2]))
     assert bounding_box(rolled, 0) == [179, -1, -179, 1]
 
 
-def test_box_of_a_cap_reaches_the_pole():
+def test_bbox_of_a_polar_cap_extends_to_the_pole():
     """RFC 7946, section 5.3: the box of a ring about a pole spans all longitudes up to the pole."""
     assert bounding_box(NORTH_CAP, 1) == [-180, 80, 180, 90]
     assert bounding_box(NORTH_CAP[::-1] * [1, -1], -1) == [-180, -90, 180, -80]
 
 
-def test_box_of_a_ring_that_touches_the_antimeridian_stays_on_its_side():
-    """A vertex on ±180°, with either sign, does not make a box cross."""
+def test_bbox_of_a_ring_that_only_touches_the_antimeridian_does_not_cross_it():
+    """A vertex at exactly +180° or -180° does not make the bounding box cross the antimeridian."""
     east_side = np.array([[179.0, 0.0], [-180.0, 0.5], [179.0, 1.0], [179.0, 0.0]])
     assert bounding_box(east_side, 0) == [179, 0, 180, 1]
     assert bounding_box(east_side * [-1, 1], 0) == [-180, 0, -179, 1]
@@ -80,6 +80,6 @@ def test_box_of_a_ring_that_touches_the_antimeridian_stays_on_its_side():
         ([[-180, 80, 180, 90], [170, 81, -170, 89]], 180, [-180, 80, 180, 90]),
     ],
 )
-def test_enclosing_box_holds_all_boxes(boxes, longitude, expected):
-    """Boxes on either side of ±180°, across it, and about a pole are enclosed by the shortest box."""
+def test_enclosing_box_contains_all_boxes(boxes, longitude, expected):
+    """The result is the narrowest enclosing box, even for boxes across the antimeridian or around a pole."""
     assert enclosing_box(boxes, longitude) == expected

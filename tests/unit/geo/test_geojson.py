@@ -19,19 +19,20 @@ IDENTITY = FixIdentity("job-7", 0, "session-1", "2024-05-01T12:00:00.123456789Z"
 
 
 def collection(latitude, longitude, ellipses, identity=IDENTITY):
-    """The collection of one fix."""
+    """Return the GeoJSON FeatureCollection for one fix."""
     return plain(feature_collections([identity], [latitude], [longitude], [ellipses]))[0]
 
 
 def plain(collections):
-    """As a reader of the JSON gets them."""
+    """Convert feature collections to plain Python objects by a round trip through JSON."""
     return [orjson.loads(orjson.dumps(collection, option=orjson.OPT_SERIALIZE_NUMPY)) for collection in collections]
 
 
 def polygon_coverage(confidence):
-    """Probability of a normal error within the regular polygon inscribed in the circle of radius k.
+    """Return the probability that a Gaussian error lies within the polygon inscribed in the confidence ellipse.
 
-    In polar coordinates the edge lies at k·cos(π/n)/cos φ; integrated over half of one edge by the midpoint rule.
+    For n vertices on a circle of radius k, an edge lies at radius k·cos(π/n)/cos φ. The probability is integrated over
+    half an edge with the midpoint rule.
     """
     half_edge = math.pi / RING_POINTS
     phi = (np.arange(1000) + 0.5) / 1000 * half_edge
@@ -55,8 +56,8 @@ SITES = {
 
 
 @pytest.mark.parametrize("site", SITES)
-def test_drawn_polygon_holds_the_share_it_claims(site):
-    """Positions drawn from the covariance fall inside the drawn polygon as often as its confidence says."""
+def test_ellipse_polygon_has_its_nominal_coverage(site):
+    """The fraction of random positions that fall inside the GeoJSON polygon matches its confidence level."""
     latitude, longitude, major, minor, azimuth = SITES[site]
     turn = math.radians(azimuth)
     axis = np.array([[math.sin(turn), -math.cos(turn)], [math.cos(turn), math.sin(turn)]])
@@ -75,7 +76,7 @@ def test_drawn_polygon_holds_the_share_it_claims(site):
 
 
 def test_polygon_coverage_is_just_below_the_confidence():
-    """The reference of the test above lacks what an inscribed polygon lacks: under a thousandth."""
+    """Approximating the ellipse by an inscribed polygon reduces its coverage by less than 0.001."""
     area_ratio = RING_POINTS / (2 * math.pi) * math.sin(2 * math.pi / RING_POINTS)
     assert 0.9983 < area_ratio < 0.9985
     assert 0.9490 < polygon_coverage(0.95) < 0.95
@@ -90,7 +91,7 @@ def test_polygon_coverage_is_just_below_the_confidence():
     azimuth=st.floats(0, 180, exclude_max=True),
 )
 def test_any_fix_gives_valid_geojson(latitude, longitude, major_exponent, ratio_exponent, azimuth):
-    """Anywhere on Earth and from 10 µm to 300 km and however thin, a collection keeps RFC 7946 and survives JSON."""
+    """The output conforms to RFC 7946 anywhere on Earth, for ellipses of any shape from 10 µm to 300 km."""
     major, minor = 10**major_exponent, 10 ** (major_exponent + ratio_exponent)
     ellipses = [ErrorEllipse(major * k, minor * k, azimuth, k / 4) for k in (1.5, 2.4)]
     drawn = collection(latitude, longitude, ellipses)
@@ -98,8 +99,8 @@ def test_any_fix_gives_valid_geojson(latitude, longitude, major_exponent, ratio_
     assert json.loads(json.dumps(drawn, allow_nan=False)) == drawn
 
 
-def test_features_run_from_the_largest_ellipse_to_the_fix():
-    """Ellipses come in falling confidence, then the fix, with ids of job, sample and percent."""
+def test_features_are_ordered_from_the_largest_ellipse_to_the_fix():
+    """Ellipses come first, by decreasing confidence, and feature ids combine the job, sample and confidence."""
     ellipses = [ErrorEllipse(k * 20.0, k * 10.0, 40.0, p) for k, p in ((2, 0.68), (4, 0.995), (3, 0.95), (1, 0.29))]
     features = collection(45.0, 7.0, ellipses, FixIdentity("job", 3, None, None, "1"))["features"]
     assert [feature["id"] for feature in features] == [
@@ -112,8 +113,8 @@ def test_features_run_from_the_largest_ellipse_to_the_fix():
     assert [feature["geometry"]["type"] for feature in features] == ["Polygon"] * 4 + ["Point"]
 
 
-def test_properties_name_the_fix_and_its_ellipse():
-    """An ellipse carries its identity, confidence and axes as given; the fix carries its identity."""
+def test_feature_properties_describe_the_job_and_the_ellipse():
+    """Every feature carries the job's metadata, and an ellipse also carries its confidence and axes."""
     ellipse, fix = collection(45.0, 7.0, [ErrorEllipse(200.0, 100.0, 40.0, 0.95)])["features"]
     identity = {
         "job_id": "job-7",
@@ -128,8 +129,8 @@ def test_properties_name_the_fix_and_its_ellipse():
     assert "marker-color" in fix["properties"]
 
 
-def test_ring_has_64_points_and_one_closure():
-    """A plain ellipse is one ring of 64 distinct positions, the first repeated once."""
+def test_ellipse_is_a_closed_ring_of_64_points():
+    """An ordinary ellipse is a ring of 64 distinct positions, closed by repeating the first."""
     ellipse, _ = collection(45.0, 7.0, [ErrorEllipse(200.0, 100.0, 40.0, 0.95)])["features"]
     [ring] = ellipse["geometry"]["coordinates"]
     assert len(ring) == 65
@@ -144,21 +145,21 @@ def test_fix_is_longitude_then_latitude():
 
 
 def test_fix_lies_within_its_tiny_ellipse():
-    """A fix is written with the decimals of its smallest ellipse, so that it does not round out of it."""
+    """The fix is written with as many decimals as its smallest ellipse, so rounding cannot move it outside."""
     drawn = collection(45.123456789, 7.987654321, [ErrorEllipse(0.02, 0.01, 40.0, 0.95)])
     ellipse, fix = (shapely.geometry.shape(feature["geometry"]) for feature in drawn["features"])
     assert ellipse.contains(fix)
 
 
-def test_equal_confidences_are_drawn_once():
-    """A confidence asked twice gives one feature, so that ids stay unique."""
+def test_duplicate_confidence_levels_give_one_ellipse():
+    """A confidence level that is requested twice gives one feature, so that feature ids stay unique."""
     drawn = collection(45.0, 7.0, [ErrorEllipse(200.0, 100.0, 40.0, 0.95)] * 2)
     assert_rfc7946(drawn)
     assert len(drawn["features"]) == 2
 
 
-def test_ragged_batch_equals_each_fix_alone():
-    """Fixes with different numbers of ellipses, some cut and some not, come out as they would alone."""
+def test_batched_output_equals_the_output_for_each_fix_alone():
+    """Batching changes nothing, even if fixes have different numbers of ellipses or cross the antimeridian."""
     places = [(45.0, 7.0), (10.0, 180.0), (90.0, 0.0), (-30.0, -70.0)]
     identities = [FixIdentity(f"job-{n}", n, None, None, "1") for n in range(4)]
     ellipses = [[ErrorEllipse(300.0 * k, 3.0 * k, 40.0, k / 10) for k in range(1, n + 2)] for n in range(4)]
@@ -170,8 +171,8 @@ def test_ragged_batch_equals_each_fix_alone():
         assert_rfc7946(drawn)
 
 
-def test_cut_collection_has_a_box_across_the_antimeridian():
-    """The box of a collection on ±180° has its west above its east, and two pieces per ellipse."""
+def test_ellipse_on_the_antimeridian_has_a_bbox_that_crosses_it():
+    """An ellipse on the antimeridian is a MultiPolygon whose bounding box has west greater than east."""
     drawn = collection(10.0, 180.0, [ErrorEllipse(2000.0, 1000.0, 90.0, 0.95)])
     west, _, east, _ = drawn["bbox"]
     assert west == pytest.approx(180 - 2000 / 109_639, abs=1e-5)
@@ -188,18 +189,18 @@ def test_cut_collection_has_a_box_across_the_antimeridian():
         (0.0, 0.0, []),
     ],
 )
-def test_what_cannot_be_drawn_is_refused(latitude, longitude, ellipses):
-    """A position that is none, or a fix without an ellipse, is an error and not a strange map."""
+def test_invalid_position_or_missing_ellipse_is_rejected(latitude, longitude, ellipses):
+    """An invalid position or a fix without an ellipse raises `ValueError` instead of producing bad GeoJSON."""
     with pytest.raises(ValueError, match="each fix needs"):
         collection(latitude, longitude, ellipses)
 
 
-def test_lengths_must_agree():
-    """Identities, positions and ellipses of different numbers are refused."""
+def test_argument_lists_of_different_lengths_are_rejected():
+    """The lists of identities, positions and ellipses must all have the same length."""
     with pytest.raises(ValueError, match="differ in number"):
         feature_collections([IDENTITY], [1.0, 2.0], [1.0, 2.0], [[ErrorEllipse(2.0, 1.0, 0.0, 0.9)]])
 
 
-def test_empty_batch_gives_nothing():
-    """No fixes, no collections."""
+def test_empty_batch_gives_an_empty_list():
+    """An empty batch of fixes produces no feature collections."""
     assert feature_collections([], [], [], []) == []

@@ -1,4 +1,4 @@
-"""Lengths and travel times of paths, against PROJ and elementary geometry."""
+"""Tests that compare propagation path lengths and travel times with PROJ and elementary geometry."""
 
 import numpy as np
 import pytest
@@ -25,7 +25,7 @@ def test_ground_path_is_the_geodesic(origin, distance_m, tolerance_m):
 
 @pytest.mark.parametrize("origin", ORIGINS)
 def test_line_of_sight_is_straight(origin):
-    """Earth-centred coordinates are those of PROJ, and a line of sight is the distance between them."""
+    """Earth-centred coordinates match PROJ, and a line-of-sight path is the straight line between them."""
     proj = Transformer.from_crs("EPSG:4979", "EPSG:4978")
     aircraft, receivers = (*origin, 11e3), (*_around(origin, 300e3), np.full(12, 500.0))
     expected_m = np.transpose(proj.transform(*receivers))
@@ -36,15 +36,15 @@ def test_line_of_sight_is_straight(origin):
 
 @pytest.mark.parametrize("hops", [1, 2])
 def test_sky_wave_follows_the_law_of_cosines(hops):
-    """On the equator, each leg of a sky wave is the third side of a triangle with the Earth's centre."""
+    """On the equator, each leg of a sky wave matches the triangle formed by its endpoints and the Earth's centre."""
     ground_m, top_m = paths.SEMI_MAJOR_AXIS_M, paths.SEMI_MAJOR_AXIS_M + 300e3
     leg_m = np.sqrt(ground_m**2 + top_m**2 - 2 * ground_m * top_m * np.cos(np.radians(20 / (2 * hops))))
     assert paths.path_length_m((0, 0, 300e3), (0, 20, 700), "sky", hops) == pytest.approx(2 * hops * leg_m)
 
 
 @pytest.mark.parametrize(("heights_m", "within_m"), [((0, 0), 1.5), ((1500, 1500), 1.5), ((11e3, 200), 7.5)])
-def test_air_delays_the_signal_as_the_reference_atmosphere_does(heights_m, within_m):
-    """A receiver 110 km farther away is 18 to 36 m later than in vacuum, along a ray over an Earth of 4/3 radii."""
+def test_atmospheric_delay_matches_the_reference_atmosphere(heights_m, within_m):
+    """The extra delay over 110 km (18 to 36 m of path) matches ray integration with a 4/3 Earth radius."""
     transmitter, receivers = (0, 0, heights_m[0]), (0, np.array([0.2, 1.2]), heights_m[1])
     length_m = paths.path_length_m(transmitter, receivers, "line_of_sight")
     along_m = np.linspace(0, length_m, 1000)

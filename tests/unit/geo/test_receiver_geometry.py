@@ -1,4 +1,4 @@
-"""Dilution of precision and azimuthal gap."""
+"""Tests for dilution of precision, azimuthal gap and ambiguous second positions."""
 
 import numpy as np
 import pytest
@@ -14,16 +14,16 @@ def places(latitude: float, longitude: float, azimuths_deg: list[float], distanc
 
 
 @pytest.mark.parametrize(("latitude", "longitude"), [(45.0, 7.6), (-60.0, 179.99), (0.0, -180.0)])
-def test_directions_are_azimuths_wherever_the_fix_lies(latitude: float, longitude: float) -> None:
-    """Accurate to a hundredth of a degree at 20 km, also across the antimeridian."""
+def test_directions_to_receivers_match_their_azimuths(latitude: float, longitude: float) -> None:
+    """Directions to receivers 20 km away are accurate to 0.3°, including across the antimeridian."""
     azimuths = [0.0, 37.0, 90.0, 181.0, 300.0]
     units = directions(latitude, longitude, places(latitude, longitude, azimuths))
     found = np.degrees(np.arctan2(units[:, 0], units[:, 1])) % 360
     assert np.abs((found - azimuths + 180) % 360 - 180).max() < 0.3
 
 
-def test_dilution_is_what_least_squares_makes_of_unit_errors() -> None:
-    """Compared with the spread of solved positions, for arrival errors of 1 and an unknown time of transmission."""
+def test_dilution_of_precision_matches_a_monte_carlo_simulation() -> None:
+    """The DOP equals the RMS error of least-squares fixes with unit range errors and an unknown transmit time."""
     rng = np.random.default_rng(3)
     units = np.column_stack([np.sin(a := np.radians([10, 80, 150, 260, 300])), np.cos(a)])
     design = np.column_stack([-units, np.ones(len(units))])
@@ -31,8 +31,8 @@ def test_dilution_is_what_least_squares_makes_of_unit_errors() -> None:
     assert dilution(units) == pytest.approx(np.sqrt((solved**2).sum(axis=0).mean()), rel=0.02)
 
 
-def test_receivers_that_fix_no_position_have_no_dilution() -> None:
-    """Either two receivers, or all of them in one direction."""
+def test_dilution_of_precision_is_none_for_degenerate_geometry() -> None:
+    """The DOP is undefined with only two receivers, or if all receivers lie in the same direction."""
     assert dilution(np.array([[0.0, 1.0], [1.0, 0.0]])) is None
     assert dilution(np.array([[0.0, 1.0]] * 4)) is None
 
@@ -40,15 +40,15 @@ def test_receivers_that_fix_no_position_have_no_dilution() -> None:
 @pytest.mark.parametrize(
     ("azimuths", "gap"), [([0, 90, 180, 270], 90), ([350, 10], 340), ([45], 360), ([0, 120, 240], 120)]
 )
-def test_the_gap_is_the_greatest_angle_without_a_receiver(azimuths: list[float], gap: float) -> None:
-    """The gap may include north."""
+def test_azimuthal_gap_is_the_largest_angle_between_adjacent_receivers(azimuths: list[float], gap: float) -> None:
+    """The azimuthal gap is computed correctly where azimuths wrap around at north."""
     angle = np.radians(azimuths)
     assert azimuthal_gap_deg(np.column_stack([np.sin(angle), np.cos(angle)])) == pytest.approx(gap)
     assert azimuthal_gap_deg(np.empty((0, 2))) is None
 
 
 def second_km(offsets_km: list[tuple[float, float]], sigma_m: float = 30.0) -> tuple[float, float] | None:
-    """The second position for a fix with receivers at offsets, east and north of it."""
+    """Return the ambiguous second position, if any. All offsets are in km east and north of the fix."""
     east, north = np.array(offsets_km).T * 1e3
     places_deg = np.column_stack(enu_to_wgs84(46.0, 8.0, east, north))
     dop = dilution(directions(46.0, 8.0, places_deg)) or 1.0
@@ -59,17 +59,17 @@ def second_km(offsets_km: list[tuple[float, float]], sigma_m: float = 30.0) -> t
     return float(east_m) / 1e3, float(north_m) / 1e3
 
 
-def test_receivers_on_a_line_have_a_mirror_image() -> None:
-    """Three or more, exactly on the line or some metres off it."""
+def test_collinear_receivers_give_a_mirrored_second_position() -> None:
+    """Receivers within metres of a straight line give a mirror solution, but one receiver off the line removes it."""
     assert second_km([(-20, 10), (0, 10), (15, 10)]) == pytest.approx((0, 20), abs=0.1)
     assert second_km([(-20, 10.01), (0, 10), (15, 9.99), (30, 10.01)]) == pytest.approx((0, 20), abs=0.1)
     assert second_km([(-20, 14), (0, 10), (15, 10), (30, 10)]) is None
 
 
-def test_three_hyperbolas_may_intersect_twice() -> None:
-    """Differences of distance are the same at both positions; from inside a triangle there is no second."""
+def test_three_receivers_can_give_two_solutions() -> None:
+    """Both solutions have the same range differences. A fix inside the receiver triangle is unique."""
     receivers = [(3.0, 12.0), (-4.0, 9.0), (1.0, 5.0)]
-    assert second_km(receivers, sigma_m=30.0) is None  # It is inside the ellipse.
+    assert second_km(receivers, sigma_m=30.0) is None  # The second solution is inside the ellipse.
     other = second_km(receivers, sigma_m=1.0)
     assert other is not None
     here, there = (np.hypot(*(np.array(receivers) - place).T) for place in ((0.0, 0.0), other))
@@ -77,8 +77,8 @@ def test_three_hyperbolas_may_intersect_twice() -> None:
     assert second_km([(0.0, 12.0), (-14.0, -9.0), (11.0, -5.0)]) is None
 
 
-def test_a_mirror_image_follows_the_curved_earth() -> None:
-    """Receivers along 1,000 km of a geodesic that crosses the antimeridian, and a fix 200 km beside it."""
+def test_mirrored_position_accounts_for_earth_curvature() -> None:
+    """The mirror solution is accurate to 30 m for receivers along a 1,000 km geodesic across the antimeridian."""
     receivers = np.column_stack(enu_to_wgs84(60.0, 179.0, [-500e3, -100e3, 200e3, 500e3], 0.0))
     latitude, longitude = enu_to_wgs84(60.0, 179.0, 50e3, [200e3, -200e3])
     found = second_position(latitude[0], longitude[0], np.eye(2) * 30.0**2, receivers)
@@ -86,7 +86,7 @@ def test_a_mirror_image_follows_the_curved_earth() -> None:
     assert geodesic_distance_m(*found, latitude[1], longitude[1]) < 30
 
 
-def test_without_a_position_there_is_no_second() -> None:
-    """Two receivers, and three in one direction."""
+def test_degenerate_geometry_has_no_second_position() -> None:
+    """There is no second position with only two receivers, or with three in the same direction."""
     assert second_km([(1, 2), (3, 4)]) is None
     assert second_km([(1, 1), (2, 2), (3, 3)]) is None

@@ -20,7 +20,7 @@ from tests.support.rfc7946 import assert_exterior_ring, decimals
 
 
 def ring(latitude, longitude, major, minor, azimuth, *, places=None):
-    """Compute one ring, (65, 2)."""
+    """Return the outline of one ellipse as (longitude, latitude) pairs of shape (65, 2)."""
     digits = coordinate_decimals(minor) if places is None else places
     return ellipse_rings([Ring(latitude, longitude, major, minor, azimuth, digits)])[0]
 
@@ -42,7 +42,7 @@ def test_vertices_lie_on_the_ellipse(latitude, longitude, major, ratio, azimuth)
     assert np.hypot(along / major, across / (major * ratio)) == pytest.approx(1, abs=1e-6)
 
 
-def test_ring_reaches_furthest_along_its_azimuth():
+def test_major_axis_of_the_ring_points_along_its_azimuth():
     """An ellipse with azimuth 45 points to the north-east, not to the north-west."""
     outline = ring(0.0, 0.0, 1000.0, 10.0, 45.0)
     northmost = outline[np.argmax(outline[:, 1])]
@@ -72,12 +72,12 @@ def test_rounded_ring_stays_simple_and_counter_clockwise(latitude, longitude, mi
     ("semi_minor_m", "expected"), [(1e4, 6), (5.6, 6), (5.5, 7), (0.56, 7), (0.01, 9), (1e-6, 13), (0.0, 13)]
 )
 def test_small_ellipses_get_more_decimals(semi_minor_m, expected):
-    """Six decimals suffice down to 5.6 m; below, the grid is at most a fiftieth of the semi-minor axis."""
+    """Six decimals suffice down to 5.6 m. Smaller ellipses are resolved to at least 1/50 of the semi-minor axis."""
     assert coordinate_decimals(semi_minor_m) == expected
 
 
-def test_rounding_gives_the_nearest_float_of_the_decimal():
-    """Rounded degrees are printed with no more than their decimals, and without a negative zero."""
+def test_rounded_coordinates_print_without_extra_digits():
+    """Rounded coordinates print with at most the requested number of decimals, and never as negative zero."""
     degrees = np.random.default_rng(5).uniform(-180, 180, (4, 500))
     places = np.array([6, 7, 9, 12])
     rounded = round_degrees(degrees, 10.0 ** places[:, None])
@@ -88,15 +88,15 @@ def test_rounding_gives_the_nearest_float_of_the_decimal():
 
 
 def test_huge_ellipse_is_drawn_no_larger_than_a_quarter_meridian():
-    """Larger axes are limited, so that the ring remains a ring."""
+    """Huge semi-axes are clamped to `MAX_SEMI_AXIS_M`, so that the outline remains a valid ring."""
     outline = ring(10.0, 20.0, 1e9, 1e8, 30.0)
     distance = geodesic_distance_m(10.0, 20.0, outline[:, 1], outline[:, 0])
     assert distance == pytest.approx(MAX_SEMI_AXIS_M, rel=1e-4)
 
 
 @pytest.mark.parametrize(("latitude", "thinnest"), [(45.0, 0.001), (89.99, 42.6), (90.0, 96.4)])
-def test_needles_are_fattened_only_near_a_pole(latitude, thinnest):
-    """A needle of 1 km by 1 mm keeps its width at mid latitudes, and gets a tenth of its length at a pole."""
+def test_very_thin_ellipses_are_widened_only_near_a_pole(latitude, thinnest):
+    """An ellipse of 1 km by 1 mm keeps its width at mid-latitudes, but is widened to about 100 m at a pole."""
     outline = ring(latitude, 20.0, 1000.0, 0.001, 90.0)
     _, north = wgs84_to_enu(latitude, 20.0, outline[:, 1], outline[:, 0])
     assert np.abs(north).max() == pytest.approx(thinnest, rel=0.01)
@@ -117,15 +117,15 @@ def test_needles_are_fattened_only_near_a_pole(latitude, thinnest):
         (89.9, 179.0, True, 0),
     ],
 )
-def test_crossings_and_poles_are_recognised(latitude, longitude, crosses, winding):
-    """A ring of 2 km by 1.5 km crosses ±180° only if it is there, and encloses a pole only if it contains it."""
+def test_antimeridian_crossings_and_enclosed_poles_are_detected(latitude, longitude, crosses, winding):
+    """A ring is reported as crossing the antimeridian or enclosing a pole only if it really does."""
     outline = ring(latitude, longitude, 2000.0, 1500.0, 20.0)
     found_crosses, found_winding = antimeridian_crossings(outline[None])
     assert (found_crosses.tolist(), found_winding.tolist()) == ([crosses], [winding])
 
 
-def test_boxes_are_the_extremes_of_each_ring():
-    """The box of a plain ring has the extremes of its vertices: west, south, east, north."""
+def test_bounding_box_matches_the_extreme_vertices_of_each_ring():
+    """The bounding box of an ordinary ring is the (west, south, east, north) extent of its vertices."""
     rings = np.stack([ring(45.0, 7.0, 2000.0, 500.0, 20.0), ring(-30.0, 100.0, 10.0, 10.0, 0.0)])
     for (west, south, east, north), outline in zip(bounding_boxes(rings), rings, strict=True):
         assert shapely.Polygon(outline).bounds == (west, south, east, north)

@@ -23,8 +23,8 @@ from heimdall.geo.wgs84 import (
     ("longitude", "normal"),
     [(7.27, 7.27), (180, -180), (-180, -180), (190, -170), (-190, 170), (540, -180), (-180.00000000000003, -180)],
 )
-def test_longitudes_come_back_in_half_open_range(longitude, normal):
-    """Longitudes are normalised to [-180, 180), and those inside keep every bit."""
+def test_longitudes_are_normalised_to_a_half_open_range(longitude, normal):
+    """Longitudes are normalised to [-180, 180), and values already in that range are unchanged."""
     assert float(normalise_longitude(longitude)) == normal
 
 
@@ -42,8 +42,8 @@ def test_normalised_longitude_is_the_same_meridian(longitude):
     distance=st.floats(0, NEAR_M),
     azimuth=st.floats(0, 2 * math.pi),
 )
-def test_the_series_agrees_with_the_geodesic(latitude, longitude, distance, azimuth):
-    """Within its range the series is accurate to 3 mm, and within 20 km to 0.1 mm."""
+def test_series_approximation_matches_the_exact_geodesic(latitude, longitude, distance, azimuth):
+    """The short-range series is accurate to 3 mm over its whole range, and to 0.1 mm within 20 km."""
     offsets = np.array([[distance * math.sin(azimuth)], [distance * math.cos(azimuth)]])
     near = enu_to_wgs84_near(np.array([latitude]), np.array([longitude]), *offsets)
     off = float(geodesic_distance_m(*near, *enu_to_wgs84(latitude, longitude, *offsets))[0])
@@ -52,26 +52,26 @@ def test_the_series_agrees_with_the_geodesic(latitude, longitude, distance, azim
 
 
 def test_quarter_meridian_reaches_the_pole():
-    """10,001,965.729 m north of the equator, the WGS84 quarter meridian, is the north pole."""
+    """Moving north from the equator by the WGS84 quarter meridian, 10,001,965.729 m, reaches the North Pole."""
     latitude, _ = enu_to_wgs84(0.0, 7.0, 0.0, 10_001_965.729)
     assert float(latitude) == pytest.approx(90, abs=1e-7)
 
 
-def test_geodesic_along_the_equator():
-    """Along the equator, one degree is a·π/180 metres."""
+def test_one_degree_along_the_equator_has_the_expected_length():
+    """One degree along the equator is a·π/180 metres, where a is the semi-major axis."""
     latitude, longitude = enu_to_wgs84(0.0, 10.0, 6_378_137 * math.pi / 180, 0.0)
     assert (float(latitude), float(longitude)) == pytest.approx((0, 11), abs=1e-9)
 
 
 def test_offsets_cross_the_antimeridian():
-    """East of 179.999° is the western hemisphere."""
+    """Moving 1 km east from longitude 179.999° gives a negative longitude."""
     latitude, longitude = enu_to_wgs84([0.0], [179.999], [1000.0], [0.0])
     assert latitude[0] == pytest.approx(0, abs=1e-9)
     assert longitude[0] == pytest.approx(-180 + (1000 / 111_319.49 - 0.001), abs=1e-7)
 
 
 def test_offsets_cross_the_pole():
-    """Beyond the pole, north leads to the opposite meridian."""
+    """Moving north past the pole continues on the opposite meridian."""
     latitude, longitude = enu_to_wgs84(89.99, 30.0, 0.0, 2 * 1116.94)
     assert float(latitude) == pytest.approx(89.99, abs=1e-5)
     assert float(longitude) == pytest.approx(-150)
@@ -81,7 +81,7 @@ def test_offsets_cross_the_pole():
     st.floats(-90, 90), st.floats(-180, 180), st.floats(-200e3, 200e3), st.floats(-200e3, 200e3)
 )  # fmt: skip
 def test_east_north_round_trip(latitude, longitude, east, north):
-    """Moving a point and measuring the offset agree to a micrometre, also at the poles."""
+    """Converting an offset to WGS84 and back is accurate to a micrometre, even at the poles."""
     moved = enu_to_wgs84(latitude, longitude, east, north)
     assert -180 <= moved[1] < 180
     back_east, back_north = wgs84_to_enu(latitude, longitude, *moved)
@@ -121,15 +121,15 @@ def test_degree_lengths_agree_with_geodesics(latitude, longitude):
     assert float(eastwards) == pytest.approx(per_longitude * step, rel=1e-6)
 
 
-def test_plane_uses_its_own_degree_lengths():
-    """Metres are converted with the plane's own metres per degree, and longitudes wrap at ±180°."""
+def test_flat_plane_conversion_uses_the_given_metres_per_degree():
+    """`plane_to_wgs84` uses the scale factors passed to it and wraps longitudes at ±180°."""
     assert plane_to_wgs84(45.0, 7.0, 78_000.0, -55_500.0, (111e3, 78e3)) == (44.5, 8.0)
     assert plane_to_wgs84(0.0, 179.9, 15_600.0, 0.0, (111e3, 78e3)) == pytest.approx((0.0, -179.9))
 
 
 @given(st.floats(-90, 90), st.floats(-180, 180), st.floats(-1e7, 1e7), st.floats(-1e7, 1e7))
-def test_a_single_point_is_moved_like_an_array(latitude, longitude, east, north):
-    """Both forms end within a micrometre of each other, with the longitude in [-180, 180)."""
+def test_scalar_and_array_conversions_agree(latitude, longitude, east, north):
+    """`destination` and `enu_to_wgs84` agree to a micrometre, with the longitude in [-180, 180)."""
     single = destination(latitude, longitude, east, north)
     assert geodesic_distance_m(*single, *enu_to_wgs84(latitude, longitude, east, north)) < 1e-6
     assert -180 <= single[1] < 180

@@ -1,4 +1,4 @@
-"""Places as people write them: degrees and minutes, Maidenhead locators, local metres."""
+"""Tests for parsing positions given in degrees and minutes, as Maidenhead locators, or in local metres."""
 
 import math
 
@@ -16,7 +16,7 @@ from heimdall.receivers.table import position_cells
 
 @pytest.fixture
 def read(tmp_path):
-    """Read the text of a receivers' table."""
+    """Return a function that parses text as a receiver table."""
 
     def saved_and_read(text):
         (tmp_path / "receivers.csv").write_text(text, encoding="utf-8")
@@ -32,15 +32,15 @@ def read(tmp_path):
         *("46:30:36", "46d30m36s", "46-30-36N", "46º30\u201936\u2019\u2019", "46 deg 30' 36\" N", "4630.6000N"),
     ],
 )
-def test_a_latitude_in_any_usual_form(text):
-    """And the same in the south, by letter or by sign."""
+def test_common_latitude_notations_are_parsed(text):
+    """Each notation works in both hemispheres, with south given by a letter or a minus sign."""
     south = text.replace("N", "S").replace("n", "s") if "n" in text.lower() else f"-{text}"
     assert (parse_degrees(text, "latitude"), parse_degrees(south, "latitude")) == pytest.approx((46.51, -46.51))
 
 
 @pytest.mark.parametrize(("text", "degrees"), [("-0°30'", -0.5), ("00007.5W", -0.125), ("007.5 E", 7.5)])
-def test_longitudes_near_greenwich(text, degrees):
-    """The sign is not lost with 0 degrees, and NMEA's minutes are not taken for degrees."""
+def test_longitudes_with_leading_zeros_are_parsed_correctly(text, degrees):
+    """The sign of -0° is kept, and NMEA minutes are not mistaken for degrees."""
     assert parse_degrees(text, "longitude") == degrees
 
 
@@ -54,14 +54,14 @@ def test_longitudes_near_greenwich(text, degrees):
         ("7 O", "not a"),
     ],
 )
-def test_what_is_no_latitude_is_refused(text, message):
-    """O is east in German, and west in French."""
+def test_invalid_latitude_is_rejected(text, message):
+    """Malformed latitudes are rejected, as is the letter O, which means east in German but west in French."""
     with pytest.raises(ValueError, match=message):
         parse_degrees(text, "latitude")
 
 
-def test_options_take_the_same_forms():
-    """With a frame, a place is in its metres."""
+def test_command_line_positions_accept_the_same_notations_as_tables():
+    """Options accept degrees and minutes, or metres if a local coordinate frame is given."""
     assert parse_receiver("a=46°30'S, 8.5 W,100").geolocation.coordinates == (-8.5, -46.5, 100)
     assert parse_place("500000,0,2", "--at", LocalFrame(500_000, 0)).coordinates == (0, 0, 2)
 
@@ -70,25 +70,28 @@ def test_options_take_the_same_forms():
     ("place", "text"),
     [((41.7148, -72.7272), "FN31pr"), ((-34.91, -56.21), "GF15vc"), ((90, 180), "AR09ax"), ((-90, -180), "AA00aa")],
 )
-def test_known_locators(place, text):
-    """Newington, Montevideo, and the ends of the grid."""
+def test_maidenhead_locators_of_known_positions_are_correct(place, text):
+    """The locators of Newington, Montevideo and the corners of the grid are correct."""
     assert locator(*place) == text
 
 
 @pytest.mark.parametrize("characters", [4, 6, 8, 10])
-def test_a_place_lies_in_the_cell_of_its_locator(characters):
-    """In capitals too."""
+def test_position_lies_in_the_cell_of_its_maidenhead_locator(characters):
+    """Decoding a position's locator, written in upper case, gives a cell that contains the position."""
     cell = cell_of(locator(-33.86123, 151.21456, characters).upper())
     assert abs(cell.latitude_deg + 33.86123) <= cell.size_deg / 2
     assert abs(cell.longitude_deg - 151.21456) <= cell.size_deg
 
 
-def test_a_locator_places_a_receiver_and_widens_its_sigma(read, caplog):
-    """A cell of 4.6 by 6.5 km has a sigma of 1.6 km. Coordinates go before a locator, and a name before a callsign."""
+def test_receiver_given_by_a_maidenhead_locator_gets_a_larger_time_sigma(read, caplog):
+    """A locator cell of 4.6 by 6.5 km adds a timing sigma equivalent to 1.6 km.
+
+    Coordinates take precedence over a locator, and a name over a callsign.
+    """
     text = "Callsign,name,locator,lat,lon,time_sigma_ns\nA1AA,,JN35ub,,,\nB1BB,hill,JN35ub,,,4000\nC1CC,,JN35ub,45,7,\n"
-    first, second, third = (one.with_time_sigma(100) for one in read(text))
+    first, second, third = (rx.with_time_sigma(100) for rx in read(text))
     assert first.geolocation.coordinates == pytest.approx((7.7083, 45.0625), abs=1e-4)
-    assert [one.time_sigma_ns for one in (first, second)] == pytest.approx([5460, math.hypot(5460, 4000)], rel=0.01)
+    assert [rx.time_sigma_ns for rx in (first, second)] == pytest.approx([5460, math.hypot(5460, 4000)], rel=0.01)
     assert (third.geolocation.coordinates, third.time_sigma_ns) == ((7, 45), 100)
     assert (first.id, names_of(second)) == ("A1AA", ("hill", "B1BB"))
     assert "only a locator places A1AA, hill" in caplog.text
@@ -96,18 +99,18 @@ def test_a_locator_places_a_receiver_and_widens_its_sigma(read, caplog):
         read("callsign,locator\nA1AA,JN35zz\n")
 
 
-def test_local_metres_keep_their_distances_and_come_back(read):
-    """As a calibration writes them."""
+def test_local_coordinates_preserve_distances_and_round_trip(read):
+    """Positions in local metres keep their distances, and are written back unchanged to a calibration table."""
     first, second = read("name,X (m),Y (m),Z (m)\na,412000,5654000,1.5\nb,412300,5654400,\n")
     (x1, y1, _), (x2, y2) = first.geolocation.coordinates, second.geolocation.coordinates
     assert Geodesic.WGS84.Inverse(y1, x1, y2, x2)["s12"] == pytest.approx(500, abs=1e-3)
     assert position_cells(first) == {"x_m": 412_000, "y_m": 5_654_000, "z_m": 1.5}
 
 
-def test_a_row_of_units_is_checked(read):
-    """Feet are not taken for metres, nor degrees west for degrees east."""
+def test_units_row_of_a_receiver_table_is_validated(read):
+    """A units row that specifies feet or degrees west is rejected instead of being misread."""
     text = "name,lat,lon,alt\n-,deg,°E,m\na,45,7,250\n"
-    assert [one.geolocation.coordinates for one in read(text)] == [(7, 45, 250)]
+    assert [rx.geolocation.coordinates for rx in read(text)] == [(7, 45, 250)]
     for wrong in (text.replace(",m\n", ",feet\n"), text.replace("°E", "°W")):
         with pytest.raises(CaptureError, match=r"line 2: \w+ is stated in (ft|°W)"):
             read(wrong)

@@ -1,4 +1,4 @@
-"""A receiver that has the signal at an impossible time is told from one that does not have it."""
+"""Tests for distinguishing a receiver with a large clock offset from one that does not detect the signal."""
 
 import re
 from pathlib import Path
@@ -20,22 +20,22 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 
 def offsets_ms(text):
-    """The offsets that a message names; late is positive."""
+    """Extract the clock offsets from a message, in milliseconds. A positive offset means late."""
     found = re.findall(r"about ([\d.]+) ms (late|early): [^;]*heimdall calibrate", text)
     return [float(size) if sign == "late" else -float(size) for size, sign in found]
 
 
 @pytest.mark.parametrize(("late_ms", "length", "gain"), [(3.7, 3000, 1), (-0.4, 6000, 0.1), (40, 50_000, 1)])
-def test_the_offset_of_a_wrong_clock_is_named(late_ms, length, gain):
-    """The fix is that of the others."""
+def test_large_clock_offset_is_measured_and_reported(late_ms, length, gain):
+    """A receiver with a large clock offset is excluded, and the fix is computed from the remaining receivers."""
     (fix,), _ = locate(*record(0, paths={"elm": [(gain, late_ms / 1000)]}, length=length))
     ((ignored,), (warning,)) = fix["receivers_ignored"], fix["warnings"]
     assert offsets_ms(ignored["reason"]) == offsets_ms(warning["detail"]) == [pytest.approx(late_ms, abs=0.05)]
     assert (ignored["id"], warning["code"], error_m(fix, PLACE_M) < 50) == ("elm", "receiver_left_out", True)
 
 
-def test_a_burst_is_found_although_it_comes_after_the_others_have_ended():
-    """It lasts 10 ms, and is 25 ms late."""
+def test_clock_offset_longer_than_the_burst_is_found():
+    """A clock offset of 25 ms is measured from a burst that lasts only 10 ms."""
     files, is_on = [], abs(np.arange(50_000) - 20_000) < 500
     for name in rooftops.SITES_M:
         signal, noise = (rooftops.samples(0, name, length=50_000, paths=[(gain, 0)]) for gain in (1, 0))
@@ -45,24 +45,24 @@ def test_a_burst_is_found_although_it_comes_after_the_others_have_ended():
 
 
 @pytest.mark.parametrize(("late_s", "named"), [({"ash": 2e-3}, 1), ({"ash": 2e-3, "birch": 5e-3}, 2)])
-def test_wrong_clocks_are_named_when_they_leave_no_fix(late_s, named):
-    """Also if no two receivers agree."""
+def test_clock_offsets_are_reported_when_they_prevent_a_fix(late_s, named):
+    """The error lists the clock offsets, even if no two receivers agree."""
     paths = {name: [(1, delay_s)] for name, delay_s in late_s.items()}
     (problem,), _ = locate(*record(0, ["ash", "birch", "cedar"], paths))
     assert len(offsets_ms(problem["detail"])) == named
     assert "not heard" not in problem["detail"]
 
 
-def test_another_signal_in_the_band_is_no_wrong_clock():
-    """The wider search finds nothing."""
+def test_unrelated_signal_is_not_reported_as_a_clock_offset():
+    """A receiver that records a different signal is reported as not detecting the transmitter."""
     other = rooftops.write("elm", 0, rooftops.samples(7, "elm"))
     (fix,), _ = locate(*record(0, ["ash", "birch", "cedar"]), other)
     assert fix["receivers_ignored"] == [{"id": "elm", "reason": "it does not hear the signal"}]
 
 
 @pytest.mark.parametrize("silent", [[], ["elm"], list(rooftops.SITES_M)])
-def test_jobs_without_unexplained_power_are_not_searched_again(silent):
-    """So clean jobs cost no more."""
+def test_wide_lag_search_is_skipped_unless_a_receiver_has_uncorrelated_power(silent):
+    """The search for clock offsets adds no cost to jobs whose receivers either correlate or record only noise."""
     with patch.object(Comparison, "far_lags_s") as search:
         answers, _ = locate(*record(0, paths={name: [(0, 0)] for name in silent}))
     assert (len(answers), search.call_count) == (1, 0)

@@ -1,4 +1,4 @@
-"""A wrong clock is also named if its lag lies within the search range, and so was used for the fix."""
+"""Tests for warnings about clock offsets that lie within the lag search range and so affect the fix."""
 
 import json
 import re
@@ -19,7 +19,10 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 
 def fix_with_birch_late(late_ms):
-    """A fix of three receivers on medium wave, where the search allows for a sky wave."""
+    """Return a three-receiver fix in which the receiver "birch" is `late_ms` late.
+
+    The signal is on medium wave, where the lag search range is wide enough for a sky wave.
+    """
     files = [
         rooftops.write(name, 0, rooftops.samples(0, name, paths=[(1, delay_s)]), frequency_hz=1e6)
         for name, delay_s in {"ash": 0, "birch": late_ms / 1000, "cedar": 0}.items()
@@ -29,7 +32,7 @@ def fix_with_birch_late(late_ms):
 
 
 def warnings_of(fix):
-    """The text of each warning, by its code."""
+    """Return the text of each warning, keyed by its code."""
     return {warning["code"]: warning["detail"] for warning in fix["warnings"]}
 
 
@@ -41,22 +44,22 @@ def warnings_of(fix):
         (-0.07, r"cedar are at least (\S+) ms late against those of birch \(either may be wrong\)"),
     ],
 )
-def test_impossible_pairs_name_their_shared_receiver_or_else_the_pair(late_ms, named):
-    """The offset is a lower bound."""
+def test_impossible_delays_are_attributed_to_a_receiver_or_a_pair(late_ms, named):
+    """The warning identifies the receiver if possible, or else the pair, and gives a lower bound on the offset."""
     detail = warnings_of(fix_with_birch_late(late_ms))["clock_offset"]
     assert 0 < float(re.search(named, detail)[1]) < abs(late_ms)
     assert "heimdall calibrate" in detail
 
 
-def test_a_delay_that_multipath_could_cause_blames_no_clock():
-    """The fix is inconsistent all the same."""
+def test_delay_that_multipath_could_explain_gives_no_clock_warning():
+    """A moderate excess delay gives the `inconsistent` warning but not `clock_offset`."""
     warnings = warnings_of(fix_with_birch_late(0.055))
     assert "inconsistent" in warnings
     assert "clock_offset" not in warnings
 
 
-def test_consistent_fixes_are_not_checked():
-    """So clean jobs cost no more."""
+def test_clock_check_is_skipped_for_consistent_fixes():
+    """The clock check adds no cost to a job whose delays are consistent."""
     with patch("heimdall.locating.quality.clock_warnings") as check:
         fix_with_birch_late(0)
     check.assert_not_called()
@@ -64,8 +67,8 @@ def test_consistent_fixes_are_not_checked():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("late", ["HB9ODP", "JO51xl", "pa0rdt"])
-def test_a_late_clock_is_named_in_real_recordings_of_dcf77(late):
-    """The timestamps of one receiver are moved by 3.7 ms."""
+def test_clock_offset_is_reported_in_real_dcf77_recordings(late):
+    """The warning identifies the receiver whose timestamps were shifted by 3.7 ms."""
     for source in Path(real_data("iq/kiwi-dcf77-2020")).glob("*.sigmf-meta"):
         meta, data = json.loads(source.read_text()), source.with_suffix(".sigmf-data")
         if late in source.name:

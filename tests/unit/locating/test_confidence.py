@@ -7,8 +7,8 @@ from heimdall.locating.confidence import CONFIDENCE_RADIUS_M, default_confidence
 
 
 @pytest.mark.parametrize("ratio", [1, 2, 10, 1e4])
-def test_it_is_the_share_of_drawn_errors_within_the_radius(ratio):
-    """For circles and thin ellipses, from far smaller to far larger than the radius."""
+def test_default_confidence_is_the_probability_of_an_error_within_the_radius(ratio):
+    """The confidence matches a Monte Carlo estimate for circular and thin ellipses of all sizes."""
     major, minor = np.random.default_rng(0).standard_normal((2, 200_000))
     distances = np.hypot(major, minor / ratio)
     for sigma_m in np.geomspace(100, 1e6, 25).tolist():
@@ -16,8 +16,8 @@ def test_it_is_the_share_of_drawn_errors_within_the_radius(ratio):
         assert default_confidence(sigma_m, sigma_m / ratio) == pytest.approx(share, abs=0.005)
 
 
-def test_it_stays_between_0_and_1():
-    """For the smallest and the largest covariance that a fix may have; one sigma of a circle holds 39.35 %."""
+def test_default_confidence_stays_between_0_and_1():
+    """Extreme covariances give exactly 0 or 1, and a sigma equal to the radius gives 0.3935."""
     assert (default_confidence(1.5e-154, 1.5e-154), default_confidence(2e7, 2e7)) == (1.0, 0.0)
     assert math.copysign(1, default_confidence(2e7, 2e7)) == 1
     assert default_confidence(1000, 1000) == 0.3935

@@ -1,4 +1,4 @@
-"""`heimdall.locate` reads files as the command does."""
+"""Tests that `heimdall.locate` reads files in the same way as the command line."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ RAW = heimdall.ReadOptions(sample_rate=12_000, center_frequency=145e6, capture_t
 
 @pytest.fixture
 def files(tmp_path):
-    """A raw file per receiver, together larger than a message, and the receivers' table."""
+    """Write a receiver table and one raw file per receiver. Together the files exceed the message size limit."""
     samples = LAYOUT.capture(LAYOUT.ground_m(), samples=400_000).array()
     for index, row in enumerate(samples):
         row.tofile(tmp_path / f"rx{index}.cf32")
@@ -24,16 +24,16 @@ def files(tmp_path):
     return sorted(tmp_path.glob("*.cf32"))
 
 
-def test_files_are_located_in_their_whole_length(files, tmp_path):
-    """As a list or a pattern."""
+def test_full_length_of_the_files_is_used(files, tmp_path):
+    """Files are not truncated, whether they are given as a list or as a glob pattern."""
     for given in (files, str(tmp_path / "*.cf32")):
         fix = heimdall.locate(given, receivers=tmp_path / "receivers.csv", time_sigma_ns=100, reading=RAW)
         assert LAYOUT.error_m(fix) < 20
         assert fix.signal.duration_s == pytest.approx(400_000 / 12_000, rel=0.01)
 
 
-def test_receivers_in_metres_give_an_answer_in_metres(tmp_path):
-    """For recordings, as for time stamps."""
+def test_receivers_in_local_coordinates_give_a_local_position(tmp_path):
+    """A receiver table in local metres gives a fix with a `local_position` in the same frame."""
     sites, truth = np.array([(0, 0), (9e3, 0), (0, 9e3), (9e3, 9e3)]), (3e3, 5e3)
     samples = Layout.of(sites, truth).capture(np.hypot(*(sites - truth).T)).array()
     np.save(tmp_path / "scene.npy", samples)
@@ -42,8 +42,8 @@ def test_receivers_in_metres_give_an_answer_in_metres(tmp_path):
     assert (fix.local_position.x_m, fix.local_position.y_m) == pytest.approx(truth, abs=100)
 
 
-def test_wrong_arguments_name_their_cause(files):
-    """Without receivers the files are separate recordings; a capture has its own; an array is no file."""
+def test_invalid_arguments_give_specific_errors(files):
+    """Files without receivers, file options combined with a `Capture`, and a bare array each get a clear error."""
     with pytest.raises(heimdall.CaptureError, match="separate recordings: for one file per receiver, give `receivers`"):
         heimdall.locate(files, reading=RAW)
     with pytest.raises(TypeError, match="describe files; Capture has its own"):
@@ -56,11 +56,11 @@ def test_wrong_arguments_name_their_cause(files):
     ("arguments", "unused"), [(["--help"], "numpy"), (["locate", "--local", "none.wav"], "aiormq")]
 )
 def test_a_command_does_not_import_what_it_does_not_use(arguments, unused):
-    """Imports are most of a short command's time."""
+    """Unused modules are not imported, because imports dominate the run time of a short command."""
     line = [sys.executable, "-X", "importtime", "-m", "heimdall.cli", *arguments]
     imported = [
-        one.rpartition("|")[2].strip()
-        for one in subprocess.run(line, capture_output=True, text=True, check=False).stderr.splitlines()
+        entry.rpartition("|")[2].strip()
+        for entry in subprocess.run(line, capture_output=True, text=True, check=False).stderr.splitlines()
     ]
     assert "typer" in imported
     assert unused not in imported

@@ -1,4 +1,4 @@
-"""Locating in the user's own process."""
+"""Tests for locating in-process, without a broker or worker."""
 
 import json
 import subprocess
@@ -24,17 +24,17 @@ from tests.support.networks import Layout
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory):
-    """A model whose position is a known function of the level."""
+    """Write a model whose output position is a known function of the signal level."""
     return write_model(tmp_path_factory.mktemp("local") / "linear.onnx")
 
 
 def capture(seed=0, n=1024, **changes):
-    """A tone at one receiver."""
+    """Return a single-receiver capture of a tone."""
     return Capture(**{"samples": np.frombuffer(tone(seed, n=n), "<c8"), "sample_rate": SAMPLE_RATE} | changes)
 
 
-async def test_the_built_in_model_is_the_default_also_inside_an_event_loop():
-    """As in a notebook."""
+async def test_locate_uses_the_built_in_model_and_works_inside_an_event_loop():
+    """`locate` can be called while an event loop is running, as in a Jupyter notebook."""
     result = locate(simulated())
     assert (result.model.name, result.model.version, result.publisher) == ("builtin", "local", None)
     assert result.position.latitude == pytest.approx(45, abs=1)
@@ -43,8 +43,8 @@ async def test_the_built_in_model_is_the_default_also_inside_an_event_loop():
 @pytest.mark.parametrize(
     "samples", [tone(3), np.frombuffer(tone(3), "<c8").astype(np.complex128)], ids=["bytes", "array"]
 )
-def test_position_and_digest_are_those_of_the_message(model, samples):
-    """An array is hashed in parts, as the bytes that a message would have."""
+def test_local_result_has_the_same_input_digest_as_a_published_job(model, samples):
+    """Bytes and arrays give the expected position, and the same digest as the equivalent job message."""
     given = capture(samples=samples)
     result = locate(given, str(model), confidence=0.9, session_id="s", job_id="j")
     assert result.position.latitude == pytest.approx(expected_position(tone(3), 1)[0], abs=1e-5)
@@ -53,8 +53,8 @@ def test_position_and_digest_are_those_of_the_message(model, samples):
     assert result.input_digest == input_digest(None, job.content_type, job.headers["sigmf"], blake3(job.body).digest())
 
 
-def test_a_batch_has_a_fix_or_a_problem_per_window_and_reports_progress(model):
-    """`locate` returns one fix, so it refuses a batch."""
+def test_batch_gives_one_outcome_per_window_and_reports_progress(model):
+    """`Locator.request` handles a batch, whereas `locate` rejects it because it returns a single fix."""
     iq = np.frombuffer(tone(n=2048), "<c8") * np.repeat(np.float32([1, 1e4]), 1024)
     batch, done = capture(samples=iq, windows=windows((0, 1024), (1024, 1024))), []
     first, second = Locator(model).request(batch, progress=done.append).predictions
@@ -63,8 +63,8 @@ def test_a_batch_has_a_fix_or_a_problem_per_window_and_reports_progress(model):
         locate(batch, model)
 
 
-def test_another_rate_is_refused_or_resampled(model):
-    """As with the client, resampling is asked for."""
+def test_wrong_sample_rate_is_rejected_unless_resampling_is_requested(model):
+    """A capture is resampled to the model's rate only with `resample=True`, as in the client."""
     fast = capture(n=4096, sample_rate=2 * SAMPLE_RATE)
     with pytest.raises(LocalizationError) as raised:
         locate(fast, model)
@@ -73,14 +73,14 @@ def test_another_rate_is_refused_or_resampled(model):
 
 
 @pytest.mark.parametrize("options", [{"confidence": 1.0}, {"job_id": "a b"}, {"session_id": ""}])
-def test_invalid_options_are_named(model, options):
-    """They are the caller's fault, not the job's."""
+def test_invalid_option_is_reported_by_name(model, options):
+    """An invalid option raises `CaptureError` rather than `LocalizationError`, because it is a usage error."""
     with pytest.raises(CaptureError, match=next(iter(options)).replace("job_id", "job id")):
         locate(capture(), model, **options)
 
 
-def test_a_contract_beside_the_file_serves_only_if_it_has_none(tmp_path):
-    """A folder may hold several models, and one `contract.json`."""
+def test_contract_json_is_used_only_if_the_model_has_no_embedded_contract(tmp_path):
+    """An embedded contract takes precedence, because several models may share a folder with one `contract.json`."""
     path = write_model(tmp_path / "mine.onnx")
     (tmp_path / "contract.json").write_text(json.dumps(contract(min_samples=2048)))
     assert locate(capture(), path)
@@ -95,7 +95,7 @@ def test_a_contract_beside_the_file_serves_only_if_it_has_none(tmp_path):
 
 
 def test_an_unusable_model_is_rejected_with_its_name(tmp_path):
-    """A missing file, another kind of file, and wrong golden vectors."""
+    """A missing file, a non-ONNX file and wrong golden vectors each raise `ModelRejected`."""
     (tmp_path / "text.onnx").write_text("no model")
     write_model(tmp_path / "wrong.onnx", golden_error=0.1)
     for name, why in {"absent": "No such file", "text": "cannot load", "wrong": r"golden\[0\]"}.items():
@@ -103,15 +103,15 @@ def test_an_unusable_model_is_rejected_with_its_name(tmp_path):
             Locator(tmp_path / f"{name}.onnx")
 
 
-def test_a_missing_extra_says_how_to_install_it(monkeypatch):
-    """The module itself imports without it."""
+def test_missing_onnxruntime_gives_an_installation_hint(monkeypatch):
+    """Creating a `Locator` without onnxruntime raises an error that shows the `pip install` command."""
     monkeypatch.setattr(local, "find_spec", lambda name: None if name == "onnxruntime" else name)
     with pytest.raises(CaptureError, match=r'needs onnxruntime: .*pip install "\.\[local\]"'):
         Locator()
 
 
-def test_nothing_of_the_service_is_imported():
-    """Imports are most of a short command's time."""
+def test_locator_does_not_import_service_dependencies():
+    """Service libraries are not imported, because imports dominate the run time of a short command."""
     program = (
         "import sys; from heimdall.local import Locator; assert 'onnxruntime' not in sys.modules; Locator();"
         "print(*{name.split('.')[0] for name in sys.modules})"
@@ -123,7 +123,7 @@ def test_nothing_of_the_service_is_imported():
 
 @pytest.mark.slow
 def test_a_long_recording_is_not_copied_and_reports_progress():
-    """It is ten times what a message takes."""
+    """A recording ten times the message size limit is located without a full copy, and progress is reported."""
     layout = Layout.random(np.random.default_rng(0), 4, 50e3)
     short, done = layout.capture(layout.ground_m(), samples=1 << 16), []
     long = replace(short, samples=np.tile(short.array(), 80))

@@ -1,4 +1,4 @@
-"""The quality of fixes, and the flags of a contract's checks."""
+"""Tests for a fix's quality metrics and for the flags raised by the checks in a model contract."""
 
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ GEOMETRY: dict[str, Any] = {"flag": "poor_geometry", "value": "dop", "above": 4}
 
 
 def statistics(mean: float, above: float) -> dict[str, Any]:
-    """Build a check that uses only the level."""
+    """Build an out-of-distribution check that uses only the mean signal level."""
     block = {"names": ["level_db.mean"], "mean": [mean], "precision": [[1.0]]}
     return {"flag": "unfamiliar", "statistics": block, "above": above}
 
@@ -31,13 +31,13 @@ def result(folder: Path, *checks: dict[str, Any], consistency: float = 0.5, chan
     return result_of(version, sigmf_message(channels))
 
 
-def test_without_checks_there_is_no_quality(tmp_path: Path) -> None:
-    """It is null, and nothing is computed."""
+def test_quality_is_none_if_the_contract_has_no_checks(tmp_path: Path) -> None:
+    """No quality metrics are computed for a model without checks."""
     assert result(tmp_path).quality is None
 
 
-def test_figures_are_given_flagged_or_not(tmp_path: Path) -> None:
-    """Good fixes have the values, too."""
+def test_quality_metrics_are_reported_for_unflagged_fixes(tmp_path: Path) -> None:
+    """A fix that passes all checks still includes its quality metrics."""
     found = result(tmp_path, CONSISTENT | {"below": 0.1}, statistics(-6.0, 1e6))
     assert found.quality is not None
     assert found.quality.consistency == pytest.approx(0.5)
@@ -61,10 +61,10 @@ def test_figures_are_given_flagged_or_not(tmp_path: Path) -> None:
         (statistics(200.0, 30.0), 0.5, "unfamiliar"),
     ],
 )
-def test_a_flag_has_its_figure_and_its_reason(
+def test_check_beyond_its_threshold_sets_a_flag_with_a_reason(
     tmp_path: Path, check: dict[str, Any], consistency: float, flag: str | None
 ) -> None:
-    """Flags are raised above or below the limit; unknown values raise none."""
+    """A value beyond its threshold sets a flag and adds a note, whereas an unknown value does neither."""
     found = result(tmp_path, check, consistency=consistency)
     assert found.quality is not None
     raised = {"inconsistent", "poor_geometry", "unfamiliar"} & set(found.flags)
@@ -74,15 +74,15 @@ def test_a_flag_has_its_figure_and_its_reason(
     assert all("above" in note or "below" in note for note in reasons)
 
 
-def test_three_receivers_are_said_to_leave_nothing_to_check(tmp_path: Path) -> None:
+def test_three_receivers_give_a_note_that_consistency_cannot_be_checked(tmp_path: Path) -> None:
     """With three receivers consistency cannot be checked; with two there is no dilution of precision either."""
     assert result(tmp_path, CONSISTENT).quality.notes == [NOTHING_TO_CHECK]  # type: ignore[union-attr]
     assert result(tmp_path, CONSISTENT, channels=2).quality.dop is None  # type: ignore[union-attr]
     assert result(tmp_path, GEOMETRY | {"above": 1e6}).quality.notes == []  # type: ignore[union-attr]
 
 
-def test_receivers_that_determine_no_position_are_poor_geometry(tmp_path: Path) -> None:
-    """Their dilution of precision has no value, but counts as infinite."""
+def test_degenerate_receiver_geometry_is_flagged_as_poor(tmp_path: Path) -> None:
+    """An undefined dilution of precision is reported as None but treated as infinite by the check."""
     found = result(tmp_path, GEOMETRY, channels=2)
     assert found.quality is not None
     assert found.quality.dop is None
@@ -90,8 +90,8 @@ def test_receivers_that_determine_no_position_are_poor_geometry(tmp_path: Path) 
     assert found.quality.notes == ["poor geometry of the receivers: dilution inf, above 4"]
 
 
-def test_jobs_without_named_receivers_have_no_geometry(tmp_path: Path) -> None:
-    """The other values are there."""
+def test_job_without_receiver_positions_has_no_geometry_metrics(tmp_path: Path) -> None:
+    """Without receiver positions, DOP and azimuthal gap are None, but consistency is still reported."""
     version = load(tmp_path, Shape(confidence=0.5), checks=[CONSISTENT, GEOMETRY])
     found = result_of(version, sigmf_message(3, info={"heimdall:receivers": None}))
     quality = found.quality
@@ -101,15 +101,15 @@ def test_jobs_without_named_receivers_have_no_geometry(tmp_path: Path) -> None:
     assert quality.consistency == pytest.approx(0.5)
 
 
-def test_flags_are_counted_with_the_sample(tmp_path: Path) -> None:
-    """The metrics agree with the result."""
+def test_flags_counted_in_metrics_match_those_in_the_result(tmp_path: Path) -> None:
+    """The flags recorded on the job for metrics are the same as those in the published result."""
     version = load(tmp_path, Shape(confidence=0.001), checks=[CONSISTENT])
     [job] = located(version, sigmf_message(3))
     assert list(job.flags) == LocalizationResult.model_validate_json(job.outcome.body).flags
 
 
-def test_a_cached_row_carries_what_the_checks_need(tmp_path: Path) -> None:
-    """A repeated input has no features, but the same quality."""
+def test_cached_model_output_includes_the_values_needed_for_quality_checks(tmp_path: Path) -> None:
+    """A cache hit skips feature extraction, so the cache entry has to contain everything that the checks use."""
     version = load(tmp_path, Shape(confidence=0.5), checks=[CONSISTENT, statistics(-6.0, 30.0)])
     [job] = located(version, sigmf_message(3))
     row = job.computed.results[0].output.row
@@ -119,7 +119,7 @@ def test_a_cached_row_carries_what_the_checks_need(tmp_path: Path) -> None:
 
 
 def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
-    """Each statistic has a name, and is finite."""
+    """`job_statistics` returns one finite value for each name in `STATISTICS`."""
     noise = np.random.default_rng(1).standard_normal((2, 3, 1000)).astype(np.float32)
     tone = np.exp(0.3j * np.arange(1000))[np.newaxis].astype(np.complex64)
     for samples in (np.zeros((2, 128), np.complex64), noise[0] + 1j * noise[1], tone):
@@ -138,8 +138,8 @@ def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
         (statistics(200.0, 30.0), "unlike the training data: unfamiliarity "),
     ],
 )
-def test_a_reason_names_its_quantity(tmp_path: Path, check: dict[str, Any], start: str) -> None:
-    """A figure without a name of its own has that of the graph's output."""
+def test_quality_note_names_the_metric_that_failed(tmp_path: Path, check: dict[str, Any], start: str) -> None:
+    """A note uses the metric's descriptive name if it has one, and otherwise the name of the model output."""
     quality = result(tmp_path, check, consistency=0.0).quality
     assert quality is not None
     assert quality.notes[0].startswith(start)

@@ -1,4 +1,4 @@
-"""Faults of the signal and of recordings reach the user, with the receiver's name."""
+"""Tests that signal and recording faults are reported to the user along with the affected receiver."""
 
 import re
 
@@ -13,13 +13,13 @@ from heimdall.simulation.situations import Situation, simulate
 
 
 def located(**situation):
-    """The fix of a simulated capture of three receivers, unless the situation says otherwise."""
+    """Simulate a scene, with three receivers by default, and return its fix."""
     scene = simulate(Situation(**{"receivers": 3, "duration_s": 0.25} | situation), np.random.default_rng(0))
     return heimdall.locate(scene.capture)
 
 
 def clip_all_below_full_scale(samples, _):
-    """As an overloaded receiver does whose samples are scaled afterwards."""
+    """Clip the samples in place far below full scale, like an overloaded receiver whose output was scaled down."""
     samples.view(np.float32)[:] = np.clip(samples.view(np.float32), -0.002, 0.002)
 
 
@@ -34,23 +34,23 @@ def clip_all_below_full_scale(samples, _):
         ({"second_transmitter": True}, "two_transmitters", "--all"),
     ],
 )
-def test_a_warning_names_the_cause(situation, code, text):
-    """It comes with a released flag, and nothing else is blamed on a second transmitter."""
+def test_each_recording_fault_gives_its_own_warning(situation, code, text):
+    """Each warning also sets a flag that older clients know, and no fault is misreported as a second transmitter."""
     fix = located(**situation)
-    warnings = {one.code: one.detail for one in fix.warnings}
+    warnings = {warning.code: warning.detail for warning in fix.warnings}
     assert re.search(text, warnings[code])
     assert SIGNAL_WARNING_FLAGS[code] in fix.flags
     assert ("two_transmitters" in warnings) == (code == "two_transmitters")
 
 
-def test_a_refusal_names_swapped_i_and_q():
-    """Two receivers are left."""
+def test_error_mentions_swapped_i_and_q_if_that_prevents_a_fix():
+    """If one of three receivers has I and Q swapped, the job fails and the error gives that cause."""
     with pytest.raises(heimdall.LocalizationError, match=r"swapped at rx\d"):
         located(accident=accidents.swap_iq)
 
 
-def test_rows_of_earlier_releases_are_read():
-    """They have no faults."""
+def test_cached_outputs_from_earlier_releases_are_accepted():
+    """Output rows from earlier releases, which have no fault information, still give the right warnings."""
     row, names = {HEARD: np.ones(3), SIGNAL: np.array([0, 1, 0, 1, 0, 1])}, dict(enumerate("abc"))
     assert [code for code, _ in signal_warnings(row, names)] == ["two_transmitters"]
     assert causes_of_no_signal(row, names) == []

@@ -1,4 +1,4 @@
-"""What a fix from times of arrival says about its receivers and assumptions, and when there is none."""
+"""Tests for the warnings, per-receiver details and errors reported for time-of-arrival fixes."""
 
 from dataclasses import replace
 from functools import cache
@@ -20,12 +20,15 @@ WIDE = Layout.random(np.random.default_rng(1), 4, 400e3)
 
 @cache
 def released():
-    """A solver that eab9504 wrote, for a narrow band: ground wave only, and no details."""
+    """Return a locator with the old solver model from commit eab9504.
+
+    That model uses a fixed narrow band, assumes a ground wave, and has no detailed outputs.
+    """
     return Locator(Path(__file__).parents[2] / "promises/released/eab9504/anywhere.onnx")
 
 
 def warnings(fix):
-    """The text of each code. Clients that know no warnings get a flag and a note instead."""
+    """Return the warning texts by code, asserting that each also appears as a flag and a note for older clients."""
     for warning in fix.warnings:
         assert WARNING_FLAGS[warning.code] in fix.flags
         assert warning.detail in fix.quality.notes
@@ -40,8 +43,8 @@ def warnings(fix):
         ((0, 2), "only rx1, rx3 .* not heard by rx0, rx2"),
     ],
 )
-def test_fewer_than_three_that_hear_give_an_error(locator, deaf, named):
-    """It has a released code."""
+def test_job_fails_if_fewer_than_three_receivers_detect_the_signal(locator, deaf, named):
+    """The error has the reason `no_common_signal` and an error code that older clients already know."""
     with pytest.raises(LocalizationError, match=f"{named}.*try a longer recording") as refusal:
         locator().request(LAYOUT.capture(LAYOUT.ground_m(), deaf))
     assert (refusal.value.code, refusal.value.reason) == ("receiver_mismatch", "no_common_signal")
@@ -49,16 +52,16 @@ def test_fewer_than_three_that_hear_give_an_error(locator, deaf, named):
 
 @pytest.mark.parametrize("locator", [builtin, released])
 def test_a_fix_reports_what_each_receiver_measured(locator):
-    """The one that hears nothing is ignored, and has no delay."""
+    """A receiver that does not detect the signal is listed as ignored and has no delay."""
     fix = locator().request(LAYOUT.capture(LAYOUT.ground_m(), deaf=[1]))
     assert LAYOUT.covered(fix)
-    assert [one.id for one in fix.receivers_used] == ["rx0", "rx2", "rx3"]
-    assert [(one.id, one.reason) for one in fix.receivers_ignored] == [("rx1", "it does not hear the signal")]
+    assert [rx.id for rx in fix.receivers_used] == ["rx0", "rx2", "rx3"]
+    assert [(rx.id, rx.reason) for rx in fix.receivers_ignored] == [("rx1", "it does not hear the signal")]
     deaf = fix.arrivals.pop(1)
     assert (deaf.heard, deaf.delay_ns, deaf.offset_hz, deaf.residual_ns) == (False, None, None, None)
-    assert deaf.coherence < 0.3 < min(one.coherence for one in fix.arrivals)
+    assert deaf.coherence < 0.3 < min(arrival.coherence for arrival in fix.arrivals)
     true_ns = np.delete(LAYOUT.ground_m(), 1) * NS_PER_M
-    assert [one.delay_ns for one in fix.arrivals] == pytest.approx(
+    assert [arrival.delay_ns for arrival in fix.arrivals] == pytest.approx(
         true_ns - true_ns.mean(), abs=4 * fix.ellipse.semi_major_m * NS_PER_M
     )
     assert fix.signal.band_hz[0] < 0 < fix.signal.band_hz[1]
@@ -75,35 +78,35 @@ def test_a_fix_reports_what_each_receiver_measured(locator):
         ([(-40e3, 0), (0, 60e3), (40e3, 0)], (5e3, 20e3), False),
     ],
 )
-def test_a_second_position_has_its_own_ellipses(locator, receivers_m, transmitter_m, ambiguous):
-    """Receivers on a line cannot tell its sides apart, and three receivers' hyperbolas may meet twice."""
+def test_ambiguous_second_position_is_reported_with_its_own_ellipses(locator, receivers_m, transmitter_m, ambiguous):
+    """A second position is reported for collinear receivers, and for three whose hyperbolas intersect twice."""
     layout = Layout.of(receivers_m, transmitter_m)
     fix = locator().request(layout.capture(layout.ground_m()), confidence=[0.5, 0.99])
     assert ("second_position" in warnings(fix)) == (fix.second_position is not None) == ambiguous
     both = [fix, fix.second_position] if ambiguous else [fix]
-    assert [layout.error_m(one) < 2 * one.ellipses[1].semi_major_m for one in both].count(True) == 1
-    assert all([ellipse.confidence for ellipse in one.ellipses] == [0.5, 0.99] for one in both)
+    assert [layout.error_m(candidate) < 2 * candidate.ellipses[1].semi_major_m for candidate in both].count(True) == 1
+    assert all([ellipse.confidence for ellipse in candidate.ellipses] == [0.5, 0.99] for candidate in both)
 
 
 @pytest.mark.parametrize(
     ("count", "faults_ns"), [(5, {2: 5e3}), (6, {0: -1e6}), (16, {9: 2e3}), (16, {3: 4e3, 11: -20e3})]
 )
-def test_receivers_at_fault_are_left_out_and_named(count, faults_ns):
-    """The fix is as good as without them, and keeps its flag."""
+def test_outlier_receivers_are_excluded_and_reported(count, faults_ns):
+    """The fix is as accurate as without the outliers, and a warning lists the excluded receivers."""
     layout = Layout.random(np.random.default_rng(2), count, 60e3)
     late_m = np.array([faults_ns.get(index, 0) for index in range(count)]) / NS_PER_M
     fix = builtin().request(layout.arrivals(layout.ground_m() + late_m))
     names = [f"rx{index}" for index in faults_ns]
     assert layout.error_m(fix) < 1
-    assert [one.id for one in fix.receivers_ignored] == names
+    assert [rx.id for rx in fix.receivers_ignored] == names
     assert len(fix.receivers_used) == count - len(names)
     assert f"left out {', '.join(names)}," in warnings(fix)["receiver_left_out"]
-    assert [one.residual_ns for one in fix.arrivals] == pytest.approx(late_m * NS_PER_M, abs=5)
+    assert [arrival.residual_ns for arrival in fix.arrivals] == pytest.approx(late_m * NS_PER_M, abs=5)
 
 
 @pytest.mark.parametrize(("count", "late_m"), [(4, [1500, 0, 0, 0]), (6, [900, -700, 400, 0, -1200, 300])])
-def test_without_a_culprit_the_ellipse_is_widened(count, late_m):
-    """Four receivers cannot tell who is at fault, and leaving out one of many wrong ones does not help."""
+def test_ellipse_is_widened_if_no_outlier_can_be_identified(count, late_m):
+    """The ellipse grows if there are too few receivers to identify an outlier, or if many receivers are wrong."""
     layout = Layout.random(np.random.default_rng(2), count, 60e3)
     good, bad = (builtin().request(layout.arrivals(layout.ground_m() + late)) for late in (0, late_m))
     assert (bad.flags, list(warnings(bad)), bad.receivers_ignored) == (["inconsistent"], ["inconsistent"], [])
@@ -123,8 +126,8 @@ def test_without_a_culprit_the_ellipse_is_widened(count, late_m):
         (LAYOUT, 145e6, "line_of_sight", "line_of_sight", None),
     ],
 )
-def test_the_propagation_follows_from_frequency_and_distance(layout, frequency_hz, stated, propagation, code):
-    """Unless the job states it. What may be wrong is a warning."""
+def test_propagation_mode_is_inferred_from_frequency_and_distance(layout, frequency_hz, stated, propagation, code):
+    """The propagation mode is inferred unless the job specifies it, and uncertain assumptions give a warning."""
     lengths_m = layout.sky_m(250e3) if propagation == "sky" else layout.ground_m()
     capture = layout.capture(lengths_m, center_frequency=frequency_hz, transmitter=Transmitter(propagation=stated))
     fix = builtin().request(capture)
@@ -134,8 +137,8 @@ def test_the_propagation_follows_from_frequency_and_distance(layout, frequency_h
     assert layout.covered(fix)
 
 
-def test_a_model_without_paths_says_what_it_ignores():
-    """Neither a short wave nor a height gives a wrong fix in silence."""
+def test_ground_wave_only_model_warns_about_short_wave_and_height():
+    """An old model warns when it cannot account for a sky wave or for the transmitter's height."""
     short_wave = released().request(WIDE.capture(WIDE.ground_m(), center_frequency=7e6))
     assert "use the built-in model" in warnings(short_wave)["ground_wave_assumed"]
     aircraft = released().request(LAYOUT.arrivals(LAYOUT.ground_m(), transmitter={"height_m": 9e3}))
@@ -143,8 +146,8 @@ def test_a_model_without_paths_says_what_it_ignores():
     assert aircraft.path is None
 
 
-def test_a_model_with_fixed_bands_says_that_another_band_was_asked_for():
-    """A band within its own, as in an annotation, changes nothing."""
+def test_model_with_fixed_bands_warns_if_another_band_is_requested():
+    """A requested band gives a warning only if it lies outside the model's fixed bands."""
     capture = LAYOUT.capture(LAYOUT.ground_m())
     within, beside = (replace(capture, transmitter=Transmitter(band_hz=band)) for band in [(0, 500), (5500, 6000)])
     assert released().request(within).position == released().request(capture).position
@@ -152,14 +155,14 @@ def test_a_model_with_fixed_bands_says_that_another_band_was_asked_for():
     assert "the band 5500 to 6000 Hz" in warnings(released().request(beside))["transmitter_ignored"]
 
 
-def test_evidence_of_a_second_transmitter_is_a_warning(monkeypatch):
-    """The measurement's own tests show when it finds one."""
+def test_detected_second_transmitter_gives_a_warning(monkeypatch):
+    """A measurement with `second_transmitter` set gives the warning. The detection itself is tested elsewhere."""
     measure = receiver_columns.measure_arrivals
     capture = LAYOUT.capture(LAYOUT.ground_m())
     assert not warnings(builtin().request(capture))
     monkeypatch.setattr(
         receiver_columns,
         "measure_arrivals",
-        lambda *all_: [replace(one, second_transmitter=True) for one in measure(*all_)],
+        lambda *all_: [replace(measured, second_transmitter=True) for measured in measure(*all_)],
     )
     assert warnings(builtin().request(capture)).keys() == {"two_transmitters"}

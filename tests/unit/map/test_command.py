@@ -14,16 +14,16 @@ def run(*arguments: object) -> Result:
     return CliRunner().invoke(app, ["map", *map(str, arguments)])
 
 
-def test_without_nicegui_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The message names the missing extra, before anything is connected."""
+def test_missing_nicegui_gives_an_installation_hint(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command shows how to install the `map` extra before it connects to anything."""
     monkeypatch.setitem(sys.modules, "nicegui", None)
     ran = run()
     assert ran.exit_code == 2
     assert "pip install '.[map]'" in ran.stderr
 
 
-def test_a_tile_url_without_its_parts() -> None:
-    """The message shows a valid template."""
+def test_tile_url_without_placeholders_is_rejected() -> None:
+    """The error lists the missing placeholders and shows a valid URL template."""
     ran = run("--tiles", "http://tiles.local/map.png")
     assert ran.exit_code == 2
     assert "{z}, {x}, {y} missing" in ran.stderr
@@ -37,16 +37,16 @@ def test_a_tile_url_without_its_parts() -> None:
         ("amqp://me:s3cret@host:PORT/", "its port must be a number"),
     ],
 )
-def test_a_url_that_is_none(url: str, message: str) -> None:
-    """The broker's URL is checked first, and not repeated in the message."""
+def test_invalid_broker_url_is_rejected(url: str, message: str) -> None:
+    """The error for an invalid broker URL does not reveal the password."""
     ran = run("--url", url)
     assert ran.exit_code == 2
     assert message in ran.stderr
     assert "s3cret" not in ran.output
 
 
-def test_a_port_that_is_taken() -> None:
-    """The message names the address and a remedy."""
+def test_port_in_use_is_reported() -> None:
+    """The error gives the host and port, and suggests `--port 0`."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         ran = run("--port", port)
@@ -56,7 +56,7 @@ def test_a_port_that_is_taken() -> None:
 
 
 @pytest.mark.parametrize("options", [("--keep", 0), ("--keep", 10**9), ("--forget", 0), ("--port", 70000)])
-def test_options_out_of_range(options: tuple[str, int]) -> None:
+def test_out_of_range_options_are_rejected(options: tuple[str, int]) -> None:
     """Options are checked before anything is started."""
     ran = run(*options)
     assert ran.exit_code == 2
@@ -64,8 +64,8 @@ def test_options_out_of_range(options: tuple[str, int]) -> None:
 
 
 @pytest.mark.parametrize("name", ["Map.example", "map.example:8443", "https://map.example/"])
-def test_a_host_name_may_be_an_address(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    """Requests state the name alone, in lower case."""
+def test_allow_host_option_is_normalised_to_a_bare_host_name(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """`--allow-host` accepts a URL or `host:port`, and keeps only the lower-case host name."""
     allowed: list[str] = []
 
     async def serve(_: object, listen: Listen, *__: object) -> None:
@@ -77,8 +77,8 @@ def test_a_host_name_may_be_an_address(monkeypatch: pytest.MonkeyPatch, name: st
 
 
 @pytest.mark.parametrize("name", ["*", "*.example", "a.example,b.example", "http://"])
-def test_what_is_no_host_name(name: str) -> None:
-    """It would never match, and every request for the page would be refused."""
+def test_invalid_allow_host_value_is_rejected(name: str) -> None:
+    """A host name that could never match is rejected at start-up, rather than failing every request."""
     ran = run("--allow-host", name, "--url", "amqp://localhost:1/", "--port", 0)
     assert ran.exit_code == 2
     assert f"--allow-host {name}: it must be one host name such as map.example" in ran.stderr

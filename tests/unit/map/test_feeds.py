@@ -1,4 +1,4 @@
-"""The map's background tasks."""
+"""Tests for the background tasks that feed events to the live map."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -15,8 +15,8 @@ from tests.support.waiting import until
 from tests.unit.client.fakes import result
 
 
-async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the page would say for ever that nobody publishes."""
+async def test_unexpected_feed_error_is_shown_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The event feed reports an unexpected error and reconnects, instead of leaving the map empty for ever."""
     attempts: list[str | None] = []
 
     async def follow(*_: Any, **__: Any) -> AsyncIterator[CompleteEvent]:
@@ -33,8 +33,8 @@ async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.Monke
     assert attempts[1] == "no events are received: 'it'"
 
 
-async def test_a_task_that_goes_on_after_its_cancellation_is_cancelled_again():
-    """Otherwise the map or the gateway would outlive SIGTERM."""
+async def test_task_that_swallows_its_cancellation_is_cancelled_again():
+    """Cancellation is repeated, so that the map and the gateway always exit on SIGTERM."""
 
     async def connecting():
         with suppress(asyncio.CancelledError):

@@ -1,4 +1,4 @@
-"""Access checks of the map's server."""
+"""Tests for the Host and Origin checks of the map server."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from heimdall.map.server import Listen, guarded
 
 
 async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", names: tuple[str, ...] = ()) -> Any:
-    """Return the status of a request, or the fate of a websocket."""
+    """Return the HTTP status of a request or, for a WebSocket, the type of the first ASGI message sent."""
     sent: list[Any] = []
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
@@ -28,22 +28,22 @@ async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:8080", "localhost:8080", "LocalHost", "[::1]:8080", "192.0.2.7", "map.lan:80"]
 )
-async def test_it_answers_to_addresses_and_its_names(host: str) -> None:
-    """IP addresses are always allowed, host names only if configured."""
+async def test_ip_addresses_and_configured_host_names_are_allowed(host: str) -> None:
+    """IP addresses and localhost are always allowed, and other host names only if they are configured."""
     assert await status_of("http", ("Host", host), names=("map.lan",)) == 200
 
 
 @pytest.mark.parametrize(
     "host", ["evil.example", "evil.example:8080", "127.0.0.1.evil.example", "", "a b", "localhost@evil"]
 )
-async def test_a_foreign_name_is_refused(host: str) -> None:
-    """Protects against DNS rebinding, for HTTP and websockets."""
+async def test_unknown_host_header_is_rejected(host: str) -> None:
+    """Unknown hosts are rejected for both HTTP and WebSockets, to prevent DNS rebinding."""
     assert await status_of("http", ("Host", host)) == 403
     assert await status_of("websocket", ("Host", host)) == "websocket.close"
 
 
-async def test_the_name_that_it_listens_on_is_its_own() -> None:
-    """Only for its own page; one on another port of that name is foreign."""
+async def test_listening_host_is_an_allowed_origin_only_on_the_same_port() -> None:
+    """The host name that the server listens on is allowed, but an origin on another port of that host is not."""
     address = ("Host", "radio.lan:8080")
     for port, fate in (("8080", "accept"), ("9090", "close")):
         assert await status_of("websocket", address, ("Origin", f"http://radio.lan:{port}"), host="Radio.lan") == (
@@ -51,14 +51,14 @@ async def test_the_name_that_it_listens_on_is_its_own() -> None:
         )
 
 
-async def test_no_host_at_all_is_refused() -> None:
-    """HTTP/1.0 allows such requests, but they are refused."""
+async def test_request_without_a_host_header_is_rejected() -> None:
+    """A request without a Host header gets status 403, although HTTP/1.0 permits it."""
     assert await status_of("http") == 403
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:9090", "https://198.51.100.1"])
-async def test_a_foreign_page_is_refused(origin: str) -> None:
-    """This includes pages on other ports of the same machine."""
+async def test_cross_origin_websocket_is_rejected(origin: str) -> None:
+    """Other origins are rejected, including other ports on the same machine."""
     assert await status_of("websocket", ("Host", "127.0.0.1:8080"), ("Origin", origin)) == "websocket.close"
 
 
@@ -70,6 +70,6 @@ async def test_a_foreign_page_is_refused(origin: str) -> None:
         ("127.0.0.1:8080", "https://map.lan"),
     ],
 )
-async def test_its_own_page_is_answered(host: str, origin: str) -> None:
+async def test_same_origin_websocket_is_accepted(host: str, origin: str) -> None:
     """The origin must match the requested address or, behind a proxy, a configured name."""
     assert await status_of("websocket", ("Host", host), ("Origin", origin), names=("map.lan",)) == "websocket.accept"

@@ -1,4 +1,4 @@
-"""Sending updates to a page of the map."""
+"""Tests for sending live map updates to the browser."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -11,8 +11,8 @@ from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
 
 
-async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise it would stay empty until somebody reloads it."""
+async def test_start_call_is_retried_if_the_browser_loads_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A `start` call that times out is retried, so that the map does not stay empty until it is reloaded."""
     monkeypatch.setattr(page, "ui", SimpleNamespace(timer=lambda _, act: timers.append(act)))
     timers: list[Any] = []
     leaflet = SimpleNamespace(initialized=AsyncMock())
@@ -22,7 +22,7 @@ async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.Monke
 
 
 class _Drawing:
-    """Answers the third time."""
+    """A fake browser component that times out twice and responds on the third call."""
 
     is_deleted = False
     parent_slot = None
@@ -37,7 +37,7 @@ class _Drawing:
         return True
 
     def __enter__(self) -> None:
-        """Timers belong to the page."""
+        """Do nothing. The real component is entered so that timers are attached to its page."""
 
     def __exit__(self, *_: object) -> None:
-        """Nothing to end."""
+        """Do nothing, as there is nothing to clean up."""

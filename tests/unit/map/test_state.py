@@ -24,7 +24,7 @@ STAMP = "2026-01-09T15:00:03Z"
 def fix(
     job_id: str = "job", session: str | None = "walk", publisher: str | None = None, **changes: Any
 ) -> CompleteEvent:
-    """The event of a result with one ellipse."""
+    """Build a completion event whose result has one ellipse."""
     ring = {"type": "Feature", "geometry": RING, "properties": {"kind": "ellipse", "confidence": 0.95}}
     geojson = {"type": "FeatureCollection", "features": [ring]}
     data = result(job_id, **({"session_id": session, "geojson": geojson, "publisher": publisher} | changes))
@@ -32,18 +32,18 @@ def fix(
 
 
 def failure(job_id: str = "job", publisher: str | None = None) -> FailedEvent:
-    """The event of an error."""
+    """Build a failure event."""
     data = problem(job_id, ErrorCode.TOO_FEW_SAMPLES).model_copy(update={"publisher": publisher})
     return FailedEvent(event=FAILED, timestamp=STAMP, data=data)
 
 
 def receivers(*names: str, longitude: float = 7.0) -> list[dict[str, Any]]:
-    """Receivers that took part."""
+    """Build the `receivers_used` entries for the named receivers."""
     return [{"id": name, "geolocation": {"type": "Point", "coordinates": [longitude, 45.0]}} for name in names]
 
 
 class Viewer:
-    """What the page does with updates, by the words of `LiveState.since`."""
+    """A simulated browser that applies the updates returned by `LiveState.since`."""
 
     def __init__(self) -> None:
         self.seen = 0
@@ -52,18 +52,18 @@ class Viewer:
         self.receivers: list[dict[str, Any]] = []
 
     def look(self, state: LiveState) -> bool:
-        """Take one update; False where nothing is new."""
+        """Apply the next update, and return False if there is none."""
         text = state.since(self.seen)
         if text is None:
             return False
         news = orjson.loads(text)
         for name in set(self.fixes) - set(news["sessions"]):
             del self.fixes[name]
-        for one in news["fixes"]:
-            self.fixes.setdefault(one["session"], {})[one["number"]] = one
+        for entry in news["fixes"]:
+            self.fixes.setdefault(entry["session"], {})[entry["number"]] = entry
         for identity, session in news["sessions"].items():
             held = self.fixes.get(identity, {})
-            self.fixes[identity] = {number: one for number, one in held.items() if number >= session["first"]}
+            self.fixes[identity] = {number: kept for number, kept in held.items() if number >= session["first"]}
             self.names[identity] = f"{session['publisher'] or ''}{session['name']}"
         if news["receivers"] is not None:
             self.receivers = news["receivers"]
@@ -71,7 +71,7 @@ class Viewer:
         return True
 
     def jobs(self) -> dict[str, list[str]]:
-        """Job ids by session, in the order in which they came."""
+        """Return the job ids of each session, in order of arrival."""
         return {
             self.names[identity]: [dict(held[number]["rows"])["Job"] for number in sorted(held)]
             for identity, held in self.fixes.items()
@@ -79,15 +79,15 @@ class Viewer:
 
 
 def seen_whole(state: LiveState) -> dict[str, list[str]]:
-    """What somebody sees who comes now."""
+    """Return the job ids, by session, that a newly connected viewer sees."""
     viewer = Viewer()
     while viewer.look(state):
         pass
     return viewer.jobs()
 
 
-def test_a_session_keeps_its_last_fixes() -> None:
-    """The oldest fix goes when one too many has come; a viewer who had it lets it go."""
+def test_session_keeps_only_its_most_recent_fixes() -> None:
+    """When a session exceeds its limit, the oldest fix is removed from both the server and connected viewers."""
     state, viewer = LiveState(MapLimits(fixes_per_session=3)), Viewer()
     for number in range(5):
         state.add(fix(f"job-{number}"), now_s=number)
@@ -95,8 +95,8 @@ def test_a_session_keeps_its_last_fixes() -> None:
     assert viewer.jobs() == seen_whole(state) == {"walk": ["job-2", "job-3", "job-4"]}
 
 
-def test_a_repeated_result_is_held_once() -> None:
-    """A redelivered job tells its result again: no second dot; a sample of the same job is another."""
+def test_duplicate_result_is_stored_once() -> None:
+    """The repeated result of a redelivered job does not add a second point to the map."""
     state = LiveState(MapLimits())
     for _ in range(3):
         state.add(fix("one"), now_s=0.0)
@@ -104,16 +104,16 @@ def test_a_repeated_result_is_held_once() -> None:
     assert state.results == 3
 
 
-def test_the_session_heard_of_last_stays() -> None:
-    """Over the limit, the session goes that was silent for longest, whenever it began."""
+def test_least_recently_updated_session_is_evicted() -> None:
+    """When there are too many sessions, the one that has been idle the longest is removed."""
     state = LiveState(MapLimits(sessions=2))
     for number, name in enumerate(["first", "second", "first", "third"]):
         state.add(fix(f"job-{number}", name), now_s=number)
     assert seen_whole(state) == {"first": ["job-0", "job-2"], "third": ["job-3"]}
 
 
-def test_everything_is_bounded() -> None:
-    """Whatever comes, and however often: sessions, receivers, failures and models stay within their limits."""
+def test_map_state_stays_within_its_limits() -> None:
+    """The numbers of sessions, receivers, failures and models stay bounded however many events arrive."""
     limits = MapLimits(fixes_per_session=2, sessions=3, receivers=4, failures=5, models=2)
     state, viewer = LiveState(limits), Viewer()
     for number in range(50):
@@ -127,8 +127,8 @@ def test_everything_is_bounded() -> None:
     assert [place["id"] for place in viewer.receivers] == ["r46", "r47", "r48", "r49"]
 
 
-def test_one_publisher_pushes_nobody_off() -> None:
-    """Sixty sessions, receivers and errors of one: what another brought before, and later, stays."""
+def test_one_publisher_cannot_evict_the_data_of_another() -> None:
+    """A publisher that floods the map with sessions, receivers and errors evicts only its own entries."""
     state, viewer = LiveState(MapLimits(sessions=50, receivers=50, failures=50)), Viewer()
     state.add(fix("early", "balloon", "ann ", receivers_used=receivers("hers")), now_s=0.0)
     state.add(failure("failed", "ann "), now_s=0.0)
@@ -144,8 +144,8 @@ def test_one_publisher_pushes_nobody_off() -> None:
     assert next(iter(state.failures.values())).problem.job_id == "failed"
 
 
-def test_publishers_who_state_no_name_count_as_one() -> None:
-    """They push each other off, and nobody who states it."""
+def test_anonymous_publishers_share_one_quota() -> None:
+    """Anonymous publishers evict each other's sessions, but not those of a named publisher."""
     state = LiveState(MapLimits(sessions=3))
     state.add(fix("named", "hers", "ann "), now_s=0.0)
     for number in range(10):
@@ -153,8 +153,8 @@ def test_publishers_who_state_no_name_count_as_one() -> None:
     assert seen_whole(state) == {"ann hers": ["named"], "s8": ["8"], "s9": ["9"]}
 
 
-def test_what_is_old_is_forgotten() -> None:
-    """Sessions, receivers, failures and models that were not heard of for the time that is set go, others stay."""
+def test_stale_entries_expire() -> None:
+    """Sessions, receivers, failures and models are removed after `forget_s` seconds without an update."""
     state, viewer = LiveState(MapLimits(forget_s=10)), Viewer()
     state.add(fix("old", "gone", receivers_used=receivers("away")), now_s=0.0)
     state.add(failure("old"), now_s=0.0)
@@ -170,8 +170,8 @@ def test_what_is_old_is_forgotten() -> None:
     assert (viewer.jobs(), viewer.receivers, len(state.models)) == ({}, [], 0)
 
 
-def test_nothing_new_is_nothing_to_send() -> None:
-    """A viewer who has seen everything is sent nothing, also after a look at what is old."""
+def test_no_update_is_sent_if_nothing_changed() -> None:
+    """An up-to-date viewer gets no update, even after an expiry pass that removed nothing."""
     state, viewer = LiveState(MapLimits()), Viewer()
     state.add(fix(), now_s=0.0)
     assert viewer.look(state)
@@ -180,7 +180,7 @@ def test_nothing_new_is_nothing_to_send() -> None:
 
 
 def test_receivers_are_sent_when_they_change() -> None:
-    """The same receivers again are not sent again; one that moved is."""
+    """The receiver list is sent again only if it has changed, for example because a receiver moved."""
     state = LiveState(MapLimits())
     state.add(fix("one", receivers_used=receivers("a", "b")), now_s=0.0)
     first = orjson.loads(state.since(0) or b"")
@@ -193,8 +193,8 @@ def test_receivers_are_sent_when_they_change() -> None:
     assert {place["id"]: place["at"][1] for place in third["receivers"]} == {"a": 7.0, "b": 8.0}
 
 
-def test_a_viewer_far_behind_gets_it_in_parts() -> None:
-    """Updates are bounded too: a newcomer to a full state takes several, and ends with all of it."""
+def test_large_backlog_is_sent_in_several_updates() -> None:
+    """A new viewer receives all stored fixes in updates of at most 500 fixes each."""
     state = LiveState(MapLimits(fixes_per_session=2000))
     for number in range(1203):
         state.add(fix(f"{number}", f"s{number % 5}"), now_s=0.0)
@@ -218,8 +218,8 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_viewers_agree_whenever_they_look(steps: list[tuple[str, int, str | None]]) -> None:
-    """However late and seldom he looks, a viewer ends with what one sees who comes now."""
+def test_viewers_converge_to_the_same_state_however_often_they_poll(steps: list[tuple[str, int, str | None]]) -> None:
+    """Whenever a viewer polls, it ends up with the same fixes as a newly connected viewer."""
     state, viewers, now_s = (
         LiveState(MapLimits(fixes_per_session=3, sessions=2, forget_s=5)),
         [Viewer() for _ in "abc"],
@@ -241,8 +241,8 @@ def test_viewers_agree_whenever_they_look(steps: list[tuple[str, int, str | None
         assert viewer.jobs() == seen_whole(state)
 
 
-def test_the_rate_is_of_whole_seconds() -> None:
-    """Thirty results in three seconds are three per second over ten; the second under way does not count."""
+def test_result_rate_counts_only_completed_seconds() -> None:
+    """The rate is averaged over the last ten completed seconds and excludes the current second."""
     state = LiveState(MapLimits())
     for number in range(30):
         state.add(fix(str(number)), now_s=100.0 + number / 10)
@@ -251,8 +251,8 @@ def test_the_rate_is_of_whole_seconds() -> None:
     assert state.per_second(200.0) == 0.0
 
 
-def test_a_fix_says_what_a_click_shows() -> None:
-    """Session, capture time, age, ellipses by falling confidence, model and receivers are there, rings as drawn."""
+def test_fix_update_includes_the_details_for_its_popup() -> None:
+    """A fix is sent with its position, time, outlines, and text rows for ellipses, model and warnings."""
     state = LiveState(MapLimits())
     ellipses = [{**ELLIPSE, "confidence": 0.5, "semi_major_m": 900.0}, ELLIPSE]
     state.add(fix("one", ellipses=ellipses), now_s=0.0)
@@ -268,8 +268,8 @@ def test_a_fix_says_what_a_click_shows() -> None:
     assert rows["Warnings"] == "few receivers took part"
 
 
-def test_a_fix_without_times_and_places() -> None:
-    """What a job does not say is not shown, and is no error."""
+def test_fix_with_missing_optional_fields_is_displayed() -> None:
+    """A missing time, frequency or receiver position is omitted without causing an error."""
     nowhere = [{"id": "somewhere", "geolocation": None}]
     state, viewer = LiveState(MapLimits()), Viewer()
     event = fix("one", None, capture_time=None, age_ms=None, center_frequency_hz=None, receivers_used=nowhere)
@@ -282,30 +282,30 @@ def test_a_fix_without_times_and_places() -> None:
 
 @pytest.fixture
 def feeds() -> Feeds:
-    """What a page shows after one fix and one failure."""
-    it = Feeds("amqp://me:s3cret@broker/", LiveState(MapLimits()))
-    it.state.add(fix("one"), now_s=100.0)
-    it.state.add(failure("two"), now_s=100.0)
-    return it
+    """Return feeds that have received one fix and one failure."""
+    populated = Feeds("amqp://me:s3cret@broker/", LiveState(MapLimits()))
+    populated.state.add(fix("one"), now_s=100.0)
+    populated.state.add(failure("two"), now_s=100.0)
+    return populated
 
 
-def test_the_side_tells_of_results(feeds: Feeds) -> None:
-    """A row per model and error, with the time since, in steps."""
+def test_side_panel_lists_models_and_errors(feeds: Feeds) -> None:
+    """Each model and each error has a row that shows its approximate age."""
     (model,), (error,) = (rows(feeds.state, 112.0) for rows in (model_rows, error_rows))
     assert (model["last"], error["last"]) == ("10 s", "10 s")
     assert (model["model"], model["results"]) == ("demo version 3 (production)", 1)
     assert (error["job"], error["error"]) == ("two", "too_few_samples: what was wrong with it")
 
 
-def test_the_status_is_the_connection(feeds: Feeds) -> None:
-    """Trouble is told instead of figures; the password never."""
+def test_status_line_shows_the_connection_state(feeds: Feeds) -> None:
+    """The status line shows either a connection problem or the result counts, and never the password."""
     assert status(feeds, 100.0) == ("connecting to the broker", False)
     feeds.lost = None
     assert status(feeds, 101.0) == ("amqp://me@broker/: results 1 (0.1 per second), errors 1", True)
 
 
-def test_quiet_is_counted_while_something_could_be_heard(feeds: Feeds) -> None:
-    """From the last event, or from when events are heard; not while there is trouble, which is told instead."""
+def test_idle_time_is_reported_only_while_connected(feeds: Feeds) -> None:
+    """Idle time counts from the last event or reconnection. During a connection problem it is not shown."""
     assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == ("connecting to the broker", None)
     feeds.lost, feeds.ready_s = None, 95.0
     assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == (None, 30.0)
@@ -315,19 +315,21 @@ def test_quiet_is_counted_while_something_could_be_heard(feeds: Feeds) -> None:
     assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == ("it does not answer", None)
 
 
-def test_what_a_publisher_says_is_shown_escaped() -> None:
-    """Whatever gets to the page from a worker of an older release: no character moves a cursor or turns the writing."""
+def test_control_characters_in_displayed_text_are_escaped() -> None:
+    """Terminal escapes and bidirectional overrides are escaped, since older workers may pass them through."""
     hostile = "a\x1b[2J\u202eb\nc"
-    it = Feeds("amqp://broker/", LiveState(MapLimits()))
-    it.state.add(fix("one", model={"name": hostile, "version": "3", "digest": "sha256:0", "alias": "production"}), 0.0)
-    it.state.add(FailedEvent(event=FAILED, timestamp=STAMP, data=problem(hostile, ErrorCode.INTERNAL)), 0.0)
-    it.workers.add(reply(hostile), 0.0)
-    shown = json.dumps(panel(it, 1.0), ensure_ascii=False) + (it.state.since(0) or b"").decode()
+    hostile_feeds = Feeds("amqp://broker/", LiveState(MapLimits()))
+    hostile_feeds.state.add(
+        fix("one", model={"name": hostile, "version": "3", "digest": "sha256:0", "alias": "production"}), 0.0
+    )
+    hostile_feeds.state.add(FailedEvent(event=FAILED, timestamp=STAMP, data=problem(hostile, ErrorCode.INTERNAL)), 0.0)
+    hostile_feeds.workers.add(reply(hostile), 0.0)
+    shown = json.dumps(panel(hostile_feeds, 1.0), ensure_ascii=False) + (hostile_feeds.state.since(0) or b"").decode()
     assert "\u202e" not in shown
     assert "a\\\\u001b[2J\\\\u202eb\\\\u000ac" in shown
 
 
-def test_an_error_says_what_to_do() -> None:
+def test_error_details_include_a_remedy() -> None:
     """A click on an error shows title, detail and remedy."""
     lines = problem_lines(problem("two", ErrorCode.TOO_FEW_SAMPLES))
     assert lines[0] == "two: The recording is shorter than the model needs (too_few_samples)"
@@ -335,7 +337,7 @@ def test_an_error_says_what_to_do() -> None:
 
 
 def reply(instance: str, *, ok: bool = True) -> CommandReply:
-    """A worker's answer."""
+    """Build a worker's reply to the `info` command."""
     serving = [ServedVersion(name="demo", version="3", alias="production", digest="sha256:0")]
     detail = "see `serving`" if ok else "user 'me' may not command this worker"
     return CommandReply(
@@ -343,8 +345,8 @@ def reply(instance: str, *, ok: bool = True) -> CommandReply:
     )
 
 
-def test_workers_answer_and_fall_silent() -> None:
-    """A worker's row says what it serves; one that missed two questions is silent, and later it is gone."""
+def test_unresponsive_worker_is_marked_silent_and_later_removed() -> None:
+    """A worker's row shows what it serves. After two missed polls it is marked silent, and later it expires."""
     workers = Workers()
     assert worker_note(workers) == "No worker has responded yet"
     workers.add(reply("one"), now_s=0.0)
@@ -357,8 +359,8 @@ def test_workers_answer_and_fall_silent() -> None:
     assert worker_rows(workers, 2.0) == []
 
 
-def test_a_refusal_ends_the_asking() -> None:
-    """Where the login may not command, workers are known by their results, and the reason is said."""
+def test_denied_info_command_is_explained_in_the_worker_panel() -> None:
+    """If the user may not send commands, the panel lists no workers and gives the reason."""
     workers = Workers()
     workers.add(reply("one", ok=False), now_s=0.0)
     assert worker_rows(workers, 0.0) == []
@@ -366,19 +368,19 @@ def test_a_refusal_ends_the_asking() -> None:
     assert worker_note(workers) == expected
 
 
-def test_workers_are_bounded() -> None:
-    """Instances that come and go do not pile up."""
+def test_number_of_remembered_workers_is_bounded() -> None:
+    """At most 200 worker instances are remembered, however many come and go."""
     workers = Workers()
     for number in range(1000):
         workers.add(reply(str(number)), now_s=number)
     assert len(workers.seen) == 200
 
 
-def test_track_and_second_position_are_drawn_beside_the_fix() -> None:
-    """The track is not led astray by an outlier; a late fix and one without a session have no point of it."""
+def test_fix_update_includes_the_track_and_second_position() -> None:
+    """The track ignores an outlier. Out-of-order fixes and fixes without a session have no track point."""
     state = LiveState(MapLimits())
     for second in (1, 2, 3, 4, 0):
-        position = {"latitude": 45.044 + (second == 4) / 5, "longitude": 7.672}
+        position = {"latitude": 45.044 + (0.2 if second == 4 else 0), "longitude": 7.672}
         state.add(fix(f"job-{second}", capture_time=f"2026-01-01T00:00:0{second}Z", position=position), 0.0)
     state.add(fix("lone", None, second_position=second_position(-17.0, 179.99)), 0.0)
     *_, outlier, late, lone = orjson.loads(state.since(0) or b"")["fixes"]
@@ -389,8 +391,8 @@ def test_track_and_second_position_are_drawn_beside_the_fix() -> None:
     assert all(179.9 < longitude < 180.1 for _, longitude in lone["second"]["ring"])
 
 
-def test_a_local_model_has_no_version_on_the_maps() -> None:
-    """Neither in the panel nor in the rows of a fix, which both maps show."""
+def test_local_model_is_shown_without_a_version() -> None:
+    """A local model appears as "builtin (local)" in both the side panel and the details of a fix."""
     event = fix(model=result("j").model.model_dump() | {"name": "builtin", "version": "local", "alias": "local"})
     state = LiveState(MapLimits())
     state.add(event, now_s=100.0)

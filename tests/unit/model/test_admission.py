@@ -28,7 +28,7 @@ def receiver(name, longitude=7.6, latitude=45.0, **fields):
 
 
 def recording(receivers=(), *, channels=None, count=512, rate=48_000.0, ranges=None):
-    """Build a recording for admission, without samples."""
+    """Build a job dataset that has metadata but no samples."""
     return JobDataset(
         datatype=None,
         body=b"",
@@ -43,15 +43,15 @@ def recording(receivers=(), *, channels=None, count=512, rate=48_000.0, ranges=N
 
 
 def admission(**changes):
-    """Build the admission of the plain contract with changes."""
+    """Build an `Admission` (the job validator) for the default test contract with the given overrides."""
     return Admission(ModelContract.model_validate(contract(**changes)))
 
 
 @pytest.mark.parametrize(
     ("rate", "taken"), [(48_000.0, True), (48_048.0, True), (47_952.0, True), (48_049.0, False), (47_951.0, False)]
 )
-def test_the_rate_may_be_a_thousandth_off(rate, taken):
-    """A deviation of 0.1 % is accepted; beyond, the error names the right rate."""
+def test_sample_rate_may_deviate_by_0_1_percent(rate, taken):
+    """A rate within 0.1 % of the model's is accepted. Otherwise the error gives the expected rate."""
     check = admission().check
     if taken:
         check(recording(rate=rate))
@@ -61,7 +61,7 @@ def test_the_rate_may_be_a_thousandth_off(rate, taken):
         assert caught.value.errors[0].expected == 48_000.0
 
 
-def test_a_rate_is_needed_where_neither_side_has_one():
+def test_sample_rate_must_be_given_by_the_job_or_the_model():
     """A job needs no rate if the model has one, and any rate is accepted if the model has none."""
     admission().check(recording(rate=None))
     admission(sample_rate=None).check(recording(rate=123.0))
@@ -69,23 +69,23 @@ def test_a_rate_is_needed_where_neither_side_has_one():
         admission(sample_rate=None).check(recording(rate=None))
 
 
-def test_each_sample_has_the_least_length():
-    """A short sample is named by its index, with the required length."""
+def test_each_batch_sample_must_have_the_minimum_length():
+    """The error gives the index of the short batch sample and the required length."""
     admission().check(recording(count=160))
     with pytest.raises(TooFewSamples, match="sample 1 has 159 samples per receiver") as caught:
         admission().check(recording(ranges=((0, 160), (160, 159))))
     assert caught.value.errors[0].expected == 160
 
 
-def test_too_few_receivers_are_refused():
-    """min_present counts channels."""
+def test_job_with_too_few_receivers_is_rejected():
+    """A job needs at least `min_present` channels."""
     strict = admission(receivers={"set": {"max": 3}, "min_present": 2})
     strict.check(recording(channels=2))
     with pytest.raises(ReceiverMismatch, match="at least 2 receivers, the job has 1"):
         strict.check(recording(channels=1))
 
 
-def test_receivers_are_named_where_the_model_looks_at_them():
+def test_receiver_metadata_is_required_only_if_the_model_uses_it():
     """Jobs without receivers are accepted only by models that do not use positions."""
     admission().check(recording())
     for changes in ({"receivers": SLOTS}, {"position": CENTROID}):
@@ -95,15 +95,15 @@ def test_receivers_are_named_where_the_model_looks_at_them():
         admission(level="dbm").check(recording())
 
 
-def test_a_model_in_dbm_needs_the_level_of_each_receiver():
-    """full_scale_dbm converts full scale to a power; the error names the receivers without it."""
+def test_dbm_model_requires_full_scale_dbm_for_every_receiver():
+    """The error identifies any receiver without `full_scale_dbm`, which is needed to convert samples to power."""
     strict = admission(level="dbm")
     strict.check(recording([receiver("a", full_scale_dbm=-20)]))
     with pytest.raises(ReceiverMismatch, match=r"receivers\[1\] \(b\) states no full_scale_dbm"):
         strict.check(recording([receiver("a", full_scale_dbm=-20), receiver("b")]))
 
 
-def test_swapped_coordinates_are_distinguished():
+def test_swapped_receiver_coordinates_are_rejected_with_a_hint():
     """For a receiver far from the model's area, the error suggests that latitude and longitude are swapped."""
     admission().check(recording([receiver("a", 7.6, 45.0)]))
     with pytest.raises(ReceiverMismatch, match="longitude comes first"):
@@ -111,8 +111,8 @@ def test_swapped_coordinates_are_distinguished():
 
 
 @pytest.mark.parametrize(("km", "taken"), [(480, True), (520, False)])
-def test_receivers_may_stand_500_km_outside_the_area(km, taken):
-    """The distance is measured from the edge of the area."""
+def test_receivers_may_be_up_to_500_km_outside_the_model_area(km, taken):
+    """The 500 km limit is measured from the edge of the model's area."""
     latitude, longitude = enu_to_wgs84(47.0, 7.6, 0.0, km * 1000.0)
     far = recording([receiver("a", float(longitude), float(latitude))])
     if taken:
@@ -122,7 +122,7 @@ def test_receivers_may_stand_500_km_outside_the_area(km, taken):
             admission().check(far)
 
 
-def test_an_area_at_the_antimeridian_has_no_far_side():
+def test_distance_to_the_model_area_wraps_across_the_antimeridian():
     """Distances are right across ±180°, and 180° east equals 180° west."""
     at_seam = admission(area=[170.0, -20.0, 180.0, -10.0])
     at_seam.check(recording([receiver("a", -179.9, -15.0)]))
@@ -132,7 +132,7 @@ def test_an_area_at_the_antimeridian_has_no_far_side():
         at_seam.check(recording([receiver("a", -175.0, -15.0)]))
 
 
-def test_without_an_area_receivers_stand_anywhere():
+def test_model_without_an_area_accepts_receivers_anywhere():
     """Without an area, no receiver is too far away."""
     anywhere = admission(area=None)
     anywhere.check(recording([receiver("a", -170.0, -80.0)]))
@@ -140,33 +140,33 @@ def test_without_an_area_receivers_stand_anywhere():
 
 
 def test_a_position_outside_the_area_is_flagged():
-    """The area is a box or a polygon; its edge is inside."""
+    """The model's area may be a box or a polygon, and its boundary counts as inside."""
     ring = [[5.0, 43.0], [10.0, 43.0], [10.0, 47.0], [5.0, 47.0], [5.0, 43.0]]
     for area in ([5.0, 43.0, 10.0, 47.0], {"type": "Polygon", "coordinates": [ring]}):
         outside = admission(area=area).outside_area(np.array([45.0, 48.0, 47.0]), np.array([7.6, 7.6, 5.0]))
         assert outside.tolist() == [False, True, False]
 
 
-def test_few_combinations_of_receivers_are_kept():
-    """Which receivers hear a transmission changes from job to job; most of their objects must not outlive the job."""
+def test_cache_of_validated_receiver_sets_is_bounded():
+    """The set of receivers varies from job to job, so the validator must not keep every set alive."""
     check, first = admission().check, []
     for names in islice(permutations("abcdefgh"), 2_000):
         heard = [receiver(name) for name in names]
         check(recording(heard))
         first.append(ref(heard[0]))
     del heard
-    assert sum(one() is not None for one in first) < 300
+    assert sum(reference() is not None for reference in first) < 300
 
 
-def test_an_unknown_receiver_is_refused_by_name():
-    """The error lists the known receivers."""
+def test_unknown_receiver_is_rejected():
+    """The error gives the unknown receiver's id and lists the receivers that the model knows."""
     with pytest.raises(ReceiverMismatch, match=r"receivers\[0\] \(Roma\) is not known.*Torino, Genova, Milano"):
         admission(receivers=SLOTS).check(recording([receiver("Roma")]))
 
 
 @pytest.mark.parametrize(("off_m", "taken"), [(190.0, True), (210.0, False)])
-def test_a_receiver_stands_where_the_model_was_trained_with_it(off_m, taken):
-    """200 m are tolerated; a larger distance would shift the position of the transmitter."""
+def test_receiver_must_be_within_200_m_of_its_training_position(off_m, taken):
+    """A receiver that has moved more than 200 m is rejected, because it would bias the fix."""
     latitude, longitude = enu_to_wgs84(45.044, 7.672, off_m, 0.0)
     moved = recording([receiver("Torino", float(longitude), float(latitude))])
     if taken:
@@ -176,8 +176,8 @@ def test_a_receiver_stands_where_the_model_was_trained_with_it(off_m, taken):
             admission(receivers=SLOTS).check(moved)
 
 
-def test_an_id_outside_the_table_is_refused_unless_the_contract_has_a_number_for_it():
-    """Integer ids come only from the contract's table."""
+def test_unlisted_receiver_id_is_rejected_unless_the_contract_has_a_fallback():
+    """A receiver missing from the contract's id table is accepted only if `unknown` gives it a number."""
     ids = {"feature": "receiver_ids", "dtype": "int64", "axes": ["batch", "receiver"]}
     table = {f"r{i}": i for i in range(10)}
     with pytest.raises(ReceiverMismatch, match=r"known are r0, .*… \(10\)"):

@@ -1,4 +1,4 @@
-"""The `checks` of a contract, and the measure of familiar jobs."""
+"""Tests for the `checks` section of a model contract and for out-of-distribution detection."""
 
 from typing import Any
 
@@ -29,21 +29,21 @@ BLOCK: dict[str, Any] = {"names": ["level_db.mean", "snr_db.std"], "mean": [0, 0
         ({"flag": "unfamiliar", "statistics": BLOCK | {"precision": [[1, 0], [2, 1]]}, "above": 1}, "symmetric"),
     ],
 )
-def test_a_check_that_cannot_be_is_refused(check: dict[str, Any], complaint: str) -> None:
-    """Errors are found when the contract is read."""
+def test_invalid_check_is_rejected(check: dict[str, Any], complaint: str) -> None:
+    """An invalid check is detected when the contract is parsed."""
     with pytest.raises(ValidationError, match=complaint):
         ModelContract.model_validate(contract(checks=[check]))
 
 
-def test_a_flag_has_one_check() -> None:
-    """Two checks could contradict each other."""
+def test_two_checks_for_the_same_flag_are_rejected() -> None:
+    """Each flag may have only one check, because two checks could contradict each other."""
     check = {"flag": "poor_geometry", "value": "dop", "above": 4}
     with pytest.raises(ValidationError, match="twice"):
         ModelContract.model_validate(contract(checks=[check, check]))
 
 
-def test_outputs_and_lengths_are_those_that_checks_need() -> None:
-    """The outputs of checks are read, too, and statistics need a segment."""
+def test_checks_extend_the_required_outputs_and_minimum_length() -> None:
+    """A check's output is added to the model outputs, and a statistics check requires `SEGMENT` samples."""
     checks = [
         {"flag": "inconsistent", "output": "p", "below": 0.01},
         {"flag": "unfamiliar", "statistics": BLOCK, "above": 1},
@@ -56,7 +56,7 @@ def test_outputs_and_lengths_are_those_that_checks_need() -> None:
 
 
 def signals(seed: int, count: int, carrier: float = 0.0) -> np.ndarray:
-    """Build statistics of jobs: four receivers with noise at various levels, and a carrier with this share."""
+    """Return the statistics of `count` jobs, each with four receivers of noise plus a carrier of given amplitude."""
     rng = np.random.default_rng(seed)
     jobs = []
     for _ in range(count):
@@ -66,25 +66,25 @@ def signals(seed: int, count: int, carrier: float = 0.0) -> np.ndarray:
     return np.array(jobs)
 
 
-def test_the_limit_flags_as_many_held_out_jobs_as_it_says_and_all_strange_ones() -> None:
-    """The stated share of familiar jobs is flagged, and nearly every carrier in noise."""
+def test_fitted_threshold_flags_few_normal_jobs_and_nearly_all_anomalous_ones() -> None:
+    """About the requested fraction of normal jobs is flagged, and over 95 % of jobs with an added carrier."""
     check = fit(signals(1, 400), signals(2, 400), 0.02)
     assert check.statistics is not None
     familiarity = Familiarity(check.statistics)
-    fresh = np.mean([check.raised(familiarity(one)) for one in signals(3, 400)])
+    fresh = np.mean([check.raised(familiarity(job)) for job in signals(3, 400)])
     assert fresh < 0.06
-    assert np.mean([check.raised(familiarity(one)) for one in signals(4, 50, carrier=1.0)]) > 0.95
+    assert np.mean([check.raised(familiarity(job)) for job in signals(4, 50, carrier=1.0)]) > 0.95
 
 
-def test_a_fit_survives_the_contract() -> None:
-    """A fit written to a contract and read again gives the same distances."""
+def test_fitted_check_round_trips_through_json() -> None:
+    """A fitted check is unchanged after it has been serialised and parsed again."""
     check = fit(signals(1, 100), signals(2, 100), 0.05)
     read = Check.model_validate_json(check.model_dump_json(exclude_none=True))
     assert read == check
 
 
-def test_a_fit_uses_each_quantity_once() -> None:
-    """Entropy and correlation are used in decibels only; the linear figures would add nothing."""
+def test_fit_omits_redundant_statistics() -> None:
+    """The fit uses entropy and correlation in decibels only, because their linear versions add nothing."""
     check = fit(signals(1, 100), signals(2, 100), 0.05)
     assert check.statistics is not None
     assert set(STATISTICS) - set(check.statistics.names) == {
@@ -92,8 +92,8 @@ def test_a_fit_uses_each_quantity_once() -> None:
     }
 
 
-def test_too_few_jobs_are_refused() -> None:
-    """The minimum depends on the number of statistics and the requested share."""
+def test_fitting_with_too_few_jobs_is_rejected() -> None:
+    """The minimum number of jobs depends on the number of statistics and the requested false-alarm rate."""
     jobs = np.zeros((50, len(STATISTICS)))
     with pytest.raises(ValueError, match="too few"):
         fit(jobs[:40], jobs, 0.05)

@@ -118,7 +118,7 @@ HEIMDALL_NET = {
 
 
 def changed(path, value, document=None):
-    """Change one field of the plain contract or another document."""
+    """Return a copy of `document`, or of the default test contract, with the field at `path` set to `value`."""
     result = copy.deepcopy(document or contract())
     *parents, last = path.split("/")
     node = result
@@ -129,7 +129,7 @@ def changed(path, value, document=None):
 
 
 def refusal(document):
-    """The validation error of a document."""
+    """Assert that a contract is invalid, and return the text of its validation error."""
     with pytest.raises(ValidationError) as caught:
         ModelContract.model_validate(document)
     return str(caught.value)
@@ -138,16 +138,16 @@ def refusal(document):
 @pytest.mark.parametrize(
     "document", [LOCALIZATION_NET, TRIANGULATION_MODEL, HEIMDALL_NET], ids=["localization", "triangulation", "heimdall"]
 )
-def test_the_upstream_families_are_expressible(document):
-    """A JSON contract can describe each upstream family, and its features can be computed."""
+def test_contracts_can_describe_each_upstream_model_family(document):
+    """The contract of each upstream model family is valid and gives a feature plan."""
     read = ModelContract.model_validate(json.loads(json.dumps(document)))
     FeaturePlan(read)
     assert read.required_samples >= 512
     assert set(read.inputs) == set(document["inputs"])
 
 
-def test_the_spectrogram_of_localization_net_is_as_it_was_trained():
-    """All parameters of the training's spectrogram reach the signal processing."""
+def test_localization_net_contract_gives_the_spectrogram_used_in_training():
+    """Every spectrogram parameter in the contract is passed on to `LogMelSpec`."""
     spec = ModelContract.model_validate(LOCALIZATION_NET).inputs["mel_spectrogram"].spec
     assert (spec.signal, spec.sides, spec.n_fft, spec.hop, spec.n_mels) == ("envelope", "one", 2048, 512, 128)
     assert (spec.fmin_hz, spec.fmax_hz, spec.sample_rate_hz, spec.mel_scale, spec.filter_norm) == (
@@ -162,14 +162,14 @@ def test_the_spectrogram_of_localization_net_is_as_it_was_trained():
 
 
 @pytest.mark.parametrize(("written", "meant"), [("none", "none"), ("1/n_fft", "1/n_fft"), ("1/sum(w)²", "1/sum(w)^2")])
-def test_power_scales_are_handed_on(written, meant):
-    """The contract writes the square with its sign."""
+def test_power_scale_is_passed_to_the_spectrogram_spec(written, meant):
+    """The contract's spelling `1/sum(w)²` is converted to `1/sum(w)^2`."""
     document = contract(inputs={"mel": mel_input(power_scale=written)})
     assert ModelContract.model_validate(document).inputs["mel"].spec.power_scale == meant
 
 
-def test_without_frames_every_frame_is_kept():
-    """The number of frames is only fixed if the contract has one."""
+def test_all_frames_are_kept_if_no_frame_count_is_given():
+    """The number of spectrogram frames is fixed only if the contract specifies `frames`."""
     spec = ModelContract.model_validate(contract(inputs={"mel": mel_input(frames=None)})).inputs["mel"].spec
     assert spec.n_frames is None
 
@@ -234,8 +234,8 @@ def test_an_unknown_key_is_an_error(path):
         ("uncertainty", {"output": "u", "kind": "sigma_rho", "of": "total"}, "no meaning"),
     ],
 )
-def test_a_wrong_field_is_refused_with_the_reason(path, value, message):
-    """Impossible values are found when the contract is read."""
+def test_invalid_field_is_rejected_with_the_reason(path, value, message):
+    """Invalid values are detected when the contract is parsed."""
     assert message in refusal(changed(path, value))
 
 
@@ -264,8 +264,8 @@ def test_a_wrong_field_is_refused_with_the_reason(path, value, message):
         ),
     ],
 )
-def test_what_no_job_could_be_computed_with_is_refused(path, value):
-    """Contracts that would fail every job, or crash on loading, are refused when read."""
+def test_contract_that_would_fail_every_job_is_rejected(path, value):
+    """A contract that would fail every job or crash on loading is rejected when it is parsed."""
     with pytest.raises(ValidationError):
         ModelContract.model_validate(changed(path, value))
 
@@ -277,8 +277,8 @@ def test_relative_columns_need_an_origin():
         assert "origin" in refusal(changed("inputs/f", columns | {"columns": [{"name": name}]}))
 
 
-def test_a_column_scale_of_zero_is_refused():
-    """Otherwise the first job would divide by zero."""
+def test_column_scale_of_zero_is_rejected():
+    """A scale of zero is rejected up front, because the first job would divide by it."""
     columns = {"feature": "receiver_features", "axes": ["batch", "receiver", "column"]}
     document = changed("inputs/f", columns | {"columns": [{"name": "lat", "scale": 0}]})
     assert "divides by zero" in refusal(document)
@@ -297,33 +297,33 @@ def test_a_column_scale_of_zero_is_refused():
         {"tensors": {}, "expected": {}, "rtol": -1},
     ],
 )
-def test_a_golden_vector_has_one_source(golden):
-    """It has IQ or tensors, not both, and the expected output."""
+def test_golden_vector_needs_exactly_one_kind_of_input(golden):
+    """A golden vector must have an expected output and either a recording or tensors, but not both."""
     assert "golden" in refusal(contract(golden=[golden]))
 
 
-def test_one_receiver_needs_no_receiver_axis():
-    """Only models of a single receiver may have no receiver axis."""
+def test_single_receiver_model_needs_no_receiver_axis():
+    """A model for a single receiver may omit the receiver axis from its inputs."""
     single = contract(receivers={"set": {"max": 1}}, inputs={"mel": mel_input(axes=["batch", "mel", "frame"])})
     assert ModelContract.model_validate(single).capacity == 1
 
 
-def test_every_feature_has_its_axes():
-    """Every feature that can be named has an entry in the table of axes."""
+def test_every_feature_type_defines_its_axes():
+    """`FEATURE_AXES` has an entry for every feature type, each with a batch and a receiver axis."""
     features = {"log_mel", "receiver_features", "receiver_positions", "receiver_ids", "receiver_mask", "iq"}
     assert set(FEATURE_AXES) == features
     assert all("batch" in axes and "receiver" in axes for axes in FEATURE_AXES.values())
 
 
-def test_required_samples_hold_one_whole_transform():
+def test_required_samples_is_at_least_one_fft_length():
     """A recording must be as long as one FFT, even if the contract requires fewer samples."""
     assert ModelContract.model_validate(contract(min_samples=1)).required_samples == 64
     assert ModelContract.model_validate(contract(min_samples=1000)).required_samples == 1000
     assert ModelContract.model_validate(HEIMDALL_NET).required_samples == 512
 
 
-def test_outputs_come_once():
-    """Each output is requested once."""
+def test_output_names_are_deduplicated():
+    """A model output that is used for two purposes is requested only once."""
     plain = ModelContract.model_validate(contract())
     assert plain.outputs == ("position", "uncertainty")
     sure = ModelContract.model_validate(contract(confidence={"output": "uncertainty"}))
@@ -358,12 +358,12 @@ def test_outputs_come_once():
         (changed("inputs/pos", {**HEIMDALL_NET["inputs"]["positions"], "columns": [{"name": "lat"}]}), True),
     ],
 )
-def test_positions_are_needed_where_something_reads_them(document, needed):
+def test_receiver_positions_are_required_only_if_the_model_uses_them(document, needed):
     """Jobs need receivers only for models that use them."""
     assert ModelContract.model_validate(document).needs_positions is needed
 
 
-def test_numbers_are_finite():
-    """NaN and infinity are refused."""
+def test_non_finite_numbers_are_rejected():
+    """A contract may not contain NaN or infinity."""
     assert "fmin" in refusal(changed("inputs/mel/fmin", math.nan))
     assert "fill" in refusal(changed("inputs/mel/fill", math.inf))

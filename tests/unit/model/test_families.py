@@ -1,4 +1,4 @@
-"""Preprocessing and outputs of every model family, configured by the contract alone."""
+"""Tests that each model family's preprocessing and output decoding can be configured by its contract alone."""
 
 import copy
 from functools import cache
@@ -43,17 +43,17 @@ from tests.support.families import (
 from tests.support.graphs import record
 from worker.rollout.loading import LoadOptions, load_version
 
-# Metres per degree of latitude and of longitude at 60° N, as tables of the WGS84 ellipsoid have them.
+# Metres per degree of latitude and of longitude at 60° N, from tables of the WGS84 ellipsoid.
 AT_60_NORTH = (111_412.0, 55_800.0)
 
 
 def contract_of(model):
-    """Read the contract of a family."""
+    """Parse the contract of a test model."""
     return ModelContract.model_validate(model.contract)
 
 
 def tensors_of(model, heard):
-    """Compute the inputs of the graph, and the rows of the receivers."""
+    """Return the model's input tensors for a scene, and the assignment of receivers to tensor rows."""
     contract = contract_of(model)
     plan = FeaturePlan(contract)
     recording = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
@@ -65,7 +65,7 @@ def tensors_of(model, heard):
 
 
 def answers_of(model, heard, directory):
-    """Compute the raw outputs of the graph, and the rows of the receivers."""
+    """Run the model on a scene, and return its raw outputs and the assignment of receivers to tensor rows."""
     onnx.save(model.graph, directory / "model.onnx")
     feed, assigned = tensors_of(model, heard)
     outputs = OnnxSession(directory / "model.onnx", SessionOptions()).run(contract_of(model).outputs, feed)
@@ -73,7 +73,7 @@ def answers_of(model, heard, directory):
 
 
 def loaded(model, directory):
-    """Load a version with all checks."""
+    """Write the model to `directory` and load it with full validation."""
     path = model.write(directory / "model.onnx")
     return load_version(directory, record(file_digest(path)), LoadOptions(4))
 
@@ -84,15 +84,15 @@ def read(model, outputs, origin=None):
 
 
 @pytest.mark.parametrize("name", FAMILIES)
-def test_a_family_proves_itself_by_its_contract(name, tmp_path):
-    """Session, contract and independently computed golden vectors match."""
+def test_each_model_family_passes_its_golden_vectors(name, tmp_path):
+    """Each model loads with its contract and reproduces independently computed golden vectors."""
     assert len(loaded(family(name), tmp_path).model.contract.golden) == 2
 
 
 @pytest.mark.parametrize("name", FAMILIES)
 @pytest.mark.parametrize(("count", "samples"), [(1, 10_000), (2, 2_048), (3, 30_000), (5, 4_000), (7, 10_000)])
-def test_fixes_are_those_computed_by_hand(name, count, samples, tmp_path):
-    """From IQ to position and covariance, the worker agrees with the formulas."""
+def test_fixes_match_an_independent_reference_computation(name, count, samples, tmp_path):
+    """The position and covariance computed from IQ match a direct implementation of each family's formulas."""
     model, heard = family(name), scene(count, NETWORK[:count], samples)
     outputs, assigned = answers_of(model, heard, tmp_path)
     fix, expected = read_outputs(contract_of(model), outputs, [assigned.origin]), model.expected(heard)
@@ -141,7 +141,7 @@ MATTERING = [
 @pytest.mark.parametrize(
     ("name", "path", "value", "beside"), MATTERING, ids=[f"{row[0]}-{row[1].split('/', 1)[-1]}" for row in MATTERING]
 )
-def test_a_contract_with_one_detail_wrong_is_found_out(name, path, value, beside, tmp_path):
+def test_golden_vectors_catch_any_single_wrong_contract_setting(name, path, value, beside, tmp_path):
     """Any wrong detail of the preprocessing fails the golden vectors."""
     model = family(name)
     document = copy.deepcopy(model.document())
@@ -155,7 +155,7 @@ def test_a_contract_with_one_detail_wrong_is_found_out(name, path, value, beside
 
 
 def load_document(model, document, directory):
-    """Load a family with another contract."""
+    """Load a model with `document` embedded in place of its own contract."""
     graph = onnx.ModelProto()
     graph.CopyFrom(model.graph)
     helper.set_model_props(graph, {METADATA_KEY: orjson.dumps(document).decode()})
@@ -173,15 +173,15 @@ def spectrogram(count, samples):
 
 
 def test_the_z_score_is_taken_before_the_crop():
-    """Mean and deviation are those of all frames, so the kept frames do not have 0 and 1."""
+    """Normalisation uses all frames, so the cropped frames do not have zero mean and unit variance."""
     mel, heard = spectrogram(3, 60_000)
     np.testing.assert_allclose(mel, [envelope_mel(iq) for iq in heard.iq], atol=2e-4)
     assert np.abs(mel.mean(axis=(1, 2))).max() > 0.01
     assert np.abs(mel.std(axis=(1, 2)) - 1).max() > 0.01
 
 
-def test_missing_frames_are_mirrored_about_both_ends():
-    """With 21 frames, 5 are added before the first and 6 after the last, without repeating the border."""
+def test_short_spectrogram_is_padded_by_reflection_at_both_ends():
+    """To pad 21 frames to 32, five are mirrored at the start and six at the end, without repeating the edge."""
     mel, _ = spectrogram(3, 10_000)
     for away in range(1, 6):
         np.testing.assert_array_equal(mel[..., 5 - away], mel[..., 5 + away])
@@ -191,14 +191,14 @@ def test_missing_frames_are_mirrored_about_both_ends():
 
 
 @pytest.mark.parametrize(("count", "source"), [(1, [0, 0, 0]), (2, [0, 1, 0]), (3, [0, 1, 2])])
-def test_missing_channels_repeat_those_present(count, source):
-    """A single receiver fills all three channels; of two, the first is repeated."""
+def test_missing_channels_are_filled_by_repeating_receivers(count, source):
+    """A single receiver fills all three channels. With two receivers, the first is repeated."""
     mel, heard = spectrogram(count, 10_000)
     np.testing.assert_allclose(mel, [envelope_mel(heard.iq[row]) for row in source], atol=2e-4)
 
 
-def test_the_same_frames_as_scipy():
-    """With zero padding, the spectrogram is that of scipy.signal.stft."""
+def test_zero_padded_spectrogram_matches_scipy_stft():
+    """With `boundary="zeros"`, the frames match `scipy.signal.stft`."""
     iq = scene(60, NETWORK[:2], 5_000).iq
     spec = LogMelSpec(
         signal="envelope",
@@ -227,15 +227,15 @@ def test_the_same_frames_as_scipy():
 @pytest.mark.parametrize(
     ("name", "mask", "present"), [("triangulation_model", "signal_mask", False), ("heimdall_net", "mask", True)]
 )
-def test_each_mask_has_its_own_polarity(name, mask, present):
-    """In some families True means absent, in others present."""
+def test_mask_polarity_follows_the_contract(name, mask, present):
+    """True in the mask means an absent receiver in some model families, and a present one in others."""
     feed, _ = tensors_of(family(name), scene(61, NETWORK[:3]))
     assert feed[mask].tolist() == [[present] * 3 + [not present] * 7]
     assert feed[mask].dtype == np.bool_
 
 
 @pytest.mark.parametrize("name", ["triangulation_model", "heimdall_net"])
-def test_padding_is_invisible_behind_the_mask(name, tmp_path):
+def test_masked_padding_does_not_affect_the_output(name, tmp_path):
     """The number and content of padding rows do not change the result."""
     model, heard = family(name), scene(62, NETWORK[:4])
     padded, _ = answers_of(model, heard, tmp_path)
@@ -249,8 +249,8 @@ def test_padding_is_invisible_behind_the_mask(name, tmp_path):
             np.testing.assert_allclose(outputs[output], row, rtol=0, atol=1e-6)
 
 
-def test_the_strongest_are_chosen_by_their_level_at_the_antenna():
-    """With levels in dBm, a loud recording of a receiver with a low full scale is a weak signal."""
+def test_strongest_receivers_are_chosen_by_power_at_the_antenna():
+    """A dBm model ranks receivers by calibrated power rather than by sample amplitude."""
     heard = scene(63, EVERYBODY)
     model = family("triangulation_model")
     feed, assigned = tensors_of(model, heard)
@@ -261,7 +261,7 @@ def test_the_strongest_are_chosen_by_their_level_at_the_antenna():
     np.testing.assert_allclose(feed["receiver_features"][0], expected, atol=1e-5)
 
 
-def test_the_altitude_can_be_held_at_zero():
+def test_altitude_column_can_be_clamped_to_zero():
     """A model trained without altitudes gets 0 for any receiver, and positions relative to the centroid."""
     heard = scene(64, NETWORK)
     feed, assigned = tensors_of(family("heimdall_net"), heard)
@@ -271,8 +271,8 @@ def test_the_altitude_can_be_held_at_zero():
     assert not feed["positions"][0, 7:].any()
 
 
-def test_samples_are_i_then_q():
-    """Raw IQ is cut to the model's length, I before Q, and padded with zeros."""
+def test_raw_iq_input_has_i_before_q_and_is_zero_padded():
+    """A short recording is split into I and Q rows and zero-padded to the model's input length."""
     heard = scene(65, NETWORK[:2], 3_000)
     samples = tensors_of(family("heimdall_net"), heard)[0]["iq_data"]
     assert samples.shape == (1, 10, 2, 4096)
@@ -281,23 +281,23 @@ def test_samples_are_i_then_q():
     assert not samples[0, :, :, 3_000:].any()
 
 
-def test_receivers_may_be_numbered_by_their_rows():
-    """If the contract says so, a receiver's number is its row, whatever its id."""
+def test_receiver_ids_input_can_be_the_row_index():
+    """A contract can number the receivers by their tensor row, regardless of their ids."""
     heard = scene(66, EVERYBODY[5:9])
     feed, _ = tensors_of(family("heimdall_net"), heard)
     assert feed["receiver_ids"].tolist() == [[0, 1, 2, 3] + [0] * 6]
     assert feed["receiver_ids"].dtype == np.int64
 
 
-def test_receivers_may_be_numbered_by_a_table(tmp_path):
-    """Unknown receivers have a number of their own, and the golden vectors pass."""
+def test_receiver_ids_input_can_come_from_a_lookup_table(tmp_path):
+    """Receivers missing from the table get the fallback number, and the model passes its golden vectors."""
     model = heimdall_net(HEIMDALL_TABLE)
     feed, _ = tensors_of(model, scene(67, EVERYBODY[5:9]))
     assert feed["receiver_ids"].tolist() == [[1, 0, 9, 9] + [0] * 6]
     assert loaded(model, tmp_path)
 
 
-def test_sigma_in_degrees_becomes_metres_at_the_fix():
+def test_sigma_in_degrees_is_converted_to_metres_at_the_latitude_of_the_fix():
     """A hundredth of a degree is 1114 m to the north and 558 m to the east at 60° N."""
     fix = read(family("localization_net"), {"positions": [60.0, 10.0], "uncertainties": [0.01, 0.02]})
     assert (fix.latitude_deg[0], fix.longitude_deg[0]) == (60.0, 10.0)
@@ -305,8 +305,11 @@ def test_sigma_in_degrees_becomes_metres_at_the_fix():
     np.testing.assert_allclose(fix.covariance_m2[0], np.diag(sigma**2), rtol=1e-5)
 
 
-def test_standardised_metres_on_the_flat_plane():
-    """z·std + mean metres from the centroid at 111,000 and 78,000 m per degree; half the total variance per axis."""
+def test_standardised_flat_plane_output_is_converted_to_wgs84():
+    """Outputs are converted to metres as z·std + mean, and each axis gets half of the total variance.
+
+    The plane is centred on the receivers and has 111,000 m per degree of latitude and 78,000 m per degree of longitude.
+    """
     outputs = {"position": [2.0, -1.0], "log_variance": [np.log(2.0)]}
     fix = read(family("triangulation_model"), outputs, (45.0, 8.0))
     assert fix.latitude_deg[0] == pytest.approx(45.0 + 43_500 / 111_000, abs=1e-9)
@@ -314,8 +317,8 @@ def test_standardised_metres_on_the_flat_plane():
     np.testing.assert_allclose(fix.covariance_m2[0], np.diag([19_000.0**2, 21_000.0**2]), rtol=1e-9)
 
 
-def test_degrees_about_the_centroid_with_a_total_per_component():
-    """Each component is the logarithm of twice the variance of its axis, in degrees²."""
+def test_degree_offsets_and_total_log_variances_are_decoded():
+    """Each uncertainty component is the logarithm of twice the variance along its axis, in square degrees."""
     outputs = {"position": [0.5, -0.25], "uncertainty": np.log([2e-4, 8e-4])}
     fix = read(family("heimdall_net"), outputs, (59.5, 10.25))
     assert (fix.latitude_deg[0], fix.longitude_deg[0]) == pytest.approx((60.0, 10.0), abs=1e-9)
@@ -323,16 +326,16 @@ def test_degrees_about_the_centroid_with_a_total_per_component():
     np.testing.assert_allclose(fix.covariance_m2[0], np.diag(sigma**2), rtol=1e-5)
 
 
-def test_a_cholesky_factor_in_scaled_units():
-    """[l11, l21, l22] in kilometres, widened by the recalibration, correlates east and north."""
+def test_cholesky_output_is_scaled_to_a_covariance_in_metres():
+    """A Cholesky factor [l11, l21, l22] in kilometres is scaled by the calibration factor to give the covariance."""
     outputs = {"offset": [0.0, 0.0], "factor": [2.0, 1.0, 3.0], "confidence": [0.5]}
     fix = read(family("slot_net"), outputs, (45.0, 8.0))
     np.testing.assert_allclose(fix.covariance_m2[0], 1250.0**2 * np.array([[4.0, 2.0], [2.0, 10.0]]))
     assert fix.items[0].confidence == 0.5
 
 
-def test_absent_slots_hold_the_fill():
-    """Each receiver has its own slot; normalisation does not change the fill of the others."""
+def test_slots_of_absent_receivers_contain_the_fill_value():
+    """Each receiver has a fixed slot, and normalisation leaves the fill value in empty slots unchanged."""
     heard = scene(68, (NETWORK[5], NETWORK[0]))
     feed, _ = tensors_of(family("slot_net"), heard)
     assert feed["heard"].tolist() == [[1, 0, 0, 0, 0, 1, 0]]
@@ -342,8 +345,8 @@ def test_absent_slots_hold_the_fill():
     np.testing.assert_array_equal(feed["spectrogram"][..., 5], alone["spectrogram"][..., 5])
 
 
-def test_the_formulas_of_the_figures():
-    """SNR, power density and frequency offset follow the documented formulas; pure noise has 7.9 dB."""
+def test_receiver_features_match_the_documented_formulas():
+    """SNR, power density and frequency offset follow the documented formulas, which give 7.9 dB for pure noise."""
     heard = scene(69, NETWORK[:3])
     got = receiver_features(heard.iq, RATE)
     expected = np.array([figures(iq, None) for iq in heard.iq]).T
@@ -353,7 +356,7 @@ def test_the_formulas_of_the_figures():
     assert figures(noise, None)[0] == pytest.approx(7.9, abs=0.1)
 
 
-def test_a_clip_that_descends_is_refused():
+def test_clip_bounds_in_descending_order_are_rejected():
     """Bounds in the wrong order would silently make a column constant."""
     document = copy.deepcopy(family("triangulation_model").contract)
     document["inputs"]["receiver_features"]["columns"][0]["clip"] = [1, 0]

@@ -20,12 +20,12 @@ COLUMN_AXES = ["batch", "receiver", "column"]
 
 
 def plan_of(inputs, **changes):
-    """Build a plan for these inputs."""
+    """Build a `FeaturePlan` for a contract with the given inputs."""
     return FeaturePlan(ModelContract.model_validate(contract(inputs=inputs, **changes)))
 
 
 def receivers_of(n, **fields):
-    """Build receivers at the positions of this module."""
+    """Build receivers at the first `n` positions in `PLACES`."""
     return tuple(Receiver(id=f"r{i}", geolocation=Point(coordinates=PLACES[i]), **fields) for i in range(n))
 
 
@@ -36,13 +36,13 @@ def iq_of(seed, channels, n=512):
 
 
 def item_of(samples, channels=(0, 1, -1), *, origin=None, receivers=None, frequency=None, rate=RATE, level="dbfs"):
-    """Build an item with these rows."""
+    """Build a batch item. `channels` gives the channel for each tensor row, or -1 for an empty row."""
     named = receivers_of(len(samples)) if receivers is None else receivers
     return Item(IqCapture(samples, rate, frequency, named, False, level), ReceiverRows(channels, (), origin))
 
 
 def filled(plan, *items):
-    """Compute the tensors of items, in canonical order."""
+    """Compute the input tensors for a batch of items, with the axes in canonical order."""
     tensors = plan.allocate(len(items), items[0].capture.samples.shape[1])
     for row, item in enumerate(items):
         plan.fill(tensors, row, item)
@@ -54,8 +54,8 @@ def columns_of(columns, **changes):
     return {"f": {"feature": "receiver_features", "axes": COLUMN_AXES, "columns": columns} | changes}
 
 
-def test_spectrograms_sit_in_their_rows():
-    """Each receiver present has its own spectrogram; absent rows have the fill."""
+def test_each_spectrogram_is_written_to_the_row_of_its_receiver():
+    """Each receiver's spectrogram goes into its assigned row, and empty rows contain the fill value."""
     samples = iq_of(0, 2)
     bound = mel_input(receiver_padding="fill", fill=-7.5)
     plan = plan_of({"mel": bound})
@@ -70,7 +70,7 @@ def test_spectrograms_sit_in_their_rows():
 @pytest.mark.parametrize(
     ("channels", "source"), [((0, -1, -1), [0, 0, 0]), ((0, 1, -1), [0, 1, 0]), ((-1, 0, -1), [0, 0, 0])]
 )
-def test_repeat_padding_repeats_the_present_receivers_in_turn(channels, source):
+def test_repeat_padding_cycles_through_the_present_receivers(channels, source):
     """Some models were trained with repeated receivers instead of empty rows."""
     samples = iq_of(1, max(channels) + 1)
     mel = filled(plan_of({"mel": mel_input()}), item_of(samples, channels))["mel"][0]
@@ -82,16 +82,16 @@ def test_repeat_padding_repeats_the_present_receivers_in_turn(channels, source):
     ("true_means", "expected"), [("present", [True, False, True]), ("absent", [False, True, False])]
 )
 @pytest.mark.parametrize("dtype", ["bool", "float32", "int64"])
-def test_the_mask_says_who_is_there(true_means, expected, dtype):
-    """Tested for both polarities and any dtype."""
+def test_mask_marks_which_receivers_are_present(true_means, expected, dtype):
+    """The receiver mask is correct for both polarities and for boolean, float and integer dtypes."""
     plan = plan_of({"mask": mask_input(true_means=true_means, dtype=dtype)})
     mask = filled(plan, item_of(iq_of(2, 2), (0, -1, 1)))["mask"]
     assert mask.dtype == dtype
     assert mask[0].tolist() == [type(mask[0, 0].item())(v) for v in expected]
 
 
-def test_ids_come_from_the_table():
-    """Known ids have their number, unknown ones the contract's, and absent rows the fill."""
+def test_receiver_ids_are_looked_up_in_the_contract_table():
+    """Listed receivers get their number, unlisted ones get `unknown`, and empty rows get the fill value."""
     ids = {"feature": "receiver_ids", "dtype": "int64", "axes": ["batch", "receiver"], "fill": -1}
     plan = plan_of({"ids": ids | {"table": {"r0": 40, "r1": 41}, "unknown": 9}})
     assert filled(plan, item_of(iq_of(3, 3), (2, 0, -1)))["ids"][0].tolist() == [9, 40, -1]
@@ -107,8 +107,8 @@ def test_ids_come_from_the_table():
         (6, "start", "reflect", [0, 1, 2, 3, 2, 1]),
     ],
 )
-def test_raw_iq_is_cut_and_scaled(length, place, pad, expected):
-    """I and Q are two rows; crop, padding and scale follow the contract."""
+def test_raw_iq_is_cropped_padded_and_scaled(length, place, pad, expected):
+    """I and Q become two rows, which are cropped, padded and scaled as the contract specifies."""
     samples = (np.arange(4) + 1 + 1j * (np.arange(4) + 11)).astype(np.complex64)[np.newaxis]
     bound = {"feature": "iq", "axes": ["batch", "receiver", "iq", "sample"], "length": length, "scale": 2.0}
     iq = filled(plan_of({"iq": bound | {"place": place, "pad": pad}}), item_of(samples, (0, -1, -1)))["iq"]
@@ -142,8 +142,8 @@ def test_measured_columns_follow_their_formulas():
     assert not got[2].any()
 
 
-def test_places_are_columns():
-    """Position, frequency and relative positions, on the ellipsoid."""
+def test_position_columns_contain_absolute_and_relative_coordinates():
+    """The columns give each receiver's position, the frequency, and offsets from the origin on the ellipsoid."""
     names = ["lat", "lon", "alt", "center_frequency", "delta_lat", "delta_lon", "north_m", "east_m"]
     position = {"output": "p", "frame": "delta_deg", "origin": "centroid", "axes": ["latitude", "longitude"]}
     bound = {
@@ -175,28 +175,28 @@ def test_metres_on_a_flat_plane_are_degrees_times_a_constant():
     np.testing.assert_allclose(got[0], [0.5 * 111_000, -0.25 * 78_000], rtol=1e-12)
 
 
-def test_an_unknown_frequency_is_zero():
+def test_unknown_centre_frequency_is_encoded_as_zero():
     """The column is 0 if the job has no frequency."""
     got = filled(plan_of(columns_of([{"name": "center_frequency"}])), item_of(iq_of(6, 1), (0, -1, -1)))["f"]
     assert got[0, 0, 0] == 0
 
 
-def test_a_job_without_a_rate_has_the_models():
+def test_job_without_a_sample_rate_uses_the_model_rate():
     """Without a rate in the job, the frequency offset is computed with the contract's rate."""
     samples = np.exp(2j * np.pi * 0.25 * np.arange(512)).astype(np.complex64)[np.newaxis]
     got = filled(plan_of(columns_of([{"name": "freq_offset_hz"}])), item_of(samples, (0, -1, -1), rate=None))["f"]
     assert got[0, 0, 0] == 12_000
 
 
-def test_a_capture_in_another_level_than_the_contracts_is_a_bug():
-    """Samples in milliwatts with a contract in dBFS, or the reverse, would give meaningless features."""
+def test_level_unit_mismatch_between_capture_and_contract_raises_value_error():
+    """A capture in dBFS with a contract in dBm is a programming error that would give meaningless features."""
     plan = plan_of({"mel": mel_input()}, level="dbm")
     with pytest.raises(ValueError, match="the capture is in dbfs, the contract in dbm"):
         filled(plan, item_of(iq_of(1, 2)))
 
 
-def test_in_dbm_the_density_is_in_dbm_per_hertz():
-    """A tone of -30 dBm in one bin of fs/N has -30 dBm - 10·lg(fs/N) per hertz."""
+def test_psd_of_a_dbm_capture_is_in_dbm_per_hertz():
+    """A -30 dBm tone in one bin of width fs/N has a density of -30 - 10·log10(fs/N) dBm/Hz."""
     tone = np.exp(2j * np.pi * 0.25 * np.arange(512)).astype(np.complex64)[np.newaxis] * np.float32(10 ** (-30 / 20))
     plan = plan_of(columns_of([{"name": "psd_dbm_hz"}]), level="dbm")
     got = filled(plan, item_of(tone, (0, -1, -1), level="dbm"))["f"][0, 0, 0]
@@ -212,16 +212,16 @@ def test_in_dbm_the_density_is_in_dbm_per_hertz():
     ],
 )
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-def test_features_that_overflow_are_the_inputs_fault(bound, amplitude):
-    """Samples far beyond full scale are an error of the job, and never reach the model as infinities."""
+def test_feature_overflow_is_reported_as_an_input_error(bound, amplitude):
+    """Samples far beyond full scale raise `NonFiniteIq` instead of reaching the model as infinities."""
     with pytest.raises(NonFiniteIq, match="input x overflow"):
         filled(plan_of({"x": bound}), item_of(iq_of(8, 1) * np.float32(amplitude), (0, -1, -1)))
 
 
 @given(seeds=st.lists(st.integers(0, 1000), min_size=1, max_size=5, unique=True), row=st.integers(0, 4))
 @settings(max_examples=20, deadline=None)
-def test_the_features_of_an_item_are_the_same_bits_in_any_batch(seeds, row):
-    """Neither the other items nor the row changes any bit."""
+def test_features_are_bit_identical_in_any_batch(seeds, row):
+    """An item's features depend neither on the other items nor on its position in the batch."""
     row %= len(seeds)
     plan = plan_of(
         {
@@ -249,8 +249,8 @@ def test_the_features_of_an_item_are_the_same_bits_in_any_batch(seeds, row):
         {"feature": "receiver_features", "axes": COLUMN_AXES, "columns": [{"name": "snr_db"}, {"name": "lat"}]},
     ],
 )
-def test_items_filled_in_at_once_have_the_bits_of_each_alone(bound, channels):
-    """Tested for every kind of feature and any rows."""
+def test_filling_several_items_at_once_matches_filling_them_one_by_one(bound, channels):
+    """Vectorised filling is bit-exact for every feature type and receiver layout."""
     plan = plan_of({"x": bound})
     items = [item_of(iq_of(seed, max(channels) + 1), channels) for seed in range(4)]
     one_by_one, at_once = filled(plan, *items), plan.allocate(5, 512)
@@ -259,8 +259,8 @@ def test_items_filled_in_at_once_have_the_bits_of_each_alone(bound, channels):
     assert at_once["x"][0].tobytes() == plan.allocate(1, 512)["x"][0].tobytes()
 
 
-def test_items_of_different_layouts_are_not_filled_in_at_once():
-    """Their receivers would be mixed up."""
+def test_filling_items_with_different_receiver_layouts_at_once_is_rejected():
+    """Items filled in one call must assign channels to the same rows, or their receivers would be mixed up."""
     plan = plan_of({"mel": mel_input()})
     items = [item_of(iq_of(0, 2)), item_of(iq_of(1, 2), (1, 0, -1))]
     with pytest.raises(ValueError, match="are not alike"):
@@ -282,8 +282,8 @@ def test_items_of_different_layouts_are_not_filled_in_at_once():
         (mask_input(), ["receiver", "batch"]),
     ],
 )
-def test_a_graph_gets_its_own_order_of_axes(bound, axes):
-    """Elements are ordered by the graph's axes, in one contiguous block."""
+def test_tensors_are_transposed_to_the_axis_order_of_the_model(bound, axes):
+    """The model gets a contiguous tensor with the axes in the order that its contract specifies."""
     canonical = [a for a in ("batch", "receiver", "mel", "frame", "iq", "sample", "column") if a in axes]
     plan = plan_of({"x": bound | {"axes": axes}})
     tensors = filled(plan, item_of(iq_of(9, 2)), item_of(iq_of(10, 3), (0, 1, 2)))
@@ -298,8 +298,8 @@ def test_a_graph_gets_its_own_order_of_axes(bound, axes):
 
 
 @pytest.mark.parametrize("axes", [["batch", "mel", "frame"], ["batch", "frame", "mel"], ["frame", "mel", "batch"]])
-def test_a_model_of_one_receiver_may_have_no_receiver_axis(axes):
-    """The axis of the single receiver is dropped, whatever the order of the others."""
+def test_single_receiver_model_may_omit_the_receiver_axis(axes):
+    """The receiver axis is dropped, whatever the order of the remaining axes."""
     plan = plan_of({"x": mel_input(axes=axes)}, receivers={"set": {"max": 1}})
     tensors = filled(plan, item_of(iq_of(11, 1), (0,)), item_of(iq_of(12, 1), (0,)))
     fed = plan.feed(tensors)["x"]
@@ -309,7 +309,7 @@ def test_a_model_of_one_receiver_may_have_no_receiver_axis(axes):
 
 
 def test_shapes_follow_the_contract():
-    """Tensors have canonical order and the contract's sizes, and are filled as for absent receivers."""
+    """New tensors have the contract's sizes in canonical axis order, initialised as if all receivers were absent."""
     plan = plan_of(
         {
             "mel": mel_input(frames=None, fill=1.0),
@@ -330,22 +330,22 @@ def test_shapes_follow_the_contract():
     assert (tensors["f"] == 5).all()
 
 
-def test_only_open_frames_keep_items_apart():
-    """Items share a run if their spectrograms have the same number of frames."""
+def test_shape_key_depends_on_length_only_if_the_frame_count_is_variable():
+    """Items can share a batch if their spectrograms have the same number of frames."""
     fixed, free = plan_of({"mel": mel_input()}), plan_of({"mel": mel_input(frames=None)})
     assert fixed.shape_key(512) == fixed.shape_key(9999) == (4,)
     assert free.shape_key(512) == free.shape_key(543) != free.shape_key(544)
     assert plan_of({"mask": mask_input()}).shape_key(512) == ()
 
 
-def test_an_impossible_spectrogram_is_found_at_once():
-    """A band beyond the sample rate is found when the plan is built."""
+def test_invalid_spectrogram_band_is_rejected_when_the_plan_is_built():
+    """An `fmax` above the Nyquist frequency raises `ValueError` before any job is processed."""
     with pytest.raises(ValueError, match="must ascend and lie within"):
         plan_of({"mel": mel_input(fmax=30_000)})
 
 
-def test_the_digest_of_a_row_tells_inputs_apart():
-    """Names, dtypes, shapes, values and the origin make a difference."""
+def test_row_digest_differs_for_different_inputs():
+    """The digest depends on tensor names, dtypes, shapes, values and the origin, but not on dictionary order."""
     assigned = ReceiverRows((0,), (), None)
     tensors = {"a": np.zeros((1, 2), np.float32), "b": np.ones((1, 2), np.float32)}
     variants = [

@@ -22,7 +22,7 @@ ORIGIN = (45.0, 7.0)
 
 
 def read(position, uncertainty, raw, uncertain, *, origins=None, confidence=None):
-    """Read rows of outputs with a contract's position and uncertainty."""
+    """Decode raw model outputs using the given `position` and `uncertainty` sections of a contract."""
     changes = {"confidence": {"output": "c"}} if confidence is not None else {}
     read_by = ModelContract.model_validate(
         contract(position=position, uncertainty={"output": "u"} | uncertainty, **changes)
@@ -34,7 +34,7 @@ def read(position, uncertainty, raw, uncertain, *, origins=None, confidence=None
 
 
 def covariance_of(uncertainty, uncertain, *, axes=("east", "north"), **position):
-    """The covariance of one item, east and north, in m²."""
+    """Decode one uncertainty output and return its east-north covariance in m²."""
     fixes = read(METRES | {"axes": list(axes)} | position, uncertainty, [[0, 0]], [uncertain])
     return fixes.covariance_m2[0]
 
@@ -58,8 +58,8 @@ def covariance_of(uncertainty, uncertain, *, axes=("east", "north"), **position)
         ({"kind": "sigma_rho", "scale": 2}, [2, 3, -0.5], [[16, -12], [-12, 36]]),
     ],
 )
-def test_each_kind_of_uncertainty_is_read_as_it_was_trained(uncertainty, uncertain, expected):
-    """Compared with covariances computed by hand: every kind, per axis or for both, with and without recalibration."""
+def test_each_uncertainty_kind_is_converted_to_the_right_covariance(uncertainty, uncertain, expected):
+    """Every uncertainty kind gives the expected covariance, whether per-axis or total, scaled or unscaled."""
     np.testing.assert_allclose(covariance_of(uncertainty, uncertain), expected, rtol=1e-6)
 
 
@@ -71,19 +71,19 @@ def test_each_kind_of_uncertainty_is_read_as_it_was_trained(uncertainty, uncerta
         ({"kind": "sigma_rho"}, [2, 3, -0.5], [[9, -3], [-3, 4]]),
     ],
 )
-def test_the_axes_order_of_the_position_is_that_of_the_uncertainty(uncertainty, uncertain, expected):
-    """For a model with north first, the covariance is reordered to east, north."""
+def test_uncertainty_uses_the_axis_order_of_the_position(uncertainty, uncertain, expected):
+    """If the model outputs north first, the covariance is reordered to east, north."""
     np.testing.assert_allclose(covariance_of(uncertainty, uncertain, axes=("north", "east")), expected, rtol=1e-6)
 
 
-def test_the_positions_scale_applies_to_its_uncertainty():
-    """z-scores are converted with the target's deviation; a mirrored axis mirrors the correlation."""
+def test_position_scale_also_applies_to_the_uncertainty():
+    """Sigmas are multiplied by the position scale, and a negative scale flips the sign of the correlation."""
     scaled = covariance_of({"kind": "sigma_rho"}, [2, 3, 0.5], scale=[10, -20], offset=[5, 5])
     np.testing.assert_allclose(scaled, [[400, -600], [-600, 3600]], rtol=1e-6)
 
 
 def test_degrees_become_metres_at_the_latitude_of_the_fix():
-    """A degree of longitude is shorter in the north, so sigma in degrees is converted at the fix."""
+    """Sigmas in degrees are converted at the fix's latitude, since degrees of longitude shrink towards the poles."""
     position = {"output": "p", "frame": "wgs84_deg", "axes": ["latitude", "longitude"]}
     fixes = read(position, {"kind": "sigma"}, [[0, 7], [60, 7]], [[0.01, 0.02]] * 2, origins=[None, None])
     for row, latitude in enumerate((0.0, 60.0)):
@@ -94,8 +94,8 @@ def test_degrees_become_metres_at_the_latitude_of_the_fix():
     assert fixes.covariance_m2[0, 0, 0] > 3.9 * fixes.covariance_m2[1, 0, 0]
 
 
-def test_degrees_of_a_flat_plane_are_its_own_metres():
-    """Models trained on a flat plane are read on the same plane."""
+def test_flat_plane_model_uses_its_own_metres_per_degree():
+    """The outputs of a model trained on a flat plane are converted with that plane's scale factors."""
     position = {
         "output": "p",
         "frame": "delta_deg",
@@ -110,15 +110,15 @@ def test_degrees_of_a_flat_plane_are_its_own_metres():
 
 @pytest.mark.parametrize("axes", [["latitude", "longitude"], ["longitude", "latitude"]])
 def test_absolute_degrees_are_scaled_and_shifted_per_axis(axes):
-    """Raw * scale + offset, in the model's order of axes."""
+    """The position is `raw * scale + offset`, in the model's axis order."""
     position = {"output": "p", "frame": "wgs84_deg", "axes": axes, "scale": [2, 4], "offset": [1, -1]}
     fixes = read(position, {"kind": "sigma"}, [[5, 10]], [[1, 1]], origins=[None])
     by_axis = dict(zip(axes, (11.0, 39.0), strict=True))
     assert (fixes.latitude_deg[0], fixes.longitude_deg[0]) == (by_axis["latitude"], by_axis["longitude"])
 
 
-def test_relative_degrees_count_from_each_items_origin():
-    """Items of a batch have their own centroids."""
+def test_relative_degrees_are_added_to_the_origin_of_each_item():
+    """Each item in a batch uses its own receiver centroid as the origin."""
     position = {"output": "p", "frame": "delta_deg", "origin": "centroid", "axes": ["longitude", "latitude"]}
     fixes = read(position, {"kind": "sigma"}, [[1, 2], [1, 2]], [[1, 1]] * 2, origins=[(45.0, 7.0), (-10.0, 179.5)])
     assert fixes.latitude_deg.tolist() == [47.0, -8.0]
@@ -126,8 +126,8 @@ def test_relative_degrees_count_from_each_items_origin():
 
 
 @pytest.mark.parametrize("axes", [["east", "north"], ["north", "east"]])
-def test_metres_are_moved_along_the_ellipsoid(axes):
-    """East and north of the origin, in either order."""
+def test_offsets_in_metres_are_applied_along_the_ellipsoid(axes):
+    """East and north offsets from the origin are converted geodesically, in either axis order."""
     raw = [30_000.0, -20_000.0]
     moved = dict(zip(axes, raw, strict=True))
     fixes = read(METRES | {"axes": axes}, {"kind": "sigma"}, [raw], [[1, 1]])
@@ -135,8 +135,8 @@ def test_metres_are_moved_along_the_ellipsoid(axes):
     assert (fixes.latitude_deg[0], fixes.longitude_deg[0]) == pytest.approx((float(latitude), float(longitude)))
 
 
-def test_triangulation_is_read_exactly():
-    """z-scored north and east on the flat plane of the training; exp(log variance) is the total in z units."""
+def test_triangulation_model_outputs_are_decoded_exactly():
+    """Standardised north and east outputs are decoded on a flat plane, with the total variance split evenly."""
     position = {
         "output": "p",
         "frame": "enu_m",
@@ -152,8 +152,8 @@ def test_triangulation_is_read_exactly():
     np.testing.assert_allclose(fixes.covariance_m2[0], np.diag([0.01 * 40_000**2, 0.01 * 30_000**2]), rtol=1e-6)
 
 
-def test_a_single_uncertainty_may_lack_its_column_axis():
-    """(B,) is read like (B, 1)."""
+def test_scalar_uncertainty_may_omit_its_last_axis():
+    """An uncertainty output of shape (B,) is treated like one of shape (B, 1)."""
     fixes = read(METRES, {"kind": "sigma"}, [[0, 0], [0, 0]], [2, 3])
     np.testing.assert_allclose(fixes.covariance_m2, [np.eye(2) * 4, np.eye(2) * 9])
 
@@ -162,8 +162,8 @@ def test_a_single_uncertainty_may_lack_its_column_axis():
     ("kind", "components"),
     [("sigma", (1, 2)), ("variance", (1, 2)), ("log_variance", (1, 2)), ("cholesky", (3,)), ("sigma_rho", (3,))],
 )
-def test_components_belong_to_their_kind(kind, components):
-    """A diagonal has one or two numbers, a full covariance three."""
+def test_each_uncertainty_kind_has_the_expected_number_of_components(kind, components):
+    """A diagonal covariance has one or two components, and a full covariance has three."""
     document = contract(uncertainty={"output": "u", "kind": kind})
     assert expected_components(ModelContract.model_validate(document)) == components
 
@@ -178,14 +178,14 @@ def test_components_belong_to_their_kind(kind, components):
         ("sigma_rho", [1.0, 1.0]),
     ],
 )
-def test_other_components_are_refused_not_read_as_some(kind, uncertain):
+def test_wrong_number_of_uncertainty_components_is_rejected(kind, uncertain):
     """A full matrix read as a diagonal would silently lose its correlation."""
     with pytest.raises(ValueError, match=rf"output 'u' has {np.size(uncertain)} components; {kind} has"):
         read(METRES, {"kind": kind}, [[0, 0]], [uncertain])
 
 
-def test_a_diagonal_has_no_negative_zero():
-    """Not even if the scale of an axis is negative; it would be visible in the JSON."""
+def test_diagonal_covariance_contains_no_negative_zero():
+    """A negative axis scale does not produce -0.0, which would be visible in the JSON."""
     fixes = read(METRES | {"scale": [-1, 1]}, {"kind": "sigma"}, [[0, 0]], [[1, 1]])
     assert not np.signbit(fixes.covariance_m2).any()
 
@@ -210,8 +210,8 @@ def test_a_diagonal_has_no_negative_zero():
         ([0, 0], {"kind": "sigma"}, [1, 1], math.nan, "not within 0..1"),
     ],
 )
-def test_what_is_no_fix_is_reported_per_item(raw, uncertainty, uncertain, confidence, fault):
-    """An invalid item has its reason, and the others have a fix."""
+def test_invalid_output_fails_only_its_own_batch_item(raw, uncertainty, uncertain, confidence, fault):
+    """An item with invalid outputs gets an error reason, while the rest of the batch gets fixes."""
     good = {"cholesky": [1, 0, 1], "sigma_rho": [1, 1, 0]}.get(uncertainty["kind"], [1, 1])
     fixes = read(METRES, uncertainty, [raw, [0, 0]], [uncertain, good], confidence=[confidence, 0.5])
     assert fixes.faults[0] is not None
@@ -219,8 +219,8 @@ def test_what_is_no_fix_is_reported_per_item(raw, uncertainty, uncertain, confid
     assert fixes.faults[1] is None
 
 
-def test_a_latitude_beyond_the_pole_is_a_fault():
-    """Longitudes wrap, latitudes do not."""
+def test_latitude_beyond_the_pole_is_an_error():
+    """An out-of-range longitude is wrapped, but an out-of-range latitude is an error."""
     position = {"output": "p", "frame": "wgs84_deg", "axes": ["latitude", "longitude"]}
     fixes = read(position, {"kind": "sigma"}, [[90.5, 7], [45, 367]], [[1, 1]] * 2, origins=[None, None])
     assert "not a place on Earth (latitude 90.5)" in (fixes.faults[0] or "")
@@ -228,13 +228,13 @@ def test_a_latitude_beyond_the_pole_is_a_fault():
     assert fixes.longitude_deg[1] == 7.0
 
 
-def test_an_uncertainty_far_larger_than_the_earth_is_a_fault():
-    """The area of such an ellipse would be infinite, which JSON cannot represent."""
+def test_uncertainty_far_larger_than_the_earth_is_an_error():
+    """A huge uncertainty is rejected because its ellipse area would be infinite, which JSON cannot represent."""
     fixes = read(METRES, {"kind": "log_variance"}, [[0, 0]], [[709, 709]])
     assert fixes.faults[0] is not None
 
 
-def test_confidence_is_handed_on():
+def test_confidence_output_is_passed_to_the_fix():
     """The confidence is read per item if the contract names an output for it."""
     sure = read(METRES, {"kind": "sigma"}, [[0, 0]] * 2, [[1, 1]] * 2, confidence=[[0.0], [1.0]])
     assert [fix.confidence for fix in sure.items] == [0.0, 1.0]
@@ -249,8 +249,8 @@ def test_confidence_is_handed_on():
     st.sampled_from(["sigma", "variance", "log_variance", "cholesky", "sigma_rho"]),
     st.lists(st.floats(width=32), min_size=5, max_size=5),
 )
-def test_no_output_raises_an_exception(position, kind, numbers):
-    """Python's floats raise where numpy's warn. Any numbers give a fault, or a finite fix."""
+def test_decoding_never_raises_for_any_output_values(position, kind, numbers):
+    """Any outputs give an error reason or a finite fix, although Python floats raise where NumPy only warns."""
     fixes = read(position, {"kind": kind}, [numbers[:2]], [numbers[2 : 5 if kind in {"cholesky", "sigma_rho"} else 4]])
     assert fixes.faults[0] or np.isfinite([*fixes.items[0][:2], *fixes.covariance_m2.ravel()]).all()
 
@@ -259,8 +259,8 @@ sigmas = st.floats(0.1, 1e5)
 
 
 @given(sigmas, sigmas, st.floats(-0.99, 0.99), st.sampled_from([["east", "north"], ["north", "east"]]))
-def test_two_ways_to_write_a_covariance_agree(first, second, rho, axes):
-    """Standard deviations with a correlation and a Cholesky factor of the same matrix give the same result."""
+def test_sigma_rho_and_cholesky_forms_give_the_same_covariance(first, second, rho, axes):
+    """A covariance decodes identically from sigmas with a correlation and from its Cholesky factor."""
     lower = [first, rho * second, second * math.sqrt(1 - rho**2)]
     by_rho = covariance_of({"kind": "sigma_rho"}, [first, second, rho], axes=axes)
     by_factor = covariance_of({"kind": "cholesky"}, lower, axes=axes)
@@ -280,22 +280,22 @@ X_Y = {"unit": "m", "axes": ["east", "north"]}
     ],
 )
 @pytest.mark.parametrize(("axes", "variances"), [(["east", "north"], [900, 6400]), (["north", "east"], [6400, 900])])
-def test_sigmas_in_metres_do_not_depend_on_the_position(position, raw, axes, variances):
-    """Neither on its unit, nor on its scale or order."""
+def test_sigmas_in_metres_do_not_depend_on_the_position_encoding(position, raw, axes, variances):
+    """Sigmas with their own unit and axes ignore the unit, scale and axis order of the position."""
     fixes = read(position, {"kind": "sigma", "unit": "m", "axes": axes}, [raw], [[30, 80]])
     np.testing.assert_allclose(fixes.covariance_m2[0], np.diag(variances))
 
 
-def test_sigmas_in_degrees_beside_a_position_in_metres():
-    """They become metres at the fix."""
+def test_sigmas_may_be_in_degrees_while_the_position_is_in_metres():
+    """Sigmas in degrees are converted to metres at the latitude of the fix."""
     stated = {"kind": "sigma", "unit": "deg", "axes": ["latitude", "longitude"]}
     north_m, east_m = metres_per_degree(45.0)
     expected = np.diag([(0.25 * east_m) ** 2, (0.5 * north_m) ** 2])
     np.testing.assert_allclose(covariance_of(stated, [0.5, 0.25], scale=[1e4, 1e4]), expected, rtol=1e-6)
 
 
-def test_axes_without_a_unit_keep_the_scale_of_each_direction():
-    """The position is east first, the sigmas are north first."""
+def test_sigmas_in_a_different_axis_order_use_the_matching_position_scale():
+    """North-first sigmas are scaled correctly when the position is east-first."""
     found = covariance_of({"kind": "sigma", "axes": ["north", "east"]}, [3, 4], scale=[10, 100])
     np.testing.assert_allclose(found, np.diag([40**2, 300**2]))
 
@@ -309,15 +309,15 @@ def test_axes_without_a_unit_keep_the_scale_of_each_direction():
         ({"angle_unit": "deg", "axes": ["north", "east"]}, [200, 50, 30], 30),
     ],
 )
-def test_two_sigmas_and_an_angle_are_the_axes_of_the_ellipse(changes, uncertain, azimuth_deg):
-    """From east the angle turns counter-clockwise; from north it is an azimuth."""
+def test_sigma_angle_output_gives_the_axes_and_azimuth_of_the_ellipse(changes, uncertain, azimuth_deg):
+    """The angle is counter-clockwise from east if east is the first axis, and an azimuth if north is."""
     (fix,) = read(ABSOLUTE, {"kind": "sigma_angle"} | X_Y | changes, [[45, 7]], [uncertain]).items
     assert principal_axes(fix.covariance_m2)[:3] == pytest.approx((200, 50, azimuth_deg))
 
 
 @pytest.mark.parametrize("angle", [math.inf, math.nan])
-def test_an_angle_that_is_not_finite_spoils_its_own_item_only(angle):
-    """It raises nothing."""
+def test_non_finite_angle_fails_only_its_own_batch_item(angle):
+    """An infinite or NaN angle gives an error for that item without raising an exception."""
     stated = {"kind": "sigma_angle", "angle_unit": "rad"} | X_Y
     fixes = read(ABSOLUTE, stated, [[45, 7]] * 2, [[2, 1, angle], [2, 1, 0]])
     assert fixes.faults == ("the model's covariance is not positive definite", None)
@@ -333,7 +333,7 @@ def test_an_angle_that_is_not_finite_spoils_its_own_item_only(angle):
         ({"kind": "sigma_angle", "angle_unit": "deg", "of": "total"}, "describes both axes"),
     ],
 )
-def test_an_uncertainty_that_could_be_misread_is_refused(stated, message):
-    """Neither the order of sigmas with their own unit nor the unit of an angle is guessed."""
+def test_ambiguous_uncertainty_specification_is_rejected(stated, message):
+    """A contract must give the axis order if it gives a unit for the sigmas, and the unit of any angle."""
     with pytest.raises(ValueError, match=message):
         covariance_of(stated, [1, 1])

@@ -23,17 +23,17 @@ def receiver(name, longitude=7.6, latitude=45.0):
 
 
 def assigner(**changes):
-    """Build the assigner of the plain contract with changes."""
+    """Build a `RowAssigner` for the default test contract with the given overrides."""
     return RowAssigner(ModelContract.model_validate(contract(**changes)))
 
 
 def no_powers():
-    """Powers that must not be computed."""
+    """Fail the test if the assigner asks for channel powers."""
     raise AssertionError("powers were asked for although every channel has a row")
 
 
-def test_slots_are_found_by_id():
-    """Channels are assigned to the slots of their receivers in any order; absent slots stay empty."""
+def test_channels_are_assigned_to_slots_by_receiver_id():
+    """Channels in any order go to the slots of their receivers, and unused slots stay empty."""
     assigned = assigner(receivers=SLOTS).assign((receiver("Milano"), receiver("Torino")), 2, no_powers)
     assert assigned.channels == (1, -1, 0)
     assert [rows.tolist() for rows in assigned.occupied] == [[0, 2], [1, 0]]
@@ -41,7 +41,7 @@ def test_slots_are_found_by_id():
     assert assigned.origin is None
 
 
-def test_the_strongest_of_a_set_are_kept_in_channel_order():
+def test_strongest_receivers_are_kept_in_channel_order():
     """If there are more channels than rows, the weakest are ignored, and reported with the reason."""
     names = tuple(receiver(name) for name in "abcde")
     assigned = assigner().assign(names, 5, lambda: np.array([1.0, 5.0, 2.0, 4.0, 3.0]))
@@ -52,33 +52,33 @@ def test_the_strongest_of_a_set_are_kept_in_channel_order():
     )
 
 
-def test_equal_powers_keep_the_first():
-    """The choice is deterministic."""
+def test_ties_in_power_keep_the_first_channels():
+    """Channels of equal power are selected deterministically, in channel order."""
     assert assigner().assign((), 5, lambda: np.ones(5)).channels == (0, 1, 2)
 
 
-def test_channels_without_names_are_named_by_number():
+def test_unnamed_channels_are_reported_by_index():
     """Ignored channels are reported even if the job names no receivers."""
     assert [name for name, _ in assigner().assign((), 4, lambda: np.arange(4.0)).ignored] == ["channel 0"]
 
 
-def test_powers_are_asked_only_when_they_decide():
+def test_powers_are_computed_only_if_channels_must_be_dropped():
     """Powers are not computed if there is a row for every channel."""
     assigned = assigner().assign((), 2, no_powers)
     assert assigned.channels == (0, 1, -1)
 
 
 @given(st.lists(st.floats(0, 1e6), min_size=1, max_size=8))
-def test_rows_are_restored_from_the_channels(powers):
-    """Rows can be restored from the channels, without computing the powers again."""
+def test_assignment_can_be_restored_from_its_channel_list(powers):
+    """A row assignment can be rebuilt from its channel indices without computing the powers again."""
     names = tuple(receiver(f"r{i}", 7.0 + i / 10, 45.0) for i in range(len(powers)))
     by_power = assigner(position=CENTROID)
     assigned = by_power.assign(names, len(powers), lambda: np.asarray(powers))
     assert by_power.restore(names, len(powers), assigned.channels) == assigned
 
 
-def test_the_centroid_is_of_the_receivers_that_have_a_row():
-    """Relative positions refer to the mean of the receivers in use; fixed origins do not move."""
+def test_centroid_includes_only_the_receivers_in_use():
+    """A centroid origin excludes ignored receivers, and a fixed origin does not depend on the receivers."""
     names = (receiver("a", 7.0, 44.0), receiver("b", 8.0, 45.0), receiver("c", 9.0, 46.0), receiver("d", 0.0, 0.0))
     assigned = assigner(position=CENTROID).assign(names, 4, lambda: np.array([2.0, 2.0, 2.0, 1.0]))
     assert assigned.origin == (45.0, 8.0)
@@ -90,7 +90,7 @@ def test_the_centroid_is_of_the_receivers_that_have_a_row():
 @pytest.mark.parametrize(
     ("capacity", "present", "few"), [(3, 2, True), (3, 3, False), (7, 2, True), (2, 2, False), (1, 1, False)]
 )
-def test_few_receivers_are_fewer_than_three_of_a_model_that_could_take_them(capacity, present, few):
-    """Two receivers are ambiguous; models made for one or two are not flagged."""
+def test_fewer_than_three_receivers_are_flagged_only_if_the_model_accepts_more(capacity, present, few):
+    """Fewer than three receivers are flagged, unless the model is designed for only one or two."""
     assigned = assigner(receivers={"set": {"max": capacity}}).assign((), present, no_powers)
     assert assigned.few is few

@@ -11,13 +11,13 @@ from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input
 
 
 def session_of(path, shape=LINEAR):
-    """Build a session of a graph."""
+    """Save a test graph and open an `OnnxSession` on it."""
     onnx.save(graph(shape), path / "model.onnx")
     return OnnxSession(path / "model.onnx", SessionOptions())
 
 
 def check(path, shape, **changes):
-    """Compare a graph with the changed plain contract."""
+    """Validate a test graph against the default test contract with the given overrides."""
     session_of(path, shape).check(ModelContract.model_validate(contract(**changes)))
 
 
@@ -26,16 +26,16 @@ def feed(batch=2, level=-20.0):
     return {"mel": np.full((batch, 3, 8, 4), level, np.float32), "mask": np.ones((batch, 3), bool)}
 
 
-def test_a_run_answers_the_named_outputs(tmp_path):
-    """Outputs are computed from the feed, in the requested order."""
+def test_run_returns_the_requested_outputs(tmp_path):
+    """`run` computes the named outputs and returns them in the requested order."""
     outputs = session_of(tmp_path).run(("uncertainty", "position"), feed())
     assert list(outputs) == ["uncertainty", "position"]
     np.testing.assert_allclose(outputs["position"], [[44.98, 7.56]] * 2, rtol=1e-6)
     np.testing.assert_allclose(outputs["uncertainty"], [[0.01, 0.02]] * 2)
 
 
-def test_a_failing_run_is_a_runtime_error_in_one_line(tmp_path, capfd):
-    """The error of the runtime is cut to one line and not logged by it, and the session stays usable."""
+def test_failed_run_raises_a_single_line_runtime_error(tmp_path, capfd):
+    """An ONNX Runtime error is shortened to one line and not printed, and the session stays usable."""
     session = session_of(tmp_path, Shape(fails_above=0.0))
     with pytest.raises(RuntimeError, match="the model failed: ") as caught:
         session.run(("position",), feed(level=1.0))
@@ -46,15 +46,15 @@ def test_a_failing_run_is_a_runtime_error_in_one_line(tmp_path, capfd):
 
 
 @pytest.mark.parametrize("bytes_", [b"", b"not a model", b"\x08\x08" * 100])
-def test_a_file_that_is_no_model_is_rejected(tmp_path, bytes_):
+def test_file_that_is_not_an_onnx_model_is_rejected(tmp_path, bytes_):
     """Invalid files are rejected, without a crash."""
     (tmp_path / "model.onnx").write_bytes(bytes_)
     with pytest.raises(ModelRejected, match="onnxruntime cannot load the model"):
         OnnxSession(tmp_path / "model.onnx", SessionOptions())
 
 
-def test_a_model_for_a_newer_runtime_is_told_what_this_one_supports(tmp_path):
-    """The runtime puts it at the end, after a C++ signature of 300 characters."""
+def test_unsupported_opset_error_gives_the_supported_opset(tmp_path):
+    """Shortening the error keeps the supported opset, which ONNX Runtime puts after a long C++ signature."""
     newer = graph()
     newer.opset_import[0].version = 99
     onnx.save(newer, tmp_path / "model.onnx")
@@ -62,8 +62,8 @@ def test_a_model_for_a_newer_runtime_is_told_what_this_one_supports(tmp_path):
         OnnxSession(tmp_path / "model.onnx", SessionOptions())
 
 
-def test_a_missing_provider_is_rejected_by_name(tmp_path):
-    """The error names the configured device that the worker does not have."""
+def test_unavailable_execution_provider_is_rejected(tmp_path):
+    """The error gives the name of the execution provider that is not available."""
     onnx.save(graph(), tmp_path / "model.onnx")
     with pytest.raises(ModelRejected, match=r"has no \['NoSuchProvider'\]"):
         OnnxSession(tmp_path / "model.onnx", SessionOptions(providers=("NoSuchProvider", "CPUExecutionProvider")))
@@ -72,10 +72,10 @@ def test_a_missing_provider_is_rejected_by_name(tmp_path):
 GPU = ("CUDAExecutionProvider", "CPUExecutionProvider")
 
 
-def test_a_provider_that_does_not_start_is_no_silent_cpu(tmp_path, monkeypatch):
-    """If the runtime drops the requested provider and falls back to the CPU, the model is refused."""
+def test_silent_fallback_to_the_cpu_is_rejected(tmp_path, monkeypatch):
+    """The model is rejected if ONNX Runtime drops the requested provider and falls back to the CPU."""
     onnx.save(graph(), tmp_path / "model.onnx")
-    # As the GPU wheel says; the session's own look finds that it is not there, as without CUDA's libraries.
+    # Imitate the GPU wheel without CUDA libraries: the provider is listed, but the session cannot start it.
     monkeypatch.setattr(session_module.ort, "get_available_providers", lambda: list(GPU))
     monkeypatch.setattr(session_module.ort, "preload_dlls", lambda: None)
     with pytest.raises(ModelRejected, match=r"runs on \['CPUExecutionProvider'\] without \['CUDAExecutionProvider'\]"):
@@ -83,8 +83,8 @@ def test_a_provider_that_does_not_start_is_no_silent_cpu(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("known", [list(GPU), ["CPUExecutionProvider"]])
-def test_a_fallback_that_is_allowed_says_what_is_missing(tmp_path, monkeypatch, known):
-    """It runs on the available providers, and reports the missing one."""
+def test_permitted_fallback_reports_the_missing_provider(tmp_path, monkeypatch, known):
+    """With `fallback=True`, the session uses the available providers and lists the missing ones."""
     onnx.save(graph(), tmp_path / "model.onnx")
     monkeypatch.setattr(session_module.ort, "get_available_providers", lambda: known)
     monkeypatch.setattr(session_module.ort, "preload_dlls", lambda: None)
@@ -100,8 +100,8 @@ def test_a_fallback_that_is_allowed_says_what_is_missing(tmp_path, monkeypatch, 
         Shape(uncertainty=(1.0,)),
     ],
 )
-def test_a_fitting_graph_passes(tmp_path, shape):
-    """Dynamic axes fit any size; sizes that are known only at run time are accepted."""
+def test_graph_that_matches_the_contract_is_accepted(tmp_path, shape):
+    """A dynamic axis in the graph matches any size in the contract."""
     check(tmp_path, shape)
 
 
@@ -132,14 +132,14 @@ def test_a_fitting_graph_passes(tmp_path, shape):
         (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item where 1 or 2 belong"),
     ],
 )
-def test_a_graph_that_differs_is_rejected_with_both_sides(tmp_path, shape, changes, message):
-    """The error names the input or output, and has the values of both graph and contract."""
+def test_graph_that_does_not_match_the_contract_is_rejected(tmp_path, shape, changes, message):
+    """The error identifies the input or output, and gives the values from both the graph and the contract."""
     with pytest.raises(ModelRejected, match=message):
         check(tmp_path, shape, **changes)
 
 
-def test_sizes_of_samples_and_columns_are_compared(tmp_path):
-    """Axes of the other features are checked with their own sizes."""
+def test_sample_and_column_axis_sizes_are_validated(tmp_path):
+    """The length of an IQ input and the number of feature columns must match the graph."""
     shape = Shape(mel_shape=("batch", 3, 2, 100), mask="")
     iq = {"feature": "iq", "axes": ["batch", "receiver", "iq", "sample"], "length": 100}
     check(tmp_path, shape, inputs={"mel": iq})
@@ -150,8 +150,8 @@ def test_sizes_of_samples_and_columns_are_compared(tmp_path):
         check(tmp_path, Shape(mel_shape=("batch", 3, 6), mask=""), inputs={"mel": columns})
 
 
-def test_open_frames_fit_any_number(tmp_path):
-    """If the contract has no number of frames, the graph decides."""
+def test_contract_without_a_frame_count_matches_a_dynamic_frame_axis(tmp_path):
+    """The size of the frame axis is not checked if the contract specifies no frame count."""
     check(
         tmp_path,
         Shape(mel_shape=("batch", 3, 8, "frames"), mask=""),
@@ -160,7 +160,7 @@ def test_open_frames_fit_any_number(tmp_path):
 
 
 def test_metadata_is_read(tmp_path):
-    """The contract may be in the metadata of the file."""
+    """The session exposes the ONNX metadata properties, where the contract may be stored."""
     model = graph()
     onnx.helper.set_model_props(model, {"heimdall.contract": "{}", "other": "x"})
     onnx.save(model, tmp_path / "model.onnx")

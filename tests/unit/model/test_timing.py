@@ -1,4 +1,4 @@
-"""The `timing` of a contract, its columns, and the jobs that it refuses."""
+"""Tests for a contract's `timing` section, its arrival-time columns and the jobs that it rejects."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ COLUMNS = (
 
 
 def document(timing: dict[str, Any] | None = TIMING, **changes: Any) -> dict[str, Any]:
-    """A contract with all arrival columns for up to four receivers at any rate."""
+    """Return a contract with all arrival-time columns, for up to four receivers at any sample rate."""
     return {
         "receivers": {"set": {"max": 4}},
         **({} if timing is None else {"timing": {**TIMING, **timing}}),
@@ -48,13 +48,13 @@ def document(timing: dict[str, Any] | None = TIMING, **changes: Any) -> dict[str
 
 
 def receivers(count: int, **stated: float) -> tuple[Receiver, ...]:
-    """Build receivers a kilometre apart, with the same fields."""
+    """Build `count` receivers about a kilometre apart, each with the given extra fields."""
     places = [Point(coordinates=(7.0 + index / 80, 45.0)) for index in range(count)]
     return tuple(Receiver(id=f"r{index}", geolocation=place, **stated) for index, place in enumerate(places))
 
 
 def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **stated: float) -> JobDataset:
-    """Build a job of so many receivers, with empty samples."""
+    """Build a job with `count` receivers and all-zero samples."""
     return JobDataset(
         datatype=None,
         body=(np.zeros((count, samples), np.complex64),),
@@ -71,7 +71,7 @@ def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **s
 def columns(
     contract: ModelContract, iq: np.ndarray, assigned: tuple[int, ...], *named: Receiver
 ) -> dict[str, np.ndarray]:
-    """Compute each column over the receiver axis."""
+    """Compute the arrival-time columns, and return each as an array over receivers, keyed by name."""
     plan = FeaturePlan(contract)
     item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(assigned, (), (45.0, 7.0)))
     tensors = plan.allocate(1, iq.shape[1])
@@ -79,12 +79,12 @@ def columns(
     return dict(zip(COLUMNS, tensors["x"][0].T, strict=True))
 
 
-def test_columns_hold_what_is_measured_of_the_receivers_that_have_a_row() -> None:
-    """Nanoseconds, corrected by the clock offset, each in its row; empty rows have the fill."""
+def test_arrival_columns_contain_the_measurements_of_each_receiver() -> None:
+    """Each row has its receiver's clock-corrected times in nanoseconds, and empty rows have the fill value."""
     truth = scene(1, receivers=3)
     named = tuple(
-        one.model_copy(update={"time_error_ns": error, "time_sigma_ns": sigma})
-        for one, error, sigma in zip(receivers(3), (0.0, 3000.0, None), (20.0, None, 50.0), strict=True)
+        rx.model_copy(update={"time_error_ns": error, "time_sigma_ns": sigma})
+        for rx, error, sigma in zip(receivers(3), (0.0, 3000.0, None), (20.0, None, 50.0), strict=True)
     )
     contract = ModelContract.model_validate(document({"time_sigma_ns": 100}))
     found = columns(contract, truth.iq, (2, -1, 0, 1), *named)
@@ -99,8 +99,8 @@ def test_columns_hold_what_is_measured_of_the_receivers_that_have_a_row() -> Non
     assert found["time_sigma_ns"].tolist() == [50, 0, 20, 100]
 
 
-def test_the_bits_of_an_item_are_the_same_in_any_batch() -> None:
-    """Compares two items together with each alone."""
+def test_arrival_features_are_bit_identical_in_any_batch() -> None:
+    """Two items give the same tensors whether they are processed together or separately."""
     plan = FeaturePlan(ModelContract.model_validate(document({"time_sigma_ns": 100, "max_offset_hz": 60})))
     items = [
         Item(
@@ -128,8 +128,8 @@ def test_the_bits_of_an_item_are_the_same_in_any_batch() -> None:
         ({"sample_rate": 48_000.0, "timing": {**TIMING, "max_offset_hz": 1000}}, "max_offset_hz"),
     ],
 )
-def test_a_timing_that_cannot_be_is_refused(changes: dict[str, Any], complaint: str) -> None:
-    """The error comes when the contract is read, and names the wrong value."""
+def test_invalid_timing_section_is_rejected(changes: dict[str, Any], complaint: str) -> None:
+    """Parsing a contract with invalid timing settings raises an error that identifies the problem."""
     with pytest.raises(ValidationError, match=complaint):
         ModelContract.model_validate(document() | changes)
 
@@ -142,16 +142,16 @@ def test_a_timing_that_cannot_be_is_refused(changes: dict[str, Any], complaint: 
         ({"time_sigma_ns": 100}, recording(rate=12_000.0), SampleRateMismatch, "6000"),
     ],
 )
-def test_jobs_that_cannot_be_timed_are_refused(
+def test_job_unsuitable_for_arrival_time_measurement_is_rejected(
     timing: dict[str, Any], job: JobDataset, error: type[JobError], complaint: str
 ) -> None:
-    """They are refused by their metadata, and the error shows what is needed."""
+    """A job without a clock sigma, or with too few samples or too low a rate, is rejected from its metadata."""
     small = document(timing, min_samples=1)
     with pytest.raises(error, match=complaint):
         Admission(ModelContract.model_validate(small)).check(job)
 
 
-def test_a_clock_stated_by_job_or_contract_is_admitted() -> None:
-    """The contract's value applies to receivers without their own."""
+def test_clock_sigma_may_come_from_the_job_or_the_contract() -> None:
+    """The contract's `time_sigma_ns` applies to receivers that do not specify their own."""
     Admission(ModelContract.model_validate(document())).check(recording(time_sigma_ns=0.0))
     Admission(ModelContract.model_validate(document({"time_sigma_ns": 100}))).check(recording())

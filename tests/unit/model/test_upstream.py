@@ -1,4 +1,7 @@
-"""Options for upstream's models: epsilon, chunks, receivers without a signal, power in a channel."""
+"""Tests for the contract options that reproduce the preprocessing of the upstream project's models.
+
+The options cover an epsilon in the SNR, averaging over chunks, receivers without a signal, and channel power.
+"""
 
 import copy
 
@@ -33,13 +36,13 @@ SPEC = MeasurementSpec(epsilon=1e-12, epsilon_in_signal=False, chunk_s=0.2, max_
 
 
 def loaded(model, directory):
-    """Load a version with all checks."""
+    """Write the model to `directory` and load it with full validation."""
     path = model.write(directory / "model.onnx")
     return load_version(directory, record(file_digest(path)), LoadOptions(4))
 
 
 def located(version, heard):
-    """Compute the fix of a recording, and the rows of its receivers."""
+    """Return the fix for a recording and the assignment of its receivers to tensor rows."""
     model = version.model
     read = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
     model.admission.check(read)
@@ -48,8 +51,8 @@ def located(version, heard):
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_means_over_chunks_with_an_epsilon(level):
-    """The values agree with upstream's extractor in float64, at either level."""
+def test_chunk_averaged_features_match_the_upstream_extractor(level):
+    """The features match a float64 version of the upstream extractor, at both signal levels."""
     heard = recording(1, NETWORK, level, silent=(2,), seconds=1.1)
     got = receiver_features(heard.iq, RATE, SPEC)
     expected = np.array([figures(iq) for iq in heard.iq]).T
@@ -57,8 +60,8 @@ def test_means_over_chunks_with_an_epsilon(level):
     np.testing.assert_allclose(found, expected, rtol=1e-5, atol=1e-4)
 
 
-def test_what_the_epsilon_decides():
-    """Far below epsilon, a carrier has no SNR; without epsilon, it has that of the recording."""
+def test_epsilon_lowers_the_snr_of_very_weak_signals():
+    """An epsilon far above the noise power reduces the reported SNR by more than 20 dB."""
     heard = recording(2, NETWORK[:3], "square roots of watts")
     without = receiver_features(heard.iq, RATE).snr_db
     both = receiver_features(heard.iq, RATE, MeasurementSpec(epsilon=1e-12)).snr_db
@@ -69,20 +72,20 @@ def test_what_the_epsilon_decides():
     assert receiver_features(np.zeros((1, 64), np.complex64), RATE, MeasurementSpec(epsilon=1e-12)).snr_db == [0.0]
 
 
-def test_the_usual_case_is_bit_for_bit_what_it_was():
-    """An epsilon of 0 and a chunk of the whole recording change nothing."""
+def test_single_chunk_gives_bit_identical_features_to_no_chunking():
+    """With no epsilon and one chunk that spans the recording, the features equal the default ones."""
     iq = recording(3, NETWORK[:3], "full scale", seconds=0.2).iq
-    one, chunked = receiver_features(iq, RATE), receiver_features(iq, RATE, MeasurementSpec(chunk_s=0.2))
+    whole, chunked = receiver_features(iq, RATE), receiver_features(iq, RATE, MeasurementSpec(chunk_s=0.2))
     for name in ("snr_db", "psd_dbm_hz", "freq_offset_hz", "power_dbm"):
-        np.testing.assert_array_equal(getattr(one, name), getattr(chunked, name))
+        np.testing.assert_array_equal(getattr(whole, name), getattr(chunked, name))
 
 
 @pytest.mark.parametrize("name", UPSTREAM)
 @pytest.mark.parametrize(
     ("level", "silent"), [("full scale", ()), ("full scale", (0,)), ("square roots of watts", (1, 4, 5))]
 )
-def test_fixes_are_those_of_upstream(name, level, silent, tmp_path):
-    """Within 1 m and 0.1 % of float64, whichever receivers have no signal; these are reported as ignored."""
+def test_fixes_match_the_upstream_reference(name, level, silent, tmp_path):
+    """Fixes match a float64 reference to 1 m, and receivers without a signal are reported as ignored."""
     model = UPSTREAM[name]()
     heard = recording(len(silent), NETWORK[:3] if name == "localization_net" else NETWORK, level, silent)
     fix, assigned = located(loaded(model, tmp_path), heard)
@@ -97,8 +100,8 @@ def test_fixes_are_those_of_upstream(name, level, silent, tmp_path):
         assert assigned.origin == pytest.approx(centroid(heard))
 
 
-def test_where_nobody_has_a_signal_the_origin_is_everybodys_centroid(tmp_path):
-    """This is upstream's behaviour; the mask shows that no receiver has a signal."""
+def test_origin_is_the_centroid_of_all_receivers_if_none_has_a_signal(tmp_path):
+    """As in the upstream code, the origin falls back to all receivers, and none is marked as used."""
     heard = recording(5, NETWORK, "full scale", silent=range(7))
     _, assigned = located(loaded(heimdall_net(), tmp_path), heard)
     assert assigned.origin == pytest.approx(np.mean([(p.latitude, p.longitude) for p in NETWORK], axis=0))
@@ -106,8 +109,8 @@ def test_where_nobody_has_a_signal_the_origin_is_everybodys_centroid(tmp_path):
     assert assigned.few
 
 
-def test_rows_are_the_same_from_the_cache(tmp_path):
-    """The cache keeps the result of the samples, which are not needed again."""
+def test_receiver_assignment_can_be_restored_from_the_cache(tmp_path):
+    """The assignment, including silent receivers, can be rebuilt without reading the samples again."""
     version, heard = loaded(triangulation_model(), tmp_path), recording(6, NETWORK, "full scale", (1, 4))
     _, assigned = located(version, heard)
     read = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
@@ -117,8 +120,8 @@ def test_rows_are_the_same_from_the_cache(tmp_path):
     )
 
 
-def test_together_as_alone(tmp_path):
-    """Jobs with one layout but different silent receivers are computed together, with the same tensors."""
+def test_batched_features_match_unbatched_ones_with_silent_receivers(tmp_path):
+    """Jobs with different silent receivers give the same tensors in a batch as on their own."""
     model = loaded(heimdall_net(), tmp_path).model
     items = []
     for seed, silent in enumerate([(1,), (), (2, 6)]):
@@ -131,7 +134,7 @@ def test_together_as_alone(tmp_path):
             np.testing.assert_array_equal(together[name][row], alone[0])
 
 
-def test_a_recording_shorter_than_a_chunk_is_refused(tmp_path):
+def test_recording_shorter_than_one_chunk_is_rejected(tmp_path):
     """The error names the required number of samples."""
     version = loaded(triangulation_model(), tmp_path)
     with pytest.raises(TooFewSamples, match="needs at least 10000"):
@@ -153,8 +156,8 @@ MATTERING = [
 
 
 @pytest.mark.parametrize(("path", "value"), MATTERING, ids=[f"{path}={value}" for path, value in MATTERING])
-def test_each_detail_shows_in_the_golden_vectors(path, value, tmp_path):
-    """A model with other measurements than in its training fails its golden vectors."""
+def test_golden_vectors_catch_any_wrong_measurement_setting(path, value, tmp_path):
+    """A model fails its golden vectors if any measurement setting differs from the one used in training."""
     model = heimdall_net()
     document = copy.deepcopy(model.document())
     *parents, last = path.split("/")
@@ -178,14 +181,14 @@ def test_each_detail_shows_in_the_golden_vectors(path, value, tmp_path):
         ({"measurement": {"epsilom": 1e-12}}, "Extra inputs"),
     ],
 )
-def test_what_cannot_be_is_refused_at_load(changes, message):
+def test_invalid_measurement_settings_are_rejected(changes, message):
     """The whole contract is validated before anything is computed."""
     with pytest.raises(ValidationError, match=message):
         ModelContract.model_validate(triangulation_model().contract | changes)
 
 
-def test_only_a_power_is_divided_by_a_bandwidth():
-    """For other columns a bandwidth is meaningless."""
+def test_bandwidth_is_allowed_only_on_the_rssi_column():
+    """`bandwidth_hz` is rejected on any column other than `rssi_dbm`, where it would be meaningless."""
     document = copy.deepcopy(triangulation_model().contract)
     document["inputs"]["receiver_features"]["columns"][0]["bandwidth_hz"] = 12_500
     with pytest.raises(ValidationError, match="only rssi_dbm"):

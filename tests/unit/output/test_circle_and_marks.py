@@ -1,4 +1,4 @@
-"""The page draws the circle of `--within`, and known sites on top of fixes and tracks."""
+"""Tests that the HTML report draws the `--within` circle and the `--mark` sites."""
 
 import re
 from pathlib import Path
@@ -16,19 +16,19 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 
 def first_map(*options, fixes):
-    """The map of the whole network."""
+    """Write an HTML report and return the SVG of its overview map."""
     rooftops.locate("--map=page.html", *options, *(file for second in range(fixes) for file in rooftops.record(second)))
     return re.search(r'<svg class="map.*?</svg>', Path("page.html").read_text())[0]
 
 
 def pixel_of(title, drawing):
-    """Where a symbol is drawn."""
+    """Return the pixel position of the symbol with the given title, as a complex number."""
     return complex(*map(float, re.search(rf'translate\((\S+) (\S+)\)"[^>]*><title>{title}<', drawing).groups()))
 
 
 @pytest.mark.parametrize("fixes", [1, 2])
-def test_the_circle_is_drawn_whole_around_its_centre(fixes):
-    """Two marks give its centre and its radius."""
+def test_within_circle_is_drawn_in_full_with_the_right_centre_and_radius(fixes):
+    """The circle fits on the map and agrees with marks placed at its centre and on its edge."""
     drawing = first_map("--within=4000,3000,9000", "--mark=centre=4000,3000", "--mark=edge=13000,3000", fixes=fixes)
     (path,) = re.findall(r'class="within" d="([^"]*)"', drawing)
     points = np.array(re.findall(r"-?[\d.]+", path), float).reshape(-1, 2)
@@ -38,7 +38,7 @@ def test_the_circle_is_drawn_whole_around_its_centre(fixes):
 
 
 def test_marks_are_drawn_over_tracks():
-    """A good track ends right on the known site."""
+    """Marks are drawn last, because an accurate track would otherwise hide the known site."""
     drawing = first_map("--tracks", "--mark=site=4500,2500", fixes=2)
     assert drawing.index('class="truth"') > drawing.rindex('class="track')
     assert 'class="within"' not in drawing

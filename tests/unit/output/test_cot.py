@@ -1,4 +1,4 @@
-"""Conversion of fixes to Cursor on Target."""
+"""Tests for converting fixes to Cursor on Target (CoT) events."""
 
 import math
 from xml.etree import ElementTree as ET
@@ -13,17 +13,17 @@ SMALL = {"semi_major_m": 10.0, "semi_minor_m": 5.0, "azimuth_deg": 1.0, "confide
 
 
 def event(**changes: object) -> ET.Element:
-    """Parse the event of a fix."""
+    """Convert a fix to a CoT event and return the parsed XML."""
     return ET.fromstring(cot_event(result("job-1", **changes), stale_s=30))
 
 
-def test_the_fields_that_clients_need() -> None:
-    """Version, identity, type, three times in UTC with milliseconds, and a point with all five numbers."""
-    made = event()
-    assert (made.tag, made.get("version"), made.get("type"), made.get("how")) == ("event", "2.0", "a-u-G", "m-f")
-    assert (made.get("time"), made.get("stale")) == ("2026-01-09T15:00:03.000Z", "2026-01-09T15:00:33.000Z")
-    assert made.get("start") == "2026-01-09T15:00:02.123Z"
-    point = made.find("point")
+def test_event_has_all_required_cot_fields() -> None:
+    """An event has a version, a type, three UTC times with milliseconds, and a point with all five attributes."""
+    root = event()
+    assert (root.tag, root.get("version"), root.get("type"), root.get("how")) == ("event", "2.0", "a-u-G", "m-f")
+    assert (root.get("time"), root.get("stale")) == ("2026-01-09T15:00:03.000Z", "2026-01-09T15:00:33.000Z")
+    assert root.get("start") == "2026-01-09T15:00:02.123Z"
+    point = root.find("point")
     assert point is not None
     assert set(point.attrib) == {"lat", "lon", "hae", "ce", "le"}
     assert point.attrib["hae"] == point.attrib["le"] == "9999999.0"
@@ -36,15 +36,15 @@ def test_the_error_circle_is_one_sigma() -> None:
     assert float(point.attrib["ce"]) == pytest.approx(math.sqrt(5e4), abs=0.1)
 
 
-def test_the_largest_ellipse_is_drawn() -> None:
-    """It has whole axes in metres, which ATAK halves, and an azimuth from north, in any order of the ellipses."""
+def test_event_contains_the_largest_ellipse() -> None:
+    """The largest ellipse is exported with its azimuth and its full axis lengths in metres, which ATAK halves."""
     ellipse = event(ellipses=[SMALL, FIX["ellipse"], SMALL]).find("detail/shape/ellipse")
     assert ellipse is not None
     assert dict(ellipse.attrib) == {"major": "4820.0", "minor": "1700.0", "angle": "31.0"}
 
 
-def test_a_source_moves_and_a_lone_job_stays() -> None:
-    """The identity is the session or, without one, the job; in a batch job, the sample."""
+def test_uid_is_the_session_id_or_else_the_job_id() -> None:
+    """The uid is based on the session if there is one, and otherwise on the job id and batch sample index."""
     assert event(session_id="fox").get("uid") == "heimdall.fox"
     assert event(session_id=None).get("uid") == "heimdall.job-1"
     sample = SampleResult.model_validate({**JOB, **FIX, "job_id": "many", "session_id": None, "sample": 3})
@@ -60,12 +60,12 @@ def test_text_is_escaped_and_on_one_line() -> None:
 
 @pytest.mark.parametrize("character", ["\ufdd0", "\ufffe", "\uffff", "\U0001ffff", "\ud800"])
 def test_characters_that_xml_does_not_allow_are_escaped(character: str) -> None:
-    """One session with such a name would otherwise end the stream for everybody."""
+    """Illegal XML characters are escaped, because a single bad session name would break the whole stream."""
     fix = result("job-1").model_copy(update={"session_id": f"fox{character}"})
     name = ET.fromstring(cot_event(fix, stale_s=1)).get("uid")
     assert name in (f"heimdall.fox{character}", f"heimdall.fox\\u{ord(character):04x}")
 
 
-def test_a_fix_without_a_capture_time_starts_when_it_was_made() -> None:
-    """`start` is always present."""
+def test_start_defaults_to_the_event_time_if_there_is_no_capture_time() -> None:
+    """The `start` attribute is present even if the fix has no capture time."""
     assert event(capture_time=None).get("start") == event().get("time")

@@ -1,4 +1,4 @@
-"""The page's spectrogram and correlations, on recordings whose delays are known."""
+"""Tests for the spectrogram and correlation charts of the HTML report, using recordings with known delays."""
 
 import base64
 import io
@@ -23,7 +23,7 @@ PAIR = [PairSearch(1, 0, 1e-3)]
 
 
 def recording(delays_s, *, offsets_hz=(0, 0, 0), errors_s=(0, 0, 0), carrier=0.0):
-    """Two seconds of noise in BAND at three receivers, 10 dB above their own."""
+    """Simulate a two-second noise signal in `BAND` at three receivers, with an SNR of 10 dB."""
     rng, length = np.random.default_rng(1), int(2 * RATE)
     frequencies, times = np.fft.fftfreq(length, 1 / RATE), np.arange(length) / RATE
     sent = rng.normal(size=(length, 2)).view(complex)[:, 0] * ((BAND[0] < frequencies) & (frequencies < BAND[1]))
@@ -40,10 +40,10 @@ def recording(delays_s, *, offsets_hz=(0, 0, 0), errors_s=(0, 0, 0), carrier=0.0
 
 
 def measured(capture, delays_s=(0, 0, 0), offsets_hz=(0, 0, 0)):
-    """What a model would report."""
+    """Return the arrivals that a model would report for the given delays and frequency offsets."""
     return [
-        MeasuredArrival(id=one.id, geolocation=one.geolocation, heard=True, delay_ns=1e9 * delay_s, offset_hz=offset_hz)
-        for one, delay_s, offset_hz in zip(capture.receivers, delays_s, offsets_hz, strict=True)
+        MeasuredArrival(id=rx.id, geolocation=rx.geolocation, heard=True, delay_ns=1e9 * delay_s, offset_hz=offset_hz)
+        for rx, delay_s, offset_hz in zip(capture.receivers, delays_s, offsets_hz, strict=True)
     ]
 
 
@@ -53,8 +53,8 @@ def measured(capture, delays_s=(0, 0, 0), offsets_hz=(0, 0, 0)):
     ids=["clean", "tuned apart", "small clock error", "large clock error", "strong carrier"],
 )
 @pytest.mark.parametrize("reported_s", [250e-6, -400e-6])
-def test_the_peak_is_at_the_true_delay(faults, reported_s):
-    """Also if the model has reported another one: the chart is a check on it."""
+def test_correlation_chart_peaks_at_the_true_delay(faults, reported_s):
+    """The chart shows the true delay even if the model reported a wrong one, so it is an independent check."""
     capture = recording((0, 250e-6, 0), **faults)
     arrivals = measured(capture, (0, reported_s, 0), faults.get("offsets_hz", (0, 0, 0)))
     [found] = correlations(capture, WHOLE, arrivals, PAIR)
@@ -64,8 +64,8 @@ def test_the_peak_is_at_the_true_delay(faults, reported_s):
     assert found.peak_delays_s == pytest.approx(250e-6, abs=8e-6)
 
 
-def test_lost_samples_are_a_step_in_the_delay():
-    """Ten samples that one receiver has lost after a second."""
+def test_lost_samples_appear_as_a_step_in_the_delay():
+    """The delay over time jumps by ten samples at the point where one receiver lost ten samples."""
     capture = recording((0, 250e-6, 0))
     capture.samples[1, 48_000:-10] = capture.samples[1, 48_010:].copy()
     [found] = correlations(capture, WHOLE, measured(capture), PAIR)
@@ -73,8 +73,8 @@ def test_lost_samples_are_a_step_in_the_delay():
     assert found.peak_delays_s[found.times_s > 1.1] == pytest.approx(250e-6 - 10 / RATE, abs=8e-6)
 
 
-def test_a_long_recording_is_read_in_pieces():
-    """64 MiB of samples as complex numbers, in less than half of that."""
+def test_long_recording_is_charted_in_chunks():
+    """Charting uses less than 40 MiB for a recording that would take 64 MiB if fully decoded."""
     samples = np.random.default_rng(0).bytes(1 << 24)
     capture = Capture(samples=samples, datatype="ci8", sample_rate=1e6, receivers=recording((0, 0, 0)).receivers[:2])
     signal = Signal(band_hz=BAND, start_s=0, duration_s=capture.duration_s, source="found")
@@ -88,14 +88,14 @@ def test_a_long_recording_is_read_in_pieces():
 
 
 def page_of(*fixes):
-    """The HTML of these."""
+    """Return the HTML report for the given fixes."""
     page = Page()
     page.add(fixes)
     return page.fragment()
 
 
-def test_the_box_lies_on_the_signal():
-    """In a picture that a PNG reader opens, with the time of the file on its axis, and two charts for each pair."""
+def test_box_on_the_spectrogram_marks_the_signal():
+    """The spectrogram is a valid PNG whose time axis matches the file, and the box encloses the signal."""
     capture = recording((0, 0, 0))
     capture.samples[:, :48_000] *= 0.01
     signal = {"band_hz": BAND, "start_s": 1, "duration_s": 1, "source": "found"}
@@ -112,7 +112,7 @@ def test_the_box_lies_on_the_signal():
 
 
 def test_fixes_of_one_recording_share_its_spectrogram():
-    """Each has a colour, which its box and its dot on the map have in common."""
+    """Each fix has its own colour, used for both its box on the spectrogram and its dot on the map."""
     capture = recording((0, 0, 0))
     html = page_of(*(Found(name, timed(EUROPE, signal=WHOLE), capture=capture) for name in ("t1", "t2")))
     assert html.count("data:image/png") == 1
@@ -121,8 +121,8 @@ def test_fixes_of_one_recording_share_its_spectrogram():
 
 
 @pytest.mark.parametrize("length", [1, 40, 300])
-def test_a_silent_or_short_recording_still_gets_its_page(length):
-    """Without a figure that is no number."""
+def test_silent_or_very_short_recording_still_gives_a_valid_report(length):
+    """The report for an all-zero recording contains no NaN or infinite values."""
     capture = Capture(samples=np.zeros((3, length), complex), sample_rate=RATE, receivers=recording((0,) * 3).receivers)
     html = page_of(Found("a", timed(EUROPE, signal=WHOLE), capture=capture))
     assert not re.search(r"\bnan\b|\binf\b", html)

@@ -1,4 +1,4 @@
-"""The outputs of `heimdall locate`, as the programs that they are for read them."""
+"""Tests that the output formats of `heimdall locate` can be read by tools such as pandas and GDAL."""
 
 import codecs
 import io
@@ -37,7 +37,10 @@ FORMULA = "=1+1"
 
 
 def write_table(start_ns=NOON_NS):
-    """A car that drives east at 20 m/s and a buoy at rest; then a fix whose stamps disagree, and one that fails."""
+    """Write a table of arrivals from a car driving east at 20 m/s and from a stationary buoy.
+
+    The table ends with one transmission whose timestamps are inconsistent, and one that has only a single receiver.
+    """
     heard = []
     for second in range(FIXES):
         at = Geodesic.WGS84.Direct(*DEVICE, 90, 20 * second)
@@ -51,14 +54,14 @@ def write_table(start_ns=NOON_NS):
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    """A working directory with the tables."""
+    """Change to a temporary directory that contains the receiver and arrival tables."""
     monkeypatch.chdir(tmp_path)
     Path("receivers.csv").write_text(RECEIVERS)
     write_table()
 
 
 def locate(line, code=1):
-    """Run the command, and keep its output in the file `out`."""
+    """Run `heimdall locate`, check its exit code, and save its standard output to the file `out`."""
     ran = CliRunner().invoke(app, ["locate", *line.split()], env={"COLUMNS": "300"})
     assert ran.exit_code == code, ran.output
     Path("out").write_bytes(ran.stdout_bytes)
@@ -66,23 +69,23 @@ def locate(line, code=1):
 
 
 def by_gdal(suffix, **options):
-    """The shapes and the fields of a layer of the file `out`."""
+    """Read the file `out` with GDAL, and return the geometries and fields of one layer."""
     shutil.copy("out", f"out.{suffix}")
     about, _, shapes, fields = raw.read(f"out.{suffix}", **options)
     return shapely.from_wkb(shapes), dict(zip(about["fields"], fields, strict=True))
 
 
 @pytest.mark.parametrize("form", ["", "--csv", "--kml", "--geojson", "--geojson-seq", "--cot", "--map fix.html"])
-def test_doubts_travel_with_the_fix(form):
-    """In words, and only with the fix that they concern; an old date is none."""
+def test_warnings_appear_in_every_output_format(form):
+    """A warning appears as text, and only on the affected fix. The `stale` flag is not shown as a warning."""
     written = locate(f"{TABLE} {form}").stdout
     written = Path("fix.html").read_text("utf-8") if "map" in form else written
     assert 0 < written.count("the receivers disagree") <= 4
     assert not re.search("stale(?!=)", written)
 
 
-def test_csv_in_pandas_and_gdal():
-    """A row for each transmission in the table's order, numbers as numbers, and a formula as text."""
+def test_csv_output_is_readable_by_pandas_and_gdal():
+    """The CSV has one row per transmission in input order, with numeric columns and escaped formulas."""
     locate(f"{TABLE} --csv --tracks")
     table = pd.read_csv("out", parse_dates=["time"]).set_index("transmission")
     assert list(table.index[[0, 1, -2, -1]]) == ["c0", "b0", f"'{FORMULA}", "lone"]
@@ -99,8 +102,8 @@ def test_csv_in_pandas_and_gdal():
     assert points[-1] is None
 
 
-def test_kml_in_gdal():
-    """A layer for each kind; ellipses hold their fixes, and tracks follow them."""
+def test_kml_output_is_readable_by_gdal():
+    """The KML has one layer per feature type, its ellipses contain their fixes, and its tracks follow them."""
     locate(f"{TABLE} --kml --tracks --mark home=52.0,5.1")
     fixes, fields = by_gdal("kml", layer="Fixes")
     assert list(list_layers("out.kml")[:, 0]) == ["Fixes", "Ellipses", "Receivers", "Tracks", "Marks"]
@@ -114,7 +117,7 @@ def test_kml_in_gdal():
     assert tracks[0].coords[-1][:2] == pytest.approx(fixes[2 * FIXES - 2].coords[0][:2], abs=2e-4)
 
 
-def test_geojson_in_gdal():
+def test_geojson_output_is_readable_by_gdal():
     """Ellipses carry the flags too, so that a layer can be coloured by them."""
     locate(f"{TABLE} --geojson")
     shapes, fields = by_gdal("geojson")
@@ -122,22 +125,22 @@ def test_geojson_in_gdal():
 
 
 def test_text_has_a_line_for_each_fix():
-    """With its town and locator; --verbose has the details of each."""
+    """Each line includes the nearest town and Maidenhead locator, and `--verbose` adds full details."""
     lines = locate(TABLE).stdout.splitlines()
     assert len(lines) == 2 * FIXES + 1
     assert re.fullmatch(r"c0 \(car\) +52\.0\d+° N 5\.0\d+° E ±\d+ m \(95 %\)  in IJsselstein, NL \(JO22ma\)", lines[0])
     assert locate(f"{TABLE} --verbose").stdout.count("  took  ") == 2 * FIXES + 1
 
 
-def test_a_receiver_that_was_left_out_is_named():
-    """Such as one that the table of receivers lacks."""
+def test_excluded_receiver_is_listed_in_the_output():
+    """A receiver that is missing from the receiver table is reported in both text and CSV output."""
     Path("receivers.csv").write_text(RECEIVERS.replace("g5", "gate5"))
     assert "  without g5" in locate(TABLE).stdout.splitlines()[0]
     assert pd.read_csv(io.StringIO(locate(f"{TABLE} --csv").stdout)).ignored[0].startswith("g5 (")
 
 
-def test_tracks_of_stamps_without_a_date():
-    """Their seconds give the speed, and no date is made up. JSON gains the source and the track."""
+def test_tracks_work_with_timestamps_that_have_no_date():
+    """Relative timestamps give the correct speed, and the JSON output contains no invented date."""
     write_table(start_ns=5 * 10**9)
     last = json.loads(locate(f"{TABLE} --json --tracks --map track.html").stdout.splitlines()[2 * FIXES - 2])
     assert (last["transmission"], last["source"], last["track"]["fixes"]) == ("c11", "car", FIXES)
@@ -146,8 +149,8 @@ def test_tracks_of_stamps_without_a_date():
     assert {*re.findall(r'class="track (c\d)"', Path("track.html").read_text("utf-8"))} == {"c0", "c1"}
 
 
-def test_a_recording_in_windows():
-    """--tracks cuts it, and times count from the start of the file; routine facts need --verbose."""
+def test_recording_is_split_into_windows_for_tracking():
+    """Windows are labelled with their time in the file, and routine details appear only with `--verbose`."""
     scene = f"--local {EXAMPLES / 'scene.sigmf-meta'} --start 0.02"
     locate(f"{scene} --csv --tracks --window-ms 20", code=0)
     table = pd.read_csv("out")
@@ -159,8 +162,8 @@ def test_a_recording_in_windows():
     assert [(word in plain, word in verbose) for word in ("sha256", "took")] == [(False, True)] * 2
 
 
-def test_local_metres():
-    """Text, table and page speak of x and y, and of no town."""
+def test_fixes_in_local_coordinates_are_shown_as_x_and_y():
+    """With receivers in local metres, the text, CSV and HTML outputs use x and y instead of geography."""
     anchors = {"a": (0, 0), "b": (12, 0), "c": (12, 8), "d": (0, 8)}
     Path("receivers.csv").write_text("name,x_m,y_m\n" + "".join(f"{n},{x},{y}\n" for n, (x, y) in anchors.items()))
     rows = [f"t,{name},{1000 + np.hypot(x - 3, y - 5) / 0.2997:.3f}\n" for name, (x, y) in anchors.items()]
@@ -184,14 +187,14 @@ def test_local_metres():
         (f"--local {EXAMPLES / 'scene.sigmf-meta'} --window-ms 5000", "less than --window-ms"),
     ],
 )
-def test_wrong_options_are_named(line, words):
-    """Before anything is printed."""
+def test_invalid_output_options_are_rejected(line, words):
+    """An invalid option is reported before anything is written to standard output."""
     ran = locate(line, code=2)
     assert (words in ran.stderr, ran.stdout) == (True, "")
 
 
-def test_a_file_of_csv_says_that_it_is_utf8(monkeypatch):
-    """Once, for Excel; pandas and GDAL still find the first column. A pipe gets no mark."""
+def test_csv_written_to_a_file_starts_with_a_utf8_bom(monkeypatch):
+    """A file gets a single BOM for Excel and stays readable by pandas and GDAL. A pipe gets no BOM."""
     assert locate(f"{TABLE} --csv").stdout_bytes.startswith(b"transmission,")
     for mode in "wa":
         with Path("out").open(mode) as file, monkeypatch.context() as patch:
@@ -203,8 +206,8 @@ def test_a_file_of_csv_says_that_it_is_utf8(monkeypatch):
     assert by_gdal("csv")[1]["transmission"][0] == "c0"
 
 
-def test_local_tracks_have_columns_before_their_first_fix():
-    """The header is written with the first fix, which may have no source."""
+def test_csv_header_has_local_track_columns_even_if_the_first_fix_has_no_track():
+    """The header is written with the first fix, so it must already include the columns that later tracks need."""
     written = []
     table = CsvTable(written.append, ExportOptions(tracks=True))
     fix = result("t")
@@ -213,31 +216,31 @@ def test_local_tracks_have_columns_before_their_first_fix():
 
 
 @pytest.mark.parametrize(("step_ns", "warnings"), [(10**9, 0), (-(10**9), 1), (0, 1)])
-def test_tracks_need_stamps_that_advance(step_ns, warnings):
-    """With the newest first, or with differences as stamps, each row would show a track of another time."""
+def test_tracking_warns_if_timestamps_do_not_increase(step_ns, warnings):
+    """Timestamps in reverse order, or relative to each transmission, would give wrong tracks and cause a warning."""
     heard = [stamps(NOON_NS + index * step_ns, (DEVICE[0] + index * 1e-4, DEVICE[1])) for index in range(FIXES)]
     rows = [f"t{index},{gateway},{stamp}\n" for index, of in enumerate(heard) for gateway, stamp in of.items()]
     Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
     assert locate(f"{TABLE} --tracks", 0).stderr.count("the stamps do not advance") == warnings
 
 
-def test_a_page_without_anything_to_show_is_named():
-    """Or the page of an earlier run would be taken for this one's."""
+def test_user_is_told_if_no_html_report_was_written():
+    """The notice prevents a report left by an earlier run from being mistaken for the current one."""
     line = TABLE.replace("arrivals.csv", "- --map fix.html")
     ran = CliRunner().invoke(app, ["locate", *line.split()], input="transmission,receiver,arrival_ns\n")
     assert "fix.html was not written" in ran.stderr
 
 
-def test_a_faulty_cell_is_blamed_on_its_row():
-    """And not on SigMF, which the user of a table has never heard of."""
+def test_invalid_cell_is_reported_with_its_line_number():
+    """The error for a bad table cell refers to its line and does not mention SigMF."""
     Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\nt,g1,#DIV/0!\nt,g2,5\nt,g3,7\n")
     ran = locate(f"{TABLE} --csv")
     assert "line 2" in pd.read_csv("out").error[0]
     assert "sigmf" not in (ran.stdout + ran.stderr).lower()
 
 
-def test_ctrl_c_while_writing_leaves_a_whole_document(monkeypatch):
-    """The batch is completed, and then the command stops."""
+def test_ctrl_c_while_writing_leaves_a_valid_document(monkeypatch):
+    """On SIGINT the command finishes writing the current batch and closes the document before it exits."""
 
     def interrupted(data):
         write_out(data[:10])
@@ -255,7 +258,7 @@ def test_ctrl_c_while_writing_leaves_a_whole_document(monkeypatch):
 
 
 def exported(kind, *batches):
-    """What an export has written after each batch, and after its end."""
+    """Run an exporter, and return its cumulative output after each batch and after `end`."""
     pieces, so_far = [], []
     export = kind(pieces.append, ExportOptions())
     for batch in batches:
@@ -266,8 +269,8 @@ def exported(kind, *batches):
 
 
 @pytest.mark.parametrize(("kind", "read"), [(GeojsonCollection, json.loads), (Kml, ET.fromstring), (CsvTable, str)])
-def test_exports_write_as_they_go_and_end_whole(kind, read):
-    """Also with no fix at all, and with names that are markup or no UTF-8."""
+def test_exporters_write_incrementally_and_produce_valid_documents(kind, read):
+    """The final document is valid even with no fixes, or with names that contain markup or invalid UTF-8."""
     second = timed(EUROPE, ids=MARKUP, second_position=second_position(49, 5))
     first, _, whole = exported(kind, [Found("first", result("a"))], [Found(f"{MARKUP}\udcfc", second)])
     assert "first" in first
@@ -275,15 +278,15 @@ def test_exports_write_as_they_go_and_end_whole(kind, read):
     assert read(exported(kind)[0]) is not None
 
 
-def test_kml_descriptions_stay_text():
-    """Google Earth reads them as HTML."""
+def test_markup_in_kml_descriptions_is_escaped():
+    """Descriptions are escaped because Google Earth renders them as HTML."""
     document = ET.fromstring(exported(Kml, [Found("a", timed(EUROPE, ids=MARKUP))])[-1])
-    assert not any("<img" in one.text for one in document.iterfind(".//{*}description"))
+    assert not any("<img" in description.text for description in document.iterfind(".//{*}description"))
 
 
 @pytest.mark.parametrize("name", ["=a", "+a", "-a", "@a", " =a"])
-def test_no_cell_is_a_formula(name):
-    """Negative numbers stay numbers, and an error before the first fix does not cost that its columns."""
+def test_csv_cells_are_escaped_against_formula_injection(name):
+    """Formula-like names are escaped but negative numbers are not, and a leading error row drops no columns."""
     south = result("a", position={"latitude": -33.5, "longitude": -70.5}, local_position=None)
     hall = result("b", local_position={"x_m": -1, "y_m": 2})
     written = exported(

@@ -14,14 +14,14 @@ from tests.support.answers import EUROPE, FIJI, timed
         ((-17.5, -179.5), "km E of Suva, FJ", "sea"),
     ],
 )
-def test_towns_land_and_sea(at, words, beneath):
-    """The direction is that from the town, also across the antimeridian."""
+def test_nearest_town_and_surface_type_are_correct(at, words, beneath):
+    """A position is described by its direction from the nearest town, including across the antimeridian."""
     assert nearest_town(at).endswith(words)
     assert surface(at) == beneath
 
 
 def test_swapped_coordinates_get_a_hint():
-    """Three receivers in Europe would stand off Somalia; those on small islands get no hint."""
+    """European receivers that end up off Somalia get a hint, but receivers on small islands do not."""
     swapped = [at[::-1] for at in EUROPE]
     assert "swapped" in swap_hint(timed(swapped))
     assert swap_hint(timed(EUROPE)) is None

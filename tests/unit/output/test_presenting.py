@@ -1,4 +1,4 @@
-"""What a result offers in Python."""
+"""Tests for the Python representations of a result: repr, HTML, table rows and `__geo_interface__`."""
 
 import pandas as pd
 import pytest
@@ -12,8 +12,8 @@ from tests.unit.client.fakes import ELLIPSE, batch_result, result
 DOUBTFUL = timed(EUROPE, flags=["inconsistent", "stale"])
 
 
-def test_every_view_has_the_doubts_and_none_calls_an_old_recording_doubtful():
-    """Text, notebook, row and feature."""
+def test_every_representation_shows_warnings_but_not_the_stale_flag():
+    """Warnings appear in the text, notebook HTML, table row and GeoJSON feature of a result."""
     assert DOUBTFUL.doubts == ["the receivers disagree"]
     for view in (repr(DOUBTFUL), str(DOUBTFUL), DOUBTFUL._repr_html_(), DOUBTFUL.row(), DOUBTFUL.__geo_interface__):
         assert "the receivers disagree" in str(view)
@@ -21,7 +21,7 @@ def test_every_view_has_the_doubts_and_none_calls_an_old_recording_doubtful():
 
 
 def test_the_repr_is_a_few_lines():
-    """Also that of a large batch."""
+    """The repr stays short, even for a batch of 100 results."""
     assert repr(DOUBTFUL).splitlines() == [
         "<LocalizationResult: 50.015500° N 9.010800° E, 9 km E of Rodgau, DE (JO40ma)",
         "  95 % ellipse ±40 m by ±15 m, long axis at 31°, 6.4 km²; 3 receivers",
@@ -31,8 +31,8 @@ def test_the_repr_is_a_few_lines():
     assert len(repr(batch_result("b", 100)).splitlines()) == 7
 
 
-def test_rows_make_a_data_frame():
-    """The ellipse is that of 95 %, whichever was asked for; a failed sample has a row too."""
+def test_result_rows_can_be_loaded_into_a_data_frame():
+    """Rows always give the 95 % ellipse, whatever confidence was requested, and failed samples get a row too."""
     half = ELLIPSE | {"confidence": 0.5, "semi_major_m": 1177.4}
     table = pd.DataFrame([result("a", ellipse=half, ellipses=[half]).row("=first"), *batch_result("b", 2).rows()])
     assert tuple(table.columns) == COLUMNS
@@ -41,20 +41,23 @@ def test_rows_make_a_data_frame():
     assert list(table.error.notna()) == list(table.latitude.isna()) == [False, False, True]
 
 
-def test_a_sky_wave_has_no_height():
-    """That of its reflection is not the transmitter's."""
+def test_height_column_is_empty_for_a_sky_wave_fix():
+    """The reflection height of a sky wave is not reported as the transmitter's height."""
     assert timed(EUROPE, propagation="sky", height_m=2.6e5).row()["height_m"] is None
     assert timed(EUROPE, propagation="line_of_sight", height_m=1e4).row()["height_m"] == 1e4
 
 
-def test_shapely_takes_a_result():
-    """Longitude comes first."""
+def test_geo_interface_is_compatible_with_shapely():
+    """`__geo_interface__` gives longitude before latitude, and no geometry for a failed sample."""
     assert shapely.geometry.shape(DOUBTFUL.__geo_interface__["geometry"]).coords[0] == EUROPE[0][::-1]
-    assert [one["geometry"] is None for one in batch_result("b", 2).__geo_interface__["features"]] == [False, True]
+    assert [feature["geometry"] is None for feature in batch_result("b", 2).__geo_interface__["features"]] == [
+        False,
+        True,
+    ]
 
 
-def test_the_page_compares_with_known_sites(tmp_path):
-    """The ellipse is 40 m long towards 31°, and 15 m wide."""
+def test_html_report_says_whether_known_sites_are_inside_the_ellipse(tmp_path):
+    """A mark 30 m away along the 40 m semi-major axis is inside, and one along the 15 m semi-minor axis is not."""
     (latitude, longitude), page = EUROPE[0], tmp_path / "fix.html"
     marks = {"along": (latitude + 2.31e-4, longitude + 2.16e-4), MARKUP: (latitude - 1.39e-4, longitude + 3.59e-4)}
     DOUBTFUL.write_map(str(page), marks=marks)
@@ -64,8 +67,8 @@ def test_the_page_compares_with_known_sites(tmp_path):
     assert MARKUP not in html
 
 
-def test_a_kind_of_result_adds_to_every_view():
-    """By overriding two methods."""
+def test_result_subclass_can_extend_every_representation():
+    """Overriding `caption` and `further_columns` adds to the repr, HTML, row and GeoJSON feature."""
 
     class Beacon(LocalizationResult):
         def caption(self):
@@ -79,6 +82,6 @@ def test_a_kind_of_result_adds_to_every_view():
     assert beacon.row()["kind"] == beacon.__geo_interface__["properties"]["kind"] == "beacon"
 
 
-def test_the_json_of_a_fix_on_earth_has_no_local_position():
-    """So what clients pass on is what they got."""
+def test_geographic_fix_is_serialised_without_a_local_position():
+    """An unset `local_position` is omitted, so a client that forwards a result does not add a field."""
     assert "local_position" not in DOUBTFUL.model_dump()

@@ -1,4 +1,4 @@
-"""The regions of places that fit, which the page draws where an ellipse does not show them."""
+"""Tests for the confidence regions that the HTML report draws when an ellipse is a poor approximation."""
 
 import numpy as np
 import pytest
@@ -18,12 +18,12 @@ LINE = [(0.0, 0.0), (0.0, 0.2), (0.0, 0.5), (0.0, 0.9)]
 
 
 def delays_ns(at, sites):
-    """By geodesics, which the regions do not use."""
+    """Return the propagation delay to each site, computed with geodesics independently of the code under test."""
     return np.array([1e9 * Geodesic.WGS84.Inverse(*at, *site)["s12"] / SPEED_IN_AIR_M_S for site in sites])
 
 
 def located(at, sites, sigmas_ns, **options):
-    """The fix of exact stamps."""
+    """Locate a transmitter at `at` from noise-free timestamps."""
     arrivals = [
         heimdall.Arrival(
             **heimdall.receiver(f"r{n}", latitude=north, longitude=east, time_sigma_ns=sigma).model_dump(),
@@ -35,15 +35,15 @@ def located(at, sites, sigmas_ns, **options):
 
 
 @pytest.mark.slow
-def test_far_outside_three_receivers_the_page_holds_the_truth():
-    """The ellipse does not."""
+def test_regions_cover_a_transmitter_far_outside_three_receivers():
+    """Far outside the network, the drawn region contains the transmitter much more often than the ellipse does."""
     _, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)
     assert (ellipse < 0.7, page >= 0.88) == (True, True)
 
 
 @pytest.mark.parametrize("east", [9.0, 179.9], ids=["Europe", "antimeridian"])
-def test_an_outline_lies_where_the_cost_has_risen_by_its_quantile(east):
-    """The cost is computed here from the stated sigmas, which differ, and which the result does not tell."""
+def test_region_outline_follows_the_chi_square_contour(east):
+    """The outline matches an independently computed cost, with unequal sigmas that the result does not include."""
     sites = [(50 + north, (east + by + 180) % 360 - 180) for north, by in TRIANGLE]
     at, sigmas_ns = (50.2, east + 0.2 - 1.2), np.array([300.0, 900.0, 1500.0])
     middle = np.mean(TRIANGLE, axis=0) + np.array([50, east])
@@ -63,7 +63,7 @@ def test_an_outline_lies_where_the_cost_has_risen_by_its_quantile(east):
 
 
 def test_a_second_position_has_a_region_of_its_own(tmp_path):
-    """Receivers on a line cannot tell its two sides apart."""
+    """Collinear receivers give one region on each side of their line."""
     fix = located((0.2, 0.4), LINE, [50.0] * 4)
     rings = regions_of(fix)[0].rings
     assert sorted([Path(ring).contains_point((north, 0.4)) for north in (0.2, -0.2)] for ring in rings) == [
@@ -74,14 +74,14 @@ def test_a_second_position_has_a_region_of_its_own(tmp_path):
     assert (len(page.of("region")), "Shaded are the places that fit" in page.text) == (4, True)
 
 
-def test_no_region_where_the_ellipse_says_it_all():
-    """Among the receivers, whatever their sigmas; and for a model that measures no arrivals."""
+def test_no_region_is_drawn_if_the_ellipse_is_adequate():
+    """There are no regions for a fix inside the network, or for a model that measures no arrival times."""
     assert regions_of(located((0.2, 0.2), [*TRIANGLE, (0.5, 0.5)], [10.0, 30.0, 100.0, 300.0])) == []
     assert regions_of(result("a")) == []
 
 
-def test_a_stated_circle_bounds_the_regions():
-    """Without it, they reach hundreds of kilometres outwards."""
+def test_within_circle_limits_the_regions():
+    """A `within` circle shrinks a region that would otherwise extend for hundreds of kilometres."""
     at, reach_m = (0.2, -1.0), []
     for options in ({}, {"within": (*at, 60e3)}):
         fix = located(at, TRIANGLE, [1500.0] * 3, **options)

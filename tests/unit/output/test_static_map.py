@@ -1,4 +1,4 @@
-"""The page that `--map` writes. tests/acceptance/test_map.py opens it in a browser."""
+"""Tests for the HTML report written by `--map`. Browser tests are in tests/acceptance/test_map.py."""
 
 import re
 import subprocess
@@ -19,7 +19,7 @@ from tests.unit.client.fakes import batch_result, problem, result
 
 
 class Page(HTMLParser):
-    """The elements and the text of a written page."""
+    """A parser that writes an HTML report and collects its elements and text."""
 
     def __init__(self, folder: Path, *answers, **options) -> None:
         super().__init__()
@@ -28,23 +28,23 @@ class Page(HTMLParser):
         self.feed((folder / "map.html").read_text("utf-8"))
 
     def handle_starttag(self, tag, attrs) -> None:
-        """Keep an element."""
+        """Record an element's tag and attributes."""
         self.elements.append({"tag": tag, **dict(attrs)})
 
     def handle_data(self, data) -> None:
-        """Keep text."""
+        """Append a text node, followed by `|` as a separator."""
         self.text += data + "|"
 
     def of(self, kind: str) -> list[dict[str, str]]:
-        """The elements of a CSS class."""
+        """Return the elements with the CSS class `kind`, ignoring any colour class."""
         return [element for element in self.elements if re.sub(r" c\d$", "", element.get("class", "")) == kind]
 
     def points(self, kind: str, attribute: str = "transform") -> list[np.ndarray]:
-        """For each element of a class, its pairs of numbers as complex numbers."""
-        return [np.array(re.findall(r"-?[\d.]+", one[attribute]), float).view(complex) for one in self.of(kind)]
+        """Return the coordinates in `attribute` of each element with the CSS class `kind`, as complex numbers."""
+        return [np.array(re.findall(r"-?[\d.]+", element[attribute]), float).view(complex) for element in self.of(kind)]
 
     def metres_per_pixel(self) -> float:
-        """By the scale bar of the last map."""
+        """Return the scale of the last map, read from its scale bar."""
         length, unit = re.findall(r"\|(\d+) (k?m)\|", self.text)[-1]
         return (
             int(length) * (1000 if unit == "km" else 1) / float(re.search(r"h([\d.]+)", self.of("scale")[-1]["d"])[1])
@@ -52,14 +52,16 @@ class Page(HTMLParser):
 
 
 def distance(point: complex, hyperbola: np.ndarray) -> float:
-    """Pixels from a point to a curve of segments, each a start and a step."""
+    """Return the distance in pixels from a point to a curve given as alternating segment starts and offsets."""
     return float(np.abs(hyperbola[::2] + np.linspace(0, 1, 200)[:, None] * hyperbola[1::2] - point).min())
 
 
 @pytest.mark.parametrize("network", [EUROPE, FIJI])
 @pytest.mark.parametrize(("propagation", "height_m"), [("ground", None), ("line_of_sight", 1e4), ("sky", 2.6e5)])
-def test_hyperbolas_meet_where_the_delays_fit(tmp_path: Path, network, propagation, height_m) -> None:
-    """Delays that were made for the truth meet there, although the fix is elsewhere; also across the antimeridian."""
+def test_hyperbolas_intersect_at_the_position_implied_by_the_delays(
+    tmp_path: Path, network, propagation, height_m
+) -> None:
+    """The hyperbolas meet at the true position even if the fix is elsewhere, including across the antimeridian."""
     truth = network[0]
     answer = timed(network, fix=(truth[0] + 0.1, truth[1] - 0.1), propagation=propagation, height_m=height_m)
     page = Page(tmp_path, ("a", answer), truths=[truth])
@@ -71,8 +73,8 @@ def test_hyperbolas_meet_where_the_delays_fit(tmp_path: Path, network, propagati
     assert np.ptp([at[0].real for at in page.points("receiver")]) > 100
 
 
-def test_the_close_up_shows_a_small_ellipse_at_its_size_and_azimuth(tmp_path: Path) -> None:
-    """In the network it is less than a pixel."""
+def test_close_up_map_shows_a_small_ellipse_at_the_right_size_and_azimuth(tmp_path: Path) -> None:
+    """An ellipse that is under a pixel wide on the overview map is drawn to scale in the close-up."""
     page = Page(tmp_path, ("a", timed(EUROPE)))
     far, near = page.points("ellipse", "d")
     assert np.ptp(far.real) < 1
@@ -83,8 +85,8 @@ def test_the_close_up_shows_a_small_ellipse_at_its_size_and_azimuth(tmp_path: Pa
     assert "|Frankfurt am Main|" in page.text or "|Köln|" in page.text
 
 
-def test_receivers_warnings_and_the_second_position(tmp_path: Path) -> None:
-    """An unknown flag is shown by its name, and `stale` only as the capture's age."""
+def test_report_shows_receivers_warnings_and_the_second_position(tmp_path: Path) -> None:
+    """An unknown flag is shown by name, and the `stale` flag is replaced by the age of the capture."""
     warning = {"code": "later", "detail": "two places fit"}
     answer = timed(EUROPE, flags=["stale", "novel"], warnings=[warning], second_position=second_position(49.0, 5.0))
     deaf = answer.arrivals[0].model_copy(update={"id": "deaf", "heard": False, "coherence": None, "delay_ns": None})
@@ -97,18 +99,18 @@ def test_receivers_warnings_and_the_second_position(tmp_path: Path) -> None:
     assert (len(page.of("fix second")), len(page.of("receiver deaf")), len(page.of("hyperbola"))) == (1, 1, 6)
 
 
-def test_several_answers_and_errors(tmp_path: Path) -> None:
-    """Each sample has a section, to which its fix on the common map leads."""
+def test_report_has_a_section_for_each_result_and_error(tmp_path: Path) -> None:
+    """Each fix on the overview map links to its own section of the report."""
     silent = problem("j", ErrorCode.RECEIVER_MISMATCH).model_copy(update={"reason": "no_common_signal"})
     page = Page(tmp_path, ("a", result("a")), ("b", batch_result("b", 3)), ("c", silent))
     assert "3 of 5 located" in page.text
     assert "b[2]|No position: The IQ contains NaN" in page.text
     assert "no_common_signal" in page.text
     assert silent.remedy in page.text
-    assert [one["href"] for one in page.elements if one["tag"] == "a" and "rel" not in one] == [
+    assert [element["href"] for element in page.elements if element["tag"] == "a" and "rel" not in element] == [
         f"#answer-{n}" for n in range(3)
     ]
-    assert [one["id"] for one in page.elements if "id" in one] == [f"answer-{n}" for n in range(5)]
+    assert [element["id"] for element in page.elements if "id" in element] == [f"answer-{n}" for n in range(5)]
     assert "No position" in Page(tmp_path, ("c", silent)).text
     assert "0 of 0 located" in Page(tmp_path).text
 
@@ -116,16 +118,16 @@ def test_several_answers_and_errors(tmp_path: Path) -> None:
 @pytest.mark.parametrize("latitude", [90.0, -89.999, 0.0])
 @pytest.mark.parametrize("axis_m", [0.0, 3e7])
 def test_extreme_fixes_are_drawn(tmp_path: Path, latitude: float, axis_m: float) -> None:
-    """At the poles, without receivers, and with ellipses of no size or larger than the Earth."""
+    """A fix is drawn even at a pole, without receivers, or with an ellipse of zero or planetary size."""
     ellipse = {"semi_major_m": axis_m, "semi_minor_m": axis_m, "azimuth_deg": 0, "confidence": 0.95, "area_m2": 0}
     answer = result("a", position={"latitude": latitude, "longitude": 180.0}, ellipses=[ellipse], receivers_used=[])
     page = Page(tmp_path, ("a", answer))
     assert len(page.of("fix")) == 2
-    assert not any(re.search("nan|inf", one.get("d", "")) for one in page.elements)
+    assert not any(re.search("nan|inf", element.get("d", "")) for element in page.elements)
 
 
-def test_users_text_stays_text(tmp_path: Path) -> None:
-    """In names, ids, warnings and errors; a file name may even be no UTF-8."""
+def test_user_supplied_text_is_html_escaped(tmp_path: Path) -> None:
+    """Markup in names, ids, warnings and errors is escaped, and non-UTF-8 file names are accepted."""
     answer = timed(EUROPE, ids=MARKUP, session_id=MARKUP, flags=[MARKUP], warnings=[{"code": "x", "detail": MARKUP}])
     failed = problem(MARKUP, ErrorCode.INTERNAL).model_copy(
         update={"title": MARKUP, "detail": MARKUP, "reason": MARKUP}
@@ -133,12 +135,12 @@ def test_users_text_stays_text(tmp_path: Path) -> None:
     for answers in ([(MARKUP, answer)], [(MARKUP, answer), ("Gr\udcfcn", failed)]):
         page = Page(tmp_path, *answers)
         assert MARKUP in page.text
-        assert not [one for one in page.elements if one["tag"] == "img" or "onerror" in one]
+        assert not [element for element in page.elements if element["tag"] == "img" or "onerror" in element]
 
 
 @pytest.mark.slow
-def test_no_extra_is_needed() -> None:
-    """A laptop with the plain installation draws the answers of a queue."""
+def test_html_report_needs_no_optional_dependencies() -> None:
+    """The report module imports no optional packages, so it works with the base installation."""
     extras = "{'nicegui', 'pyproj', 'shapely', 'onnxruntime', 'antimeridian'}"
     check = f"import sys, heimdall.output.static_map; assert not {extras} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", check], check=True)
@@ -148,21 +150,21 @@ def test_no_extra_is_needed() -> None:
     ("at", "beneath", "words"),
     [((44.1, 8.8), "sea", "at sea, 35 km SE of Savona, IT"), ((45.07, 7.685), "land", "in Turin, IT")],
 )
-def test_a_close_up_says_where_it_is(tmp_path: Path, at, beneath: str, words: str) -> None:
-    """It is too small for coasts and towns, but the sea is not drawn as land."""
+def test_close_up_map_is_labelled_with_the_nearest_town(tmp_path: Path, at, beneath: str, words: str) -> None:
+    """The close-up is too small to show coasts or towns, so it gets a caption and a land or sea background."""
     page = Page(tmp_path, ("a", timed((at, *EUROPE[1:]))))
-    assert [one["class"] for one in page.elements if one["tag"] == "svg"][1] == f"map on-{beneath}"
+    assert [element["class"] for element in page.elements if element["tag"] == "svg"][1] == f"map on-{beneath}"
     assert f"|{words}|" in page.text
-    assert any(f"mlat={at[0]:.6f}&mlon={at[1]:.6f}" in one.get("href", "") for one in page.elements)
+    assert any(f"mlat={at[0]:.6f}&mlon={at[1]:.6f}" in element.get("href", "") for element in page.elements)
 
 
-def test_each_hyperbola_has_its_name_in_both_maps(tmp_path: Path) -> None:
-    """Written beside it, because a phone shows no tooltips."""
+def test_each_hyperbola_is_labelled_in_both_maps(tmp_path: Path) -> None:
+    """Hyperbolas have visible labels, because phones do not show tooltips."""
     assert len(Page(tmp_path, ("a", timed(EUROPE))).of("hyperbola c1 name")) == 2
 
 
-def test_many_fixes_are_dots_on_a_page_of_bounded_size(tmp_path: Path) -> None:
-    """Outlines would cover their neighbours."""
+def test_many_fixes_are_drawn_as_dots_and_keep_the_report_small(tmp_path: Path) -> None:
+    """With 2,000 fixes the report draws dots instead of overlapping outlines, and stays under 1 MB."""
     fixes = [result("a", position={"latitude": 45 + n / 1e4, "longitude": 7.5}) for n in range(2000)]
     page = Page(tmp_path, *((str(n), fix) for n, fix in enumerate(fixes)))
     assert "|2,000 fixes at 145.5 MHz, |2026-01-09 15:00:02 UTC|" in page.text
@@ -186,13 +188,13 @@ def test_many_fixes_are_dots_on_a_page_of_bounded_size(tmp_path: Path) -> None:
     ],
 )
 def test_the_title_gives_frequency_and_time(tmp_path: Path, changes, title: str) -> None:
-    """Not the name of a row, which may be just a number."""
-    assert f"|Heimdall: {title}|" in Page(tmp_path, *(("1", timed(EUROPE, **one)) for one in changes)).text
+    """The title uses frequency and time rather than the transmission's name, which may be just a number."""
+    assert f"|Heimdall: {title}|" in Page(tmp_path, *(("1", timed(EUROPE, **change)) for change in changes)).text
 
 
 @pytest.mark.parametrize(("count", "crowded"), [(3, False), (10, True)])
-def test_many_ellipses_are_outlines_and_a_long_legend_is_folded(count: int, *, crowded: bool) -> None:
-    """Fills would add up to a blot."""
+def test_crowded_map_has_unfilled_ellipses_and_a_collapsed_legend(count: int, *, crowded: bool) -> None:
+    """Many ellipses are drawn without fill, because overlapping fills would obscure the map."""
     page, fix = document.Page(), timed(EUROPE)
     page.add([Found(f"s{n}", fix, f"s{n}", track=Track().update(fix)) for n in range(count)])
     assert ('"ellipse bare c2"' in page.fragment(), f"{count} tracks</summary>" in page.fragment()) == (crowded,) * 2

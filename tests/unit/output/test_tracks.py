@@ -1,4 +1,4 @@
-"""`heimdall follow --tracks` in each format."""
+"""Tests for `heimdall follow --tracks` in each output format."""
 
 import csv
 import json
@@ -17,7 +17,7 @@ FIXES = 20
 
 @pytest.fixture(autouse=True)
 def flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A source that flies east at 100 m/s, and then a fix without a session."""
+    """Fake an event stream from a transmitter flying east at 100 m/s, ending with a fix that has no session."""
 
     async def follow(*_, **__):
         for second in range(FIXES + 1):
@@ -35,7 +35,7 @@ def flight(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def lines(*options: str) -> list[str]:
-    """What the command prints."""
+    """Run `heimdall follow` and return the lines of its standard output."""
     ran = CliRunner().invoke(app, ["follow", *options])
     assert ran.exit_code == 0, ran.output
     assert ran.stderr.count("without a session") == ("--tracks" in options)
@@ -43,15 +43,15 @@ def lines(*options: str) -> list[str]:
 
 
 @pytest.mark.parametrize("form", [[], ["--json"], ["--cot"], ["--geojson-seq"]])
-def test_tracks_are_added_to_the_same_fixes(form: list[str]) -> None:
-    """One line for each fix of a session."""
+def test_tracks_option_adds_track_lines_without_changing_the_fixes(form: list[str]) -> None:
+    """`--tracks` adds one line for each fix that belongs to a session."""
     plain, tracked = lines(*form), lines(*form, "--tracks")
     assert [line for line in tracked if "track" not in line] == plain
     assert len(tracked) == len(plain) + FIXES
 
 
-def test_json_geojson_and_cot_agree() -> None:
-    """Speed and course are the source's; Cursor on Target has whole axes, and another uid than the fixes."""
+def test_tracks_agree_in_json_geojson_and_cot() -> None:
+    """All formats give the true speed and course. CoT uses full axis lengths and a separate uid for the track."""
     track = json.loads(lines("--tracks", "--json")[-2])["data"]
     assert (track["speed_m_s"], track["course_deg"]) == pytest.approx((100, 90), abs=2)
     assert (track["fixes"], track["session_id"]) == (FIXES, "a<b")
@@ -71,14 +71,14 @@ def test_json_geojson_and_cot_agree() -> None:
     assert major_m == pytest.approx(2 * track["ellipse"]["semi_major_m"], abs=0.1)
 
 
-def test_shared_errors_widen_the_ellipse() -> None:
-    """They are not averaged away."""
+def test_shared_error_option_widens_the_track_ellipse() -> None:
+    """The part of the error that all fixes have in common is not averaged out."""
     none, whole = (json.loads(lines("--tracks", "--json", "--shared-error", share)[-2])["data"] for share in "01")
     assert whole["covariance_m2"][0][0] - none["covariance_m2"][0][0] == pytest.approx(400, rel=1e-3)
 
 
-def test_follow_has_the_formats_and_the_page_of_locate(tmp_path) -> None:
-    """Those that need an end get it when the command stops."""
+def test_follow_supports_csv_kml_and_html_output(tmp_path) -> None:
+    """Formats that need closing, such as KML and HTML, are completed when `follow` stops."""
     rows = list(csv.DictReader(lines("--tracks", "--csv")))
     assert (len(rows), rows[0]["source"]) == (FIXES + 1, "a<b")
     assert float(rows[-2]["speed_m_s"]) == pytest.approx(100, abs=2)
@@ -87,8 +87,8 @@ def test_follow_has_the_formats_and_the_page_of_locate(tmp_path) -> None:
     assert f"<h1>{FIXES + 1} fixes" in (tmp_path / "all.html").read_text("utf-8")
 
 
-def test_fixes_without_a_time_are_said_to_be_dated_by_the_worker(monkeypatch):
-    """A table that is sent at once would give any speed."""
+def test_tracking_warns_once_about_fixes_without_a_capture_time(monkeypatch):
+    """Without capture times the track uses the worker's processing times, so its speed may be meaningless."""
 
     async def follow(*_, **__):
         for number in range(2):

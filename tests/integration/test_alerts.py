@@ -24,7 +24,7 @@ def expectations(*, fires: bool) -> set[str]:
     return {case["alertname"] for case in cases if bool(case["exp_alerts"]) is fires}
 
 
-def test_the_rules_are_valid() -> None:
+def test_promtool_accepts_the_alert_rules() -> None:
     """Promtool accepts the file, and finds all rules."""
     assert f"{len(RULES)} rules found" in promtool(["check", "rules", "alerts.yml"], FOLDER)
 
@@ -37,8 +37,8 @@ def test_each_alert_fires_when_it_should_and_is_quiet_before() -> None:
     assert expectations(fires=False) == names
 
 
-def test_a_rule_that_does_not_fire_is_found(tmp_path: Path) -> None:
-    """Proves that the rule tests can fail."""
+def test_rule_tests_fail_when_a_rule_is_broken(tmp_path: Path) -> None:
+    """Misspelling a metric in an alert rule makes promtool's rule tests fail."""
     rules = (FOLDER / "alerts.yml").read_text().replace("heimdall_consuming", "heimdall_consumes")
     (tmp_path / "alerts.yml").write_text(rules)
     (tmp_path / "alerts.test.yml").write_text((FOLDER / "alerts.test.yml").read_text())
@@ -57,7 +57,7 @@ def test_each_alert_has_its_runbook(rule: dict[str, Any]) -> None:
     assert all(f"**{part}**" in section[1] for part in ("Means", "Look", "Do"))
 
 
-def test_no_runbook_is_left_over() -> None:
-    """Every section belongs to an existing alert."""
+def test_every_runbook_section_belongs_to_an_existing_alert() -> None:
+    """The runbook has exactly one section for each alert rule."""
     sections = set(re.findall(r"^### (Heimdall[A-Z]\w+)$", RUNBOOK, re.MULTILINE))
     assert sections == {rule["alert"] for rule in RULES}

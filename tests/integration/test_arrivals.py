@@ -1,4 +1,4 @@
-"""Jobs of arrival times, and jobs that state their transmitter, through a real worker and its cache."""
+"""Tests of time-of-arrival jobs and transmitter options with a real worker and its cache."""
 
 import asyncio
 from dataclasses import replace
@@ -14,7 +14,7 @@ from tests.support.station import command
 
 
 async def test_arrivals_are_batched_and_cached_like_iq(shared_station, jobs):
-    """A repeated job is a cache hit with the same answer; the same IQ with another transmitter is not."""
+    """A repeated job is served from the cache, unless its transmitter options have changed."""
     shared_station.registry.register(BUILTIN)
     await command(jobs, command="reload")
     layout = Layout.random(np.random.default_rng(1), 6, 60e3)
@@ -23,8 +23,8 @@ async def test_arrivals_are_batched_and_cached_like_iq(shared_station, jobs):
     sky = replace(deaf, transmitter=Transmitter(propagation="sky"))
     first = [layout.arrivals(layout.ground_m()), faulty, deaf]
     async with HeimdallClient(shared_station.amqp_url) as client:
-        for given, hits in ((first, [False] * 3), ([*first, sky], [True, True, True, False])):
-            answers = await asyncio.gather(*(client.request(job, timeout=120) for job in given))
-            for job, queued, hit in zip(given, answers, hits, strict=True):
+        for captures, hits in ((first, [False] * 3), ([*first, sky], [True, True, True, False])):
+            answers = await asyncio.gather(*(client.request(job, timeout=120) for job in captures))
+            for job, queued, hit in zip(captures, answers, hits, strict=True):
                 local = builtin().request(job, job_id=queued.job_id).model_dump() | {"cache_hit": hit}
                 assert comparable(queued.model_dump()) == comparable(local)

@@ -1,4 +1,4 @@
-"""Events that the broker keeps until somebody wants them."""
+"""Tests of the event backlog, which the broker stores until a consumer reads it."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ from tests.unit.client.fakes import Proxy
 
 
 async def test_the_broker_keeps_the_latest_events_until_they_are_read(amqp_url: str, teller: Teller) -> None:
-    """Nothing arrives unless it is wanted; then the latest that were kept come first."""
+    """No events are delivered while reading is paused. On resuming, the stored events arrive first."""
     heard: list[RawEvent] = []
 
     def ids() -> list[str]:
@@ -35,8 +35,8 @@ async def test_the_broker_keeps_the_latest_events_until_they_are_read(amqp_url: 
         assert ids()[4:] == ["later"]
 
 
-async def test_a_stream_resumed_after_a_lost_connection_has_a_gap(amqp_url: str, teller: Teller) -> None:
-    """What was told while the gateway was not connected is missing, where it is missing."""
+async def test_resumed_stream_reports_a_gap_after_a_lost_connection(amqp_url: str, teller: Teller) -> None:
+    """A `gap` event marks the point in the stream at which the gateway was disconnected."""
     proxy, everybody = Proxy(amqp_url), Caller("everybody", Role.OPERATE, amqp_url, None)
     async with proxy.running() as url:
         hub = EventHub(url, 10)

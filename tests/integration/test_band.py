@@ -1,4 +1,4 @@
-"""Every transmitter of a band, through a real broker and worker."""
+"""Tests of locating all transmitters in a band through a real broker and worker."""
 
 import asyncio
 import json
@@ -15,27 +15,30 @@ from tests.support.waiting import until
 
 
 async def heimdall(*arguments):
-    """Run a command beside the event loop, and return its lines of JSON."""
+    """Run a CLI command in a thread with `--all --json`, and return the parsed output lines."""
     ran = await asyncio.to_thread(CliRunner().invoke, app, [*map(str, arguments), "--all", "--json"])
     assert ran.exit_code == 0, ran.stderr
     return list(map(json.loads, ran.stdout.splitlines()))
 
 
 @pytest.mark.slow
-async def test_workers_give_the_same_transmitters(shared_station, jobs, tmp_path):
-    """Also when the search is repeated."""
+async def test_workers_find_the_same_transmitters_as_a_local_run(shared_station, jobs, tmp_path):
+    """`locate --all` through a worker matches the local result, on both the first and second run."""
     shared_station.registry.register(BUILTIN)
     await command(jobs, command="reload")
     line = ["locate", "--amqp-url", shared_station.amqp_url, "--timeout=120", write(tmp_path, busy().capture)]
-    local = [one.model_dump(mode="json") for one in locate_all(busy().capture)]
+    local = [fix.model_dump(mode="json") for fix in locate_all(busy().capture)]
     for queued in (await heimdall(*line), await heimdall(*line)):
         for key in ("position", "covariance_m2", "warnings"):
-            assert [one[key] for one in queued] == [one[key] for one in local]
-        assert all(one["geojson"]["features"] for one in queued)
+            assert [fix[key] for fix in queued] == [fix[key] for fix in local]
+        assert all(fix["geojson"]["features"] for fix in queued)
 
 
-async def test_published_emissions_reach_a_follower_once(shared_station, jobs, tmp_path):
-    """They have no session, so that no track joins them; with a journal, a second run sends nothing."""
+async def test_subscriber_receives_each_published_emission_once(shared_station, jobs, tmp_path):
+    """Emissions are published without a session id, so that they are not joined into one track.
+
+    A second run with the same journal publishes nothing.
+    """
     shared_station.registry.register(BUILTIN)
     await command(jobs, command="reload")
     line = ["publish", "--amqp-url", shared_station.amqp_url, "--min-snr=12", "--journal", tmp_path / "journal"]
@@ -54,6 +57,6 @@ async def test_published_emissions_reach_a_follower_once(shared_station, jobs, t
     finally:
         listening.cancel()
     assert len(published) == 7
-    assert sorted(one.job_id for one in fixes) == sorted(one["job_id"] for one in published)
-    assert {(one.session_id, round(one.center_frequency_hz, -4)) for one in fixes} >= {(None, 145.43e6)}
+    assert sorted(fix.job_id for fix in fixes) == sorted(job["job_id"] for job in published)
+    assert {(fix.session_id, round(fix.center_frequency_hz, -4)) for fix in fixes} >= {(None, 145.43e6)}
     assert await heimdall(*line) == []

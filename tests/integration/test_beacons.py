@@ -1,4 +1,4 @@
-"""Jobs with a truth on real servers: scored once, only of trusted publishers, kept, and read again."""
+"""Tests of scoring and archiving beacon jobs, which carry a ground-truth position, on real servers."""
 
 import asyncio
 import json
@@ -42,23 +42,23 @@ GUEST = {"user_id": "guest"}
 
 
 def point(latitude=LATITUDE, longitude=LONGITUDE):
-    """A GeoJSON Point."""
+    """Return a GeoJSON Point."""
     return {"type": "Point", "coordinates": [longitude, latitude]}
 
 
 def stating(*place):
-    """The arguments of a job of `guest` with the header `truth`."""
+    """Return the arguments that publish a job as `guest` with a ground-truth position header."""
     return {"headers": {"truth": json.dumps(point(*place))}, "properties": GUEST}
 
 
 def annotated(document, *truths):
-    """Metadata with annotations: each is a first sample, a count and a place."""
+    """Return the metadata with one annotation per (first sample, sample count, position) tuple."""
     names = ("core:sample_start", "core:sample_count", "heimdall:truth")
-    return document | {"annotations": [dict(zip(names, one, strict=True)) for one in truths]}
+    return document | {"annotations": [dict(zip(names, truth, strict=True)) for truth in truths]}
 
 
 async def counted(worker, name, **expected):
-    """Wait until a counter has these values, by its label `result`."""
+    """Wait until a counter reaches the expected value for each of its `result` labels."""
 
     async def reached():
         text = await worker.get("/metrics")
@@ -68,14 +68,17 @@ async def counted(worker, name, **expected):
 
 
 def make_canary(station, model):
-    """Register a canary; returns a function that gives the reason why it failed."""
+    """Register a canary, and return a function that reads its failure reason from the registry."""
     version, mlflow = station.registry.register(model, alias=CANARY), MlflowClient(station.tracking_uri)
     mlflow.set_model_version_tag("heimdall", version, WEIGHT_TAG, "10")
     return lambda: mlflow.get_model_version("heimdall", version).tags.get(FAILED_TAG)
 
 
-async def test_each_version_is_scored_once_per_recording(own_station, tmp_path):
-    """Repeats, cached and uncached copies count once, even if the first answer had no truth; answers stay the same."""
+async def test_each_model_version_is_scored_once_per_recording(own_station, tmp_path):
+    """Duplicates of a recording are scored only once, whether or not they hit the cache.
+
+    A recording first sent without ground truth is still scored later. Ground truth does not alter the result.
+    """
     own_station.registry.register(write_model(tmp_path / "far.onnx", latitude=LATITUDE + 0.5), alias=SHADOW)
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
         plain = (await jobs.locate(tone(1), properties=GUEST)).json
@@ -92,14 +95,17 @@ async def test_each_version_is_scored_once_per_recording(own_station, tmp_path):
         assert await worker.metric("heimdall_truth_error_meters_count") == 2
         assert await worker.metric("heimdall_truth_covered_total") == 1
     assert (told["position"], told["uncertainty"]) == (plain["position"], plain["uncertainty"])
-    assert [(one["truth_count"], one["truth_coverage95"]) for one in (production, shadow)] == [(1, 1), (1, 0)]
+    assert [(version["truth_count"], version["truth_coverage95"]) for version in (production, shadow)] == [
+        (1, 1),
+        (1, 0),
+    ]
     assert production["truth_error_p50_m"] == pytest.approx(300, abs=0.5)
     assert shadow["truth_error_p50_m"] == pytest.approx(distance_m(fix[0] + 0.5, fix[1], *truth), abs=2)
 
 
 @pytest.mark.slow
 async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_station, tmp_path):
-    """A version that can locate what production refuses is scored on it. An expired job counts for no version."""
+    """A shadow model is scored on jobs that production rejects. Expired jobs count for neither model."""
     own_station.registry.register(write_model(tmp_path / "lenient.onnx", min_samples=256), alias=SHADOW)
     expired = {"headers": stating()["headers"] | {"deadline_ms": 1}, "properties": GUEST}
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
@@ -122,7 +128,10 @@ async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_statio
 @pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "coverage"), [("", 0), (",sigma=5km", 1)])
 async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_path, suffix, coverage):
-    """It is about 9 km off. The worker and a later evaluation of the kept job agree."""
+    """Ground truth 9 km from the fix counts as covered only if its sigma is large.
+
+    The worker's live coverage agrees with a later evaluation of the archived job.
+    """
     kept, file = tmp_path / "kept", tmp_path / "beacon.sigmf-meta"
     file.write_text(json.dumps(metadata()))
     file.with_suffix(".sigmf-data").write_bytes(tone())
@@ -137,16 +146,16 @@ async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_pat
 
 
 @pytest.mark.parametrize("sigma", ["", "-5m", "nan", "5 miles", "20000km"])
-def test_a_sigma_that_is_no_length_is_refused(sigma):
-    """Before anything is sent."""
+def test_invalid_ground_truth_sigma_is_rejected(sigma):
+    """The sigma of `--truth` is validated on the client, before anything is sent."""
     with pytest.raises(heimdall.CaptureError, match=r"--truth.*sigma"):
         check_truth(f"45,7,sigma={sigma}")
 
 
-async def test_a_bad_truth_fails_no_job(own_station):
-    """It is counted and logged. `null` voids the annotations."""
+async def test_invalid_ground_truth_does_not_fail_the_job(own_station):
+    """Invalid ground truth is counted and logged. A `null` header disables the SigMF annotations."""
     two = annotated(metadata(), (0, 10, point()), (10, 10, point(46.0)))
-    bad = [{"headers": {"truth": one}} for one in ("45,7", 7, json.dumps(point(91.0)), {"a": 1})]
+    bad = [{"headers": {"truth": truth}} for truth in ("45,7", 7, json.dumps(point(91.0)), {"a": 1})]
     bad += [{"sigmf": two}, {"sigmf": annotated(metadata(), (0, 10, "here"))}]
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
         for job in [{"sigmf": annotated(metadata(), (0, 10, point())), "headers": {"truth": "null"}}, *bad]:
@@ -156,8 +165,8 @@ async def test_a_bad_truth_fails_no_job(own_station):
 
 
 @pytest.mark.parametrize(("users", "properties"), [("beacon", GUEST), ("guest", {})])
-async def test_a_publisher_who_is_not_listed_changes_nothing(own_station, tmp_path, users, properties):
-    """Nor one whom the broker has not verified: no figure, nothing in Redis, and no label in what is kept."""
+async def test_ground_truth_from_an_untrusted_publisher_is_ignored(own_station, tmp_path, users, properties):
+    """Ground truth from an unlisted or unverified user is not scored, stored or archived."""
     settings = {"truth_users": users, "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 1}
     async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.locate(tone(1), **stating() | {"properties": properties})
@@ -174,7 +183,7 @@ async def test_a_publisher_who_is_not_listed_changes_nothing(own_station, tmp_pa
 
 @pytest.mark.slow
 async def test_a_shifted_canary_is_rolled_back_within_50_jobs(own_station, tmp_path):
-    """The demo model, moved by three times its median error. Two workers share the jobs, and so the evidence."""
+    """Two workers pool their scores to detect a canary that is biased by three times its median error."""
     own_station.registry.register(DEMO_MODEL)
     shifted = Path(shutil.copy(DEMO_MODEL, tmp_path))
     contract = read_contract(shifted)
@@ -188,23 +197,23 @@ async def test_a_shifted_canary_is_rolled_back_within_50_jobs(own_station, tmp_p
             job = stating(scene.latitude_deg, scene.longitude_deg)
             assert (await jobs.locate(scene.body, sigmf=scene.metadata, **job)).code is None
     assert "its mean error is" in await until(reason)
-    assert all(value(one, "heimdall_truth_jobs_total", result="scored") for one in workers)
-    await until(lambda: any(len(page(one, "/model/versions")) == 1 for one in workers))
+    assert all(value(worker, "heimdall_truth_jobs_total", result="scored") for worker in workers)
+    await until(lambda: any(len(page(worker, "/model/versions")) == 1 for worker in workers))
 
 
-async def test_one_beacon_fails_a_canary_that_is_far_off(own_station, tmp_path):
-    """The jobs come at once, and production answers nearly all of them."""
+async def test_single_beacon_is_enough_to_fail_an_inaccurate_canary(own_station, tmp_path):
+    """The canary fails even though the jobs arrive together and production answers nearly all of them."""
     reason = make_canary(own_station, write_model(tmp_path / "far.onnx", latitude=LATITUDE + 0.5))
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
         fix = (await jobs.locate(tone(0), headers={"session_id": "a"})).json["position"]
         truth = fix["latitude"] - 0.5 * (fix["latitude"] > LATITUDE + 0.25), fix["longitude"]
         await asyncio.gather(*(jobs.locate(tone(seed), **stating(*truth)) for seed in range(20)))
         assert "clearly exceeded production's" in await until(reason)
-        assert [one["version"] for one in await worker.get("/model/versions")] == ["1"]
+        assert [version["version"] for version in await worker.get("/model/versions")] == ["1"]
 
 
-async def test_the_circle(own_station, tmp_path):
-    """Publish with a truth, keep, evaluate the folder: its figure is the live one. Jobs without a truth are skipped."""
+async def test_evaluating_archived_jobs_reproduces_the_live_error(own_station, tmp_path):
+    """`evaluate` on the archive gives the worker's median error, and skips jobs without ground truth."""
     kept, file = tmp_path / "kept here", tmp_path / "beacon.sigmf-meta"
     file.write_text(json.dumps(metadata(2)))
     file.with_suffix(".sigmf-data").write_bytes(tone(n=4800, channels=2))
@@ -232,11 +241,13 @@ async def test_the_circle(own_station, tmp_path):
         find_labelled(kept)
 
 
-async def test_a_kept_job_is_evaluated_with_its_circle(own_station, tmp_path):
-    """With coarse clocks, `within` decides the fix."""
+async def test_archived_job_is_evaluated_with_its_search_area(own_station, tmp_path):
+    """Evaluation reuses the job's `within` area, which determines the fix when the clocks are poor."""
     own_station.registry.register(BUILTIN)
     capture = heimdall.load(DEMO_MODEL.parents[1] / "scene.sigmf-meta").capture
-    capture = replace(capture, receivers=[one.model_copy(update={"time_sigma_ns": 2e4}) for one in capture.receivers])
+    capture = replace(
+        capture, receivers=[receiver.model_copy(update={"time_sigma_ns": 2e4}) for receiver in capture.receivers]
+    )
     alone = heimdall.locate(capture).position
     place = (alone.latitude + 0.02, alone.longitude)
     settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri()}
@@ -250,8 +261,8 @@ async def test_a_kept_job_is_evaluated_with_its_circle(own_station, tmp_path):
     assert json.loads(ran.stdout)["figures"]["median_m"]["value"] == pytest.approx(error_m, abs=1)
 
 
-async def test_batches_and_json_are_kept_as_they_were_located(own_station, tmp_path):
-    """Each sample keeps its own truth, also where samples overlap."""
+async def test_batch_and_json_jobs_are_archived_with_their_ground_truth(own_station, tmp_path):
+    """Each window of an archived batch keeps its own ground truth, even where windows overlap."""
     ranges = [{"sample_start": 400, "sample_count": 624}, {"sample_start": 0, "sample_count": 600}]
     batch = annotated(metadata(**{"heimdall:samples": ranges}), (0, 1, point(45.1)), (1000, 1, point(45.2)))
     iq = np.frombuffer(tone(3, channels=2), np.complex64).reshape(-1, 2).T
@@ -264,14 +275,17 @@ async def test_batches_and_json_are_kept_as_they_were_located(own_station, tmp_p
         await jobs.locate(body.encode(), content_type="application/json", **stating(45.3))
         await counted(worker, "heimdall_kept_jobs_total", kept=2)
         await counted(worker, "heimdall_truth_jobs_total", scored=2)
-    found = {tuple(label.truth.latitude for label in one.labels): one for one in find_labelled(tmp_path / "kept")}
+    found = {
+        tuple(label.truth.latitude for label in recording.labels): recording
+        for recording in find_labelled(tmp_path / "kept")
+    }
     assert (found.keys(), len(list(tmp_path.glob("kept/*/*")))) == ({(45.2, 45.1), (45.3, 45.3)}, 6)
     capture = heimdall.load(found[45.3, 45.3].path).capture
     assert (capture.sample_rate, capture.array().tolist()) == (SAMPLE_RATE, np.tile(iq, 2).tolist())
 
 
-async def test_the_bytes_of_a_day_are_bounded(own_station, tmp_path):
-    """Jobs without a truth leave room for one with a truth."""
+async def test_archive_stays_within_its_daily_byte_quota(own_station, tmp_path):
+    """Part of the daily quota is reserved for jobs that carry ground truth."""
     settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 1}
     async with (
         running_service(own_station, keep_bytes_per_day=1_000_000, **settings) as worker,
@@ -284,8 +298,8 @@ async def test_the_bytes_of_a_day_are_bounded(own_station, tmp_path):
     assert sum(path.stat().st_size for path in tmp_path.glob("kept/*/*")) <= 1_000_000
 
 
-async def test_a_full_disk_loses_no_job(own_station, tmp_path):
-    """And no part of a recording stays on it. The worker has a disk of 64 KiB to itself."""
+async def test_full_archive_disk_does_not_fail_jobs(own_station, tmp_path):
+    """When its 64 KiB disk fills up, the worker keeps replying and leaves no partial recording behind."""
     (kept := tmp_path / "kept").mkdir()
     on_small_disk = ["unshare", "-rm", "sh", "-c", 'mount -t tmpfs -o size=64k tmpfs "$0" && exec "$@"', str(kept)]
     if not shutil.which("unshare") or (await asyncio.to_thread(subprocess.run, [*on_small_disk, "true"])).returncode:
@@ -300,8 +314,8 @@ async def test_a_full_disk_loses_no_job(own_station, tmp_path):
     assert len(list(Path(f"/proc/{worker.pid}/root{kept}").glob("*/*"))) == 3 * written
 
 
-async def test_an_object_store_that_hangs_loses_no_job(own_station, monkeypatch):
-    """All jobs are answered while the first write waits, and those beyond the memory are dropped."""
+async def test_hanging_object_store_does_not_fail_jobs(own_station, monkeypatch):
+    """Jobs are answered while an archive write hangs. Recordings over the memory limit are dropped."""
     settings = {"keep_to": "s3://kept", "keep_share": 1, "keep_memory_bytes": 1 << 20}
     with socket.create_server(("127.0.0.1", 0)) as silent:
         for name, text in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{silent.getsockname()[1]}"}).items():
@@ -316,8 +330,8 @@ async def test_an_object_store_that_hangs_loses_no_job(own_station, monkeypatch)
 
 
 @pytest.mark.slow
-async def test_an_object_store_takes_recordings_until_it_dies(own_station, tmp_path, monkeypatch):
-    """A copy of the bucket is a data set. Afterwards jobs are still answered."""
+async def test_jobs_are_archived_to_s3_and_still_answered_when_s3_is_down(own_station, tmp_path, monkeypatch):
+    """A download of the archive bucket is a usable data set, and losing the store fails no job."""
     settings = {"truth_users": "guest", "keep_to": "s3://kept/site-1"}
     monkeypatch.setattr("worker.jobs.claim_stores.ATTEMPTS", 1)
     async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
@@ -330,8 +344,8 @@ async def test_an_object_store_takes_recordings_until_it_dies(own_station, tmp_p
             await jobs.locate(tone(1), **stating())
             await counted(worker, "heimdall_kept_jobs_total", kept=1)
             (tmp_path / "copy").mkdir()
-            for one in store.client.list_objects_v2(Bucket="kept", Prefix="site-1/")["Contents"]:
-                store.client.download_file("kept", one["Key"], str(tmp_path / "copy" / Path(one["Key"]).name))
+            for entry in store.client.list_objects_v2(Bucket="kept", Prefix="site-1/")["Contents"]:
+                store.client.download_file("kept", entry["Key"], str(tmp_path / "copy" / Path(entry["Key"]).name))
         assert (await jobs.locate(tone(2), **stating())).code is None
         await counted(worker, "heimdall_kept_jobs_total", failed=1)
     (labelled,) = find_labelled(tmp_path / "copy")
@@ -339,7 +353,7 @@ async def test_an_object_store_takes_recordings_until_it_dies(own_station, tmp_p
 
 
 @pytest.mark.parametrize("target", ["/var/kept", "https://example.org/kept", "s3://kept/{user}"])
-def test_other_targets_are_refused(target):
-    """At the start."""
+def test_unsupported_archive_url_is_rejected(target):
+    """An invalid `keep_to` URL is rejected when the settings are loaded."""
     with pytest.raises(ValidationError, match="keep_to"):
         Settings(keep_to=target)

@@ -1,4 +1,4 @@
-"""Parts of the benchmark on real servers: script and worker give the same results, and measurements work."""
+"""Tests of the benchmark harness on real servers, including that the worker matches the baseline script."""
 
 import asyncio
 import json
@@ -37,7 +37,7 @@ class SmallWorkload:
         return getattr(self.inner, name)
 
     def model(self) -> Path:
-        """Path of the model file."""
+        """Return the path of the model file."""
         return self.path
 
 
@@ -50,7 +50,7 @@ def workload(tmp_path: Path) -> SmallWorkload:
 
 @pytest.fixture
 def where(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) -> Place:
-    """A place with the test's own virtual host and database."""
+    """Return a benchmark environment with the test's own virtual host and Redis database."""
     shutil.copy(registry_file, tmp_path / "mlflow.db")
     broker = BrokerServer(amqp_url, Controls("shared"), None)
     store = RedisServer(redis_url, Controls("shared"))
@@ -59,19 +59,21 @@ def where(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) ->
 
 @pytest.fixture
 def source(where: Place) -> Iterator[Traffic]:
-    """The load generator."""
+    """Run the load generator."""
     with traffic(where.amqp_url) as it:
         yield it
 
 
 def located(it: Running, jobs: list[RawJob]) -> dict[str, dict[str, Any]]:
-    """Map job ids to results."""
+    """Run the jobs, and return their results by job id."""
     heard = asyncio.run(_done(it, jobs))
     return {job_id: json.loads(reply) for job_id, reply in heard.replies.items()}
 
 
-def test_a_leftover_job_does_not_disturb_the_check(where: Place, workload: SmallWorkload, source: Traffic) -> None:
-    """Events of jobs from an earlier turn do not count as those of the check."""
+def test_outcome_check_ignores_jobs_left_from_an_earlier_trial(
+    where: Place, workload: SmallWorkload, source: Traffic
+) -> None:
+    """The outcome check passes even if 300 jobs from an earlier trial are still queued."""
     with running(PLAIN_SCRIPT, RunConditions(where, workload, "heimdall.bench-leftover", max_batch=1)) as it:
         with paused(it.pids, where.amqp_port):
             source.fill(it.address, 300)
@@ -79,14 +81,14 @@ def test_a_leftover_job_does_not_disturb_the_check(where: Place, workload: Small
 
 
 def recorded_long_ago(sigmf: str) -> str:
-    """Give the metadata an old capture time: always stale, however long the machine takes."""
+    """Set an old capture time, so that the job is flagged as stale regardless of machine speed."""
     metadata = json.loads(sigmf)
     metadata["captures"][0]["core:datetime"] = "2024-05-01T12:00:00.000Z"
     return json.dumps(metadata)
 
 
 def without_names(result: dict[str, Any]) -> dict[str, Any]:
-    """Remove what depends on the run: times, and the version number."""
+    """Return the fields of a result that do not vary between runs, omitting timings and model version."""
     spoken = {"position", "covariance_m2", "uncertainty", "ellipses", "receivers_used", "receivers_ignored", "flags"}
     shapes = [feature["geometry"] for feature in result["geojson"]["features"]]
     styles = [feature["properties"] | {"model_version": None} for feature in result["geojson"]["features"]]
@@ -96,7 +98,7 @@ def without_names(result: dict[str, Any]) -> dict[str, Any]:
 
 
 def approximately(value: Any) -> Any:
-    """Compare numbers to a millionth, because rounding depends on the batch size."""
+    """Wrap all nested floats in `pytest.approx`, because rounding depends on the batch size."""
     if isinstance(value, dict):
         return {key: approximately(inner) for key, inner in value.items()}
     if isinstance(value, list):
@@ -104,8 +106,8 @@ def approximately(value: Any) -> Any:
     return pytest.approx(value, rel=1e-5, abs=TOLERANCE_DEG) if isinstance(value, float) else value
 
 
-def test_worker_and_recipe_answer_alike(where: Place, workload: SmallWorkload) -> None:
-    """The worker's results through the real queue agree with the script: positions, ellipses, GeoJSON and names."""
+def test_worker_and_baseline_script_give_the_same_results(where: Place, workload: SmallWorkload) -> None:
+    """The worker and the baseline script agree on positions, ellipses, GeoJSON and identifiers."""
     sigmf = recorded_long_ago(workload.sigmf())
     jobs = [RawJob(f"alike-{n}", sigmf, body) for n, body in enumerate(workload.make_bodies(3, seed=11))]
     with running(HEIMDALL, RunConditions(where, workload, "heimdall.bench-alike")) as it:  # type: ignore[arg-type]
@@ -119,8 +121,8 @@ def test_worker_and_recipe_answer_alike(where: Place, workload: SmallWorkload) -
         assert "stale" in got["flags"]
 
 
-def test_a_subject_that_ends_is_said_to(where: Place, workload: SmallWorkload) -> None:
-    """The reason is the last output of the process."""
+def test_benchmarked_program_that_exits_early_raises_start_failed(where: Place, workload: SmallWorkload) -> None:
+    """The `StartFailed` error includes the last output of the process."""
     broken = Subject("broken", "queue", {}, lambda _: [Program(["python3", "-c", "raise SystemExit('no such thing')"])])
     with (
         pytest.raises(StartFailed, match="no such thing"),

@@ -1,4 +1,4 @@
-"""`BlockingClient` beside busy callers, threads and forks."""
+"""Tests of `BlockingClient` with busy callers, multiple threads and forked processes."""
 
 import os
 import threading
@@ -19,7 +19,7 @@ CAPTURE = heimdall.load(CORPUS / "scene.sigmf-meta").capture
 
 @pytest.fixture
 def unanswered_url(amqp_url, broker, vhost):
-    """Of a broker that queues jobs, without a worker."""
+    """Return the URL of a broker that queues jobs but has no worker."""
     management(broker, "PUT", f"/exchanges/{vhost}/heimdall.iq", {"type": "direct", "durable": True})
     management(broker, "PUT", f"/queues/{vhost}/jobs", {"durable": True})
     management(broker, "POST", f"/bindings/{vhost}/e/heimdall.iq/q/jobs", {"routing_key": "localize"})
@@ -27,14 +27,14 @@ def unanswered_url(amqp_url, broker, vhost):
 
 
 def test_threads_share_a_client():
-    """Each gets the answer to its own job."""
+    """Each thread receives the result of its own job."""
     ids = [f"job-{number}" for number in range(8)]
     with heimdall.BlockingClient(LocalClient()) as client, ThreadPoolExecutor(4) as threads:
         assert list(threads.map(lambda job_id: client.locate(CAPTURE, job_id=job_id).job_id, ids)) == ids
 
 
-def test_the_input_of_many_is_read_by_the_caller_while_jobs_proceed():
-    """A generator that waits for a receiver must not stop the connection's thread."""
+def test_locate_many_iterates_its_input_in_the_calling_thread():
+    """A generator that blocks while waiting for a recording must not stall the connection thread."""
     local = LocalClient()
 
     def recordings():
@@ -50,8 +50,8 @@ def test_the_input_of_many_is_read_by_the_caller_while_jobs_proceed():
 
 
 @pytest.mark.slow
-def test_the_connection_outlives_a_busy_caller(unanswered_url, broker, vhost):
-    """The broker drops a connection after it has missed two or three heartbeats."""
+def test_connection_stays_open_while_the_caller_is_busy(unanswered_url, broker, vhost):
+    """Heartbeats continue while the caller sleeps, so the broker does not drop the connection."""
 
     def connections():
         return [connection["name"] for connection in management(broker, "GET", f"/vhosts/{vhost}/connections")]
@@ -63,8 +63,8 @@ def test_the_connection_outlives_a_busy_caller(unanswered_url, broker, vhost):
         assert connections() == before
 
 
-def test_closing_ends_the_calls_of_other_threads(unanswered_url, broker, vhost):
-    """And later calls are refused."""
+def test_closing_the_client_aborts_calls_in_other_threads(unanswered_url, broker, vhost):
+    """Closing the client makes both pending and later calls raise an error."""
     peek = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "base64", "truncate": 1}
     with ThreadPoolExecutor() as threads:
         with heimdall.BlockingClient(unanswered_url, connect_timeout=PATIENCE_S) as client:
@@ -77,7 +77,7 @@ def test_closing_ends_the_calls_of_other_threads(unanswered_url, broker, vhost):
 
 
 def test_a_failed_connection_leaves_no_thread():
-    """The error is the asynchronous client's."""
+    """A failed `open` raises `BrokerUnreachable` and stops the client's background thread."""
     before = set(threading.enumerate())
     with pytest.raises(heimdall.BrokerUnreachable):
         heimdall.BlockingClient(f"amqp://{NOBODY}/", connect_timeout=0.1).open()
@@ -85,7 +85,7 @@ def test_a_failed_connection_leaves_no_thread():
 
 
 def test_misuse_is_explained_and_does_not_hang(monkeypatch):
-    """A call before opening, a second opening, and a call in a forked process."""
+    """Calling before `open`, opening twice and calling after a fork each raise a clear error."""
     client = heimdall.BlockingClient(LocalClient())
     with pytest.raises(heimdall.HeimdallError, match="not open"):
         client.locate(CAPTURE)

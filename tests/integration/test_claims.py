@@ -1,4 +1,4 @@
-"""Claim checks through a real worker: bodies in a real S3 and on a disk, and references that must not be followed."""
+"""Tests of claim checks (jobs that refer to a body in S3 or on disk) with a real worker."""
 
 import hashlib
 import io
@@ -19,7 +19,7 @@ from worker.stack import BrokerServer, RedisServer
 
 MIB = 1024 * 1024
 LARGE = 530_000
-"""Samples of a body of 4.2 MB: more than the worker takes in a message."""
+"""Number of samples in a 4.2 MB body, which exceeds the worker's message size limit."""
 SETTINGS = {"HEIMDALL_CLAIM_MAX_BYTES": str(8 * MIB), "HEIMDALL_CLAIM_MEMORY_BYTES": str(8 * MIB)} | {
     "HEIMDALL_MEMORY_BUDGET_BYTES": str(1100 * MIB)
 }
@@ -27,7 +27,7 @@ SETTINGS = {"HEIMDALL_CLAIM_MAX_BYTES": str(8 * MIB), "HEIMDALL_CLAIM_MEMORY_BYT
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
-    """An S3 with an allowed bucket and one that nobody allowed."""
+    """Run an S3 server with one bucket that the worker may read and one that it may not."""
     with object_store(tmp_path_factory.mktemp("s3")) as it:
         it.make_bucket("jobs")
         it.make_bucket("private")
@@ -36,7 +36,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
 
 @pytest.fixture(scope="module")
 def disk(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder that the worker may read from, beside one that it may not."""
+    """Create an allowed folder and a forbidden folder, with symlinks from the first to the second."""
     root = tmp_path_factory.mktemp("disk")
     for name in ("iq", "iq-secret"):
         (root / name).mkdir()
@@ -50,7 +50,7 @@ def disk(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def claim_station(
     broker: BrokerServer, redis_server: RedisServer, registry_file: Path, store: ObjectStore, disk: Path
 ) -> Iterator[Station]:
-    """A world whose one worker follows references to `s3://jobs/iq/` and to one folder."""
+    """Run a stack whose worker accepts claims under `s3://jobs/iq/` and in one local folder."""
     with (
         fresh_vhost(broker) as amqp_url,
         fresh_database(redis_server) as redis_url,
@@ -63,19 +63,19 @@ def claim_station(
 
 @pytest.fixture
 async def claims(claim_station: Station) -> AsyncIterator[Publisher]:
-    """A publisher to that worker."""
+    """Connect a publisher to the worker that accepts claim checks."""
     async with publisher(claim_station.amqp_url) as it:
         yield it
 
 
 def claim(url: str, body: bytes, **changes: object) -> dict[str, str]:
-    """The header of a reference."""
+    """Return the `claim` header that refers to `body` at `url`."""
     stated = {"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes
     return {"claim": json.dumps(stated)}
 
 
-async def test_an_object_is_located_like_a_body(claims: Publisher, store: ObjectStore) -> None:
-    """A body in S3, too large for a message, gets its position."""
+async def test_job_with_its_body_in_s3_is_located(claims: Publisher, store: ObjectStore) -> None:
+    """A body that is too large for a message is fetched from S3 and gives the expected position."""
     body = tone(3, n=LARGE)
     store.client.put_object(Bucket="jobs", Key="iq/a/large.sigmf-data", Body=body)
     answer = await claims.locate(b"", headers=claim("s3://jobs/iq/a/large.sigmf-data", body))
@@ -85,8 +85,8 @@ async def test_an_object_is_located_like_a_body(claims: Publisher, store: Object
     assert (position["latitude"], position["longitude"]) == pytest.approx(expected, abs=1e-5)
 
 
-async def test_a_repeat_needs_no_object_any_more(claims: Publisher, store: ObjectStore) -> None:
-    """Once the outcome is stored the dataset may go: the same job is answered with the same bytes."""
+async def test_duplicate_job_is_answered_after_its_object_is_deleted(claims: Publisher, store: ObjectStore) -> None:
+    """A duplicate job gets the stored outcome, so its S3 object is no longer needed."""
     body = tone(5)
     store.client.put_object(Bucket="jobs", Key="iq/once", Body=body)
     first = await claims.locate(b"", job_id="once", headers=claim("s3://jobs/iq/once", body))
@@ -96,7 +96,7 @@ async def test_a_repeat_needs_no_object_any_more(claims: Publisher, store: Objec
     assert again.body == first.body
 
 
-async def test_a_file_is_located(claims: Publisher, disk: Path) -> None:
+async def test_job_with_its_body_in_a_file_is_located(claims: Publisher, disk: Path) -> None:
     """A file under an allowed folder is read."""
     answer = await claims.locate(b"", headers=claim(f"file://{disk}/iq/tone.sigmf-data", tone()))
     assert answer.code is None, answer.json
@@ -119,8 +119,10 @@ async def test_a_file_is_located(claims: Publisher, disk: Path) -> None:
         ("http://127.0.0.1/iq", "malformed_envelope"),
     ],
 )
-async def test_what_is_not_followed(url: str, code: str, claims: Publisher, disk: Path) -> None:
-    """Each reference out of the allowed prefixes, or to nothing, ends with its code and as a dead letter."""
+async def test_forbidden_or_missing_claim_url_is_dead_lettered(
+    url: str, code: str, claims: Publisher, disk: Path
+) -> None:
+    """A claim on a forbidden or missing object gets the matching error code and is dead-lettered."""
     job_id = f"refused-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
     headers = claim(url.format(disk=disk), tone())
     answer = await claims.locate(b"", job_id=job_id, headers=headers)
@@ -130,8 +132,8 @@ async def test_what_is_not_followed(url: str, code: str, claims: Publisher, disk
     assert (letter.body, letter.headers["claim"]) == (b"", headers["claim"])
 
 
-async def test_what_is_not_as_claimed(claims: Publisher, disk: Path, store: ObjectStore) -> None:
-    """Another size, another digest, too much, a body beside the claim, a claim of JSON: each has its code."""
+async def test_invalid_claim_gets_the_matching_error_code(claims: Publisher, disk: Path, store: ObjectStore) -> None:
+    """A wrong size or digest, an oversized object, an extra inline body and a JSON claim are rejected."""
     url, body = f"file://{disk}/iq/tone.sigmf-data", tone()
     store.client.put_object(Bucket="jobs", Key="iq/tone", Body=body)
     wrong: list[tuple[dict[str, Any], str]] = [
@@ -148,10 +150,10 @@ async def test_what_is_not_as_claimed(claims: Publisher, disk: Path, store: Obje
         assert answer.code == code, answer.json
 
 
-async def test_the_client_stores_what_is_too_large(
+async def test_client_uploads_a_large_body_to_the_claim_store(
     claim_station: Station, claims: Publisher, disk: Path, store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`publish` with a store puts the body there and sends a reference, in S3 and on a disk; the worker finds both."""
+    """`publish` uploads the body to S3 or a folder, and sends a reference that the worker resolves."""
     for name, value in store.env.items():
         monkeypatch.setenv(name, value)
     places = [receiver("rx0", latitude=45.0, longitude=7.5)]
@@ -165,20 +167,20 @@ async def test_the_client_stores_what_is_too_large(
 
 
 def arrays(seed: int, n: int = 1024, receivers: int = 4) -> list[bytes]:
-    """The samples of each receiver as a file of numpy."""
+    """Return each receiver's samples as the bytes of a `.npy` file."""
     channels = np.frombuffer(tone(seed, n=n, channels=receivers), "<c8").reshape(n, receivers).T
     return [saved(channel) for channel in channels]
 
 
 def saved(array: np.ndarray) -> bytes:
-    """As `numpy.save` writes it."""
+    """Return the bytes that `numpy.save` writes for an array."""
     file = io.BytesIO()
     np.save(file, array)
     return file.getvalue()
 
 
 def listed(store: ObjectStore, name: str, files: list[bytes], **changes: object) -> dict[str, str]:
-    """Store files, and the header that lists them; the changes are the last one's."""
+    """Upload files and return a `claim` header that lists them, with `changes` applied to the last entry."""
     stated = []
     for index, file in enumerate(files):
         store.client.put_object(Bucket="jobs", Key=f"iq/{name}/{index}.npy", Body=file)
@@ -187,8 +189,8 @@ def listed(store: ObjectStore, name: str, files: list[bytes], **changes: object)
     return {"claim": json.dumps(stated)}
 
 
-async def test_a_file_per_receiver(claims: Publisher, store: ObjectStore) -> None:
-    """Seven arrays in S3 are located as the one dataset that they are together; a repeat needs none of them."""
+async def test_claim_with_one_file_per_receiver_is_located(claims: Publisher, store: ObjectStore) -> None:
+    """Seven arrays in S3 give the same fix as one combined body. A duplicate job does not refetch them."""
     headers = listed(store, "seven", arrays(11, receivers=7))
     whole = await claims.locate(tone(11, channels=7), sigmf=metadata(7))
     separate = await claims.locate(b"", job_id="seven", headers=headers, sigmf=metadata(7))
@@ -201,17 +203,17 @@ async def test_a_file_per_receiver(claims: Publisher, store: ObjectStore) -> Non
     assert again.body == separate.body
 
 
-async def test_files_that_never_change(claims: Publisher, store: ObjectStore) -> None:
-    """Under a prefix that the operator declares immutable, the URLs are enough; elsewhere they are refused."""
+async def test_size_and_digest_are_optional_under_an_immutable_prefix(claims: Publisher, store: ObjectStore) -> None:
+    """A claim that gives only URLs is accepted under an immutable prefix and rejected elsewhere."""
     for name, code in (("kept", None), ("mutable", "claim_refused")):
         stated = json.loads(listed(store, name, arrays(14, receivers=7))["claim"])
-        headers = {"claim": json.dumps([{"url": one["url"]} for one in stated])}
+        headers = {"claim": json.dumps([{"url": entry["url"]} for entry in stated])}
         answer = await claims.locate(b"", headers=headers, sigmf=metadata(7))
         assert answer.code == code, answer.json
 
 
-async def test_integer_pairs_and_raw_datasets_per_receiver(claims: Publisher, store: ObjectStore) -> None:
-    """16-bit pairs as arrays, and SigMF datasets of one channel each."""
+async def test_per_receiver_files_may_hold_integer_pairs_or_raw_samples(claims: Publisher, store: ObjectStore) -> None:
+    """Both `.npy` arrays of 16-bit I/Q pairs and single-channel SigMF datasets are accepted."""
     pairs = np.random.default_rng(1).integers(-2000, 2000, (1024, 2), dtype="<i2")
     for name, files in (("pairs", [saved(pairs)] * 2), ("raw", [pairs.tobytes()] * 2)):
         answer = await claims.locate(b"", headers=listed(store, name, files), sigmf=metadata(2, "ci16_le"))
@@ -227,17 +229,17 @@ async def test_integer_pairs_and_raw_datasets_per_receiver(claims: Publisher, st
         ("changed", {"sha256": "0" * 64}, "claim_mismatch"),
     ],
 )
-async def test_one_of_several_files_is_wrong(
+async def test_one_bad_file_fails_a_multi_file_claim(
     claims: Publisher, store: ObjectStore, name: str, changes: dict[str, object], code: str
 ) -> None:
-    """One missing, not allowed, too large, or another than claimed: the job ends with its code."""
+    """A missing, forbidden, oversized or modified file fails the job with the matching error code."""
     headers = listed(store, name, arrays(12, receivers=7), **changes)
     answer = await claims.locate(b"", headers=headers, sigmf=metadata(7))
     assert answer.code == code, answer.json
 
 
-async def test_several_files_that_do_not_fit(claims: Publisher, store: ObjectStore) -> None:
-    """One of another length, of another type, of another shape, a header that lies, and one too many."""
+async def test_claim_with_inconsistent_files_is_rejected(claims: Publisher, store: ObjectStore) -> None:
+    """A job fails if a file has the wrong length, dtype, shape or header, or if there are too many files."""
     good, short = arrays(13, receivers=2), arrays(13, n=1000, receivers=2)
     lies = good[1].replace(b"(1024,)", b"(9024,)")
     cases = [

@@ -29,7 +29,7 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
 
 @pytest.fixture
 def locate(amqp_url: str) -> Locate:
-    """Run `heimdall locate` with these arguments, without blocking the test's event loop."""
+    """Return a function that runs `heimdall locate` without blocking the test's event loop."""
 
     async def run(*arguments: object) -> Result:
         line = ["locate", *map(str, arguments)]
@@ -73,7 +73,7 @@ async def test_geojson_of_several_files_is_one_collection(locate: Locate, worker
     assert (collection["type"], len(collection["features"])) == ("FeatureCollection", 2)
 
 
-async def test_error_answer_says_what_to_do(locate: Locate, worker: FakeWorker, recording: Path) -> None:
+async def test_error_reply_is_printed_with_a_remedy(locate: Locate, worker: FakeWorker, recording: Path) -> None:
     """An error is printed with title, detail and remedy, and the exit code is 1."""
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.TOO_FEW_SAMPLES)
     ran = await locate(recording, "--rate", "2.4M")
@@ -98,8 +98,10 @@ async def test_json_prints_a_line_per_answer(locate: Locate, worker: FakeWorker,
     assert lines[1]["code"] == "internal"
 
 
-async def test_batch_recording_prints_every_sample(locate: Locate, worker: FakeWorker, tmp_path: Path) -> None:
-    """A recording with named samples is a batch job; each prediction and error is shown."""
+async def test_batch_recording_prints_a_result_for_every_window(
+    locate: Locate, worker: FakeWorker, tmp_path: Path
+) -> None:
+    """A recording with `heimdall:samples` is sent as a batch job, and each prediction or error is shown."""
     worker.answer = lambda message: batch_result(message.message_id or "", 2)
     samples = [{"sample_start": 0, "sample_count": 5}, {"sample_start": 5, "sample_count": 5}]
     info = {"core:datatype": "ci8", "core:sample_rate": 1e6, "core:version": "1.2.0", "heimdall:samples": samples}
@@ -110,7 +112,9 @@ async def test_batch_recording_prints_every_sample(locate: Locate, worker: FakeW
     assert "two[1]: The IQ contains NaN" in ran.stdout
 
 
-async def test_resamples_when_the_worker_names_its_rate(locate: Locate, worker: FakeWorker, tmp_path: Path) -> None:
+async def test_recording_is_resampled_after_a_sample_rate_mismatch(
+    locate: Locate, worker: FakeWorker, tmp_path: Path
+) -> None:
     """The recording is resampled to the model's rate, with a message."""
     worker.answer = lambda message: (
         rate_mismatch(message.message_id or "", 48e3) if len(worker.jobs) == 1 else result(message.message_id or "")
@@ -122,7 +126,7 @@ async def test_resamples_when_the_worker_names_its_rate(locate: Locate, worker: 
     assert len(worker.jobs[1].body) == 2 * 480 * 8
 
 
-async def test_no_worker_is_a_timeout(locate: Locate, worker: FakeWorker, recording: Path) -> None:
+async def test_missing_reply_is_reported_as_a_timeout(locate: Locate, worker: FakeWorker, recording: Path) -> None:
     """Without a reply the exit code is 3, and the message has the job id."""
     worker.answer = lambda _: None
     ran = await locate(recording, "--rate", "2.4M", "--timeout", 0.3, "--job-id", "lost")
@@ -130,7 +134,7 @@ async def test_no_worker_is_a_timeout(locate: Locate, worker: FakeWorker, record
     assert "no answer to job lost" in ran.stderr
 
 
-async def test_no_broker_is_reported_once(locate: Locate, recording: Path) -> None:
+async def test_unreachable_broker_is_reported_without_the_password(locate: Locate, recording: Path) -> None:
     """The exit code is 3, and the message has the URL without its password."""
     ran = await locate(recording, "--rate", "1M", "--url", "amqp://me:s3cret@localhost:1/", "--timeout", 0.5)
     assert ran.exit_code == 3
@@ -138,8 +142,8 @@ async def test_no_broker_is_reported_once(locate: Locate, recording: Path) -> No
     assert "s3cret" not in ran.output
 
 
-async def test_a_virtual_host_that_is_not_there(locate: Locate, recording: Path, amqp_url: str) -> None:
-    """The message explains the fault without terms of the protocol."""
+async def test_missing_virtual_host_is_reported_clearly(locate: Locate, recording: Path, amqp_url: str) -> None:
+    """The error says that the virtual host does not exist, and omits AMQP frame names."""
     url = str(URL(amqp_url).with_path("/nowhere"))
     ran = await locate(recording, "--rate", "1M", "--amqp-url", url, "--timeout", 1)
     assert ran.exit_code == 3, ran.output

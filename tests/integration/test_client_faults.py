@@ -1,4 +1,4 @@
-"""The client during failures of the connection, queue or worker."""
+"""Tests of how the client handles failures of the connection, the queue or the worker."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -34,7 +34,7 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
         yield running
 
 
-async def test_lost_reply_is_requested_again(amqp_url: str, worker: FakeWorker) -> None:
+async def test_job_is_republished_when_its_reply_is_lost(amqp_url: str, worker: FakeWorker) -> None:
     """Without a reply, the job is published again with the same id, body and headers."""
     worker.answer = lambda message: result(message.message_id or "") if len(worker.jobs) == 2 else None
     async with HeimdallClient(amqp_url) as client:
@@ -44,7 +44,7 @@ async def test_lost_reply_is_requested_again(amqp_url: str, worker: FakeWorker) 
 
 
 async def test_timeout_names_the_job(amqp_url: str, worker: FakeWorker) -> None:
-    """LocalizationTimeout has the job id for a later request; the job is repeated once, not continuously."""
+    """The client republishes once, then raises a `LocalizationTimeout` that carries the job id."""
     worker.answer = lambda _: None
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(LocalizationTimeout, match="published 2 times") as caught:
@@ -54,8 +54,8 @@ async def test_timeout_names_the_job(amqp_url: str, worker: FakeWorker) -> None:
         await client.locate(capture())
 
 
-async def test_late_reply_reaches_nobody_else(amqp_url: str, worker: FakeWorker) -> None:
-    """A late reply is dropped, and the next call gets its own."""
+async def test_late_reply_is_not_delivered_to_another_call(amqp_url: str, worker: FakeWorker) -> None:
+    """A reply that arrives after its timeout is dropped, and the next call gets its own result."""
     worker.answer = lambda _: None
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(LocalizationTimeout):
@@ -65,8 +65,8 @@ async def test_late_reply_reaches_nobody_else(amqp_url: str, worker: FakeWorker)
         assert (await client.locate(capture(), job_id="next")).job_id == "next"
 
 
-async def test_cut_connection_is_made_anew(amqp_url: str, worker: FakeWorker) -> None:
-    """Waiting calls are answered over the next connection."""
+async def test_client_reconnects_after_a_lost_connection(amqp_url: str, worker: FakeWorker) -> None:
+    """Pending calls receive their results over the new connection."""
     held = asyncio.Event()
     proxy = Proxy(amqp_url)
     worker.answer = lambda message: result(message.message_id or "") if held.is_set() else None
@@ -80,7 +80,7 @@ async def test_cut_connection_is_made_anew(amqp_url: str, worker: FakeWorker) ->
     assert proxy.connections == 2
 
 
-async def test_silent_broker_is_a_timeout(amqp_url: str, worker: FakeWorker) -> None:
+async def test_call_times_out_when_the_broker_hangs(amqp_url: str, worker: FakeWorker) -> None:
     """If the broker hangs, neither a call nor closing the client exceeds its timeout."""
     proxy = Proxy(amqp_url)
     async with proxy.running() as url, asyncio.timeout(10), HeimdallClient(url) as client:
@@ -89,8 +89,8 @@ async def test_silent_broker_is_a_timeout(amqp_url: str, worker: FakeWorker) -> 
             await client.locate(capture(), timeout=1, attempt_timeout=0.4)
 
 
-async def test_missing_exchange_is_refused(amqp_url: str) -> None:
-    """Without the topology, the error names what is missing, and the client stays usable."""
+async def test_missing_exchange_raises_publish_refused(amqp_url: str) -> None:
+    """The error names the missing exchange, and the client remains usable."""
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(PublishRefused, match=EXCHANGE):
             await client.locate(capture())
@@ -98,7 +98,7 @@ async def test_missing_exchange_is_refused(amqp_url: str) -> None:
             await client.locate(capture())
 
 
-async def test_unroutable_job_is_refused(amqp_url: str) -> None:
+async def test_unroutable_job_raises_publish_refused(amqp_url: str) -> None:
     """If the exchange has no binding, the job is returned, which is an error."""
     async with await aio_pika.connect(amqp_url) as connection:
         queue = await declare_topology(await connection.channel())
@@ -109,7 +109,7 @@ async def test_unroutable_job_is_refused(amqp_url: str) -> None:
     assert not caught.value.retriable
 
 
-async def test_full_queue_is_refused_and_retriable(amqp_url: str) -> None:
+async def test_full_queue_raises_a_retriable_error(amqp_url: str) -> None:
     """A full queue is reported as a retriable error."""
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
@@ -122,8 +122,8 @@ async def test_full_queue_is_refused_and_retriable(amqp_url: str) -> None:
     assert "full" in str(refused[0])
 
 
-async def test_wrong_password_says_so_at_once(amqp_url: str) -> None:
-    """A refused login is not retried, and the password is not shown."""
+async def test_wrong_password_fails_immediately(amqp_url: str) -> None:
+    """Failed authentication is not retried, and the error omits the password."""
     parts = urlsplit(amqp_url)
     wrong = urlunsplit(
         parts._replace(netloc=f"{parts.username or 'guest'}:s3cret@{parts.hostname}:{parts.port or 5672}")
@@ -135,8 +135,8 @@ async def test_wrong_password_says_so_at_once(amqp_url: str) -> None:
     assert "s3cret" not in str(caught.value)
 
 
-async def test_nobody_listening_is_unreachable() -> None:
-    """A closed port is an error after the connect timeout, with the reason."""
+async def test_closed_port_raises_broker_unreachable() -> None:
+    """Connecting to a closed port fails after the connect timeout, and the error gives the cause."""
     with pytest.raises(BrokerUnreachable, match=r"refused|Connect"):
         async with HeimdallClient("amqp://localhost:1/", connect_timeout=0.5):
             pass
@@ -150,10 +150,10 @@ async def test_closed_client_does_not_reconnect(amqp_url: str, worker: FakeWorke
         await client.locate(capture())
 
 
-async def test_a_refusal_that_comes_from_another_queue_does_not_fail_the_job(
+async def test_nack_caused_by_another_bound_queue_does_not_fail_the_job(
     amqp_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The broker refuses a job if any queue does: one that is being deleted, or as here, one that is full."""
+    """The broker nacks a job if any bound queue is full or being deleted, but the worker still replies."""
     monkeypatch.setattr("heimdall.amqp.rpc._REFUSALS", 100, raising=False)  # However slow this machine's worker is.
     async with fake_worker(amqp_url), await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()

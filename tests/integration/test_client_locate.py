@@ -42,15 +42,15 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
         yield running
 
 
-async def test_result_comes_back(amqp_url: str, worker: FakeWorker) -> None:
-    """A capture gives a result."""
+async def test_locate_returns_the_workers_result(amqp_url: str, worker: FakeWorker) -> None:
+    """`locate` publishes a capture and returns the position from the reply."""
     async with HeimdallClient(amqp_url) as client:
         located = await client.locate(capture(), session_id="s1", confidence=[0.5, 0.9])
     assert located.position.latitude == 45.044
     assert located.job_id == worker.jobs[0].message_id
 
 
-async def test_a_client_belongs_to_its_event_loop(amqp_url: str, worker: FakeWorker) -> None:
+async def test_call_from_another_event_loop_is_rejected(amqp_url: str, worker: FakeWorker) -> None:
     """A call from another thread's loop is refused, and does not break the connection."""
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(HeimdallError, match="another event loop"):
@@ -59,7 +59,7 @@ async def test_a_client_belongs_to_its_event_loop(amqp_url: str, worker: FakeWor
     assert len(worker.jobs) == 1
 
 
-async def test_job_is_as_the_wire_says(amqp_url: str, worker: FakeWorker) -> None:
+async def test_published_job_matches_the_documented_wire_format(amqp_url: str, worker: FakeWorker) -> None:
     """Properties, headers, metadata and body match docs/wire.md."""
     async with HeimdallClient(amqp_url) as client:
         await client.locate(capture(), job_id="job-1", session_id="s1", confidence=[0.5, 0.9])
@@ -71,12 +71,12 @@ async def test_job_is_as_the_wire_says(amqp_url: str, worker: FakeWorker) -> Non
     assert JobHeaders.model_validate(job.headers).confidences == (0.5, 0.9)
     assert isinstance(job.headers["deadline_ms"], int)
     metadata = SigmfMetadata.model_validate(orjson.loads(str(job.headers["sigmf"])))
-    assert [one.id for one in metadata.global_.receivers or []] == [*NAMES]
+    assert [receiver.id for receiver in metadata.global_.receivers or []] == [*NAMES]
     assert metadata.capture_time == "2026-01-09T15:00:02.123456789Z"
     assert np.frombuffer(job.body, "<c8").reshape(-1, 2).T.tolist() == capture().array().tolist()
 
 
-async def test_many_at_once_each_get_their_own(amqp_url: str, worker: FakeWorker) -> None:
+async def test_concurrent_calls_each_get_their_own_result(amqp_url: str, worker: FakeWorker) -> None:
     """Two hundred concurrent calls over one connection each get their own result."""
     async with HeimdallClient(amqp_url) as client:
         calls = [client.locate(capture(), job_id=f"job-{i}", timeout=30) for i in range(200)]
@@ -98,7 +98,7 @@ async def test_locate_many_returns_errors_in_place(amqp_url: str, worker: FakeWo
     assert [type(outcome) for outcome in outcomes] == [LocalizationResult, LocalizationError, LocalizationResult]
 
 
-async def test_problem_is_raised_with_its_code(amqp_url: str, worker: FakeWorker) -> None:
+async def test_error_reply_is_raised_with_its_code(amqp_url: str, worker: FakeWorker) -> None:
     """An error reply raises LocalizationError with the remedy."""
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.EXPIRED)
     async with HeimdallClient(amqp_url) as client:
@@ -109,7 +109,7 @@ async def test_problem_is_raised_with_its_code(amqp_url: str, worker: FakeWorker
     assert "deadline_ms" in caught.value.remedy
 
 
-async def test_batch_job_names_its_samples(amqp_url: str, worker: FakeWorker) -> None:
+async def test_batch_job_lists_its_windows_in_the_metadata(amqp_url: str, worker: FakeWorker) -> None:
     """Windows are sent as heimdall:samples, and the result is a list of predictions and errors."""
     worker.answer = lambda message: batch_result(message.message_id or "", 3)
     windows = [SampleRange(sample_start=start, sample_count=300) for start in (0, 300, 600)]
@@ -124,7 +124,7 @@ async def test_batch_job_names_its_samples(amqp_url: str, worker: FakeWorker) ->
 
 
 async def test_resamples_to_the_models_rate_once(amqp_url: str, worker: FakeWorker) -> None:
-    """After a sample_rate_mismatch with a rate, one job is sent at that rate, with a new id."""
+    """After `sample_rate_mismatch`, the client resends the job at the model's rate under a new id."""
 
     def answer(message: aio_pika.abc.AbstractIncomingMessage) -> LocalizationResult | Problem:
         job_id = message.message_id or ""
@@ -141,8 +141,8 @@ async def test_resamples_to_the_models_rate_once(amqp_url: str, worker: FakeWork
     assert caught.value.code is ErrorCode.SAMPLE_RATE_MISMATCH
 
 
-async def test_rate_refused_twice_is_an_error(amqp_url: str, worker: FakeWorker) -> None:
-    """If the worker refuses its own rate, the client does not retry for ever."""
+async def test_second_sample_rate_mismatch_raises_an_error(amqp_url: str, worker: FakeWorker) -> None:
+    """The client gives up if the worker also rejects the sample rate that it asked for."""
     worker.answer = lambda message: rate_mismatch(message.message_id or "", 48e3)
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(LocalizationError):
@@ -150,8 +150,8 @@ async def test_rate_refused_twice_is_an_error(amqp_url: str, worker: FakeWorker)
     assert len(worker.jobs) == 2
 
 
-async def test_foreign_reply_is_no_result(amqp_url: str, worker: FakeWorker) -> None:
-    """A reply for another job is refused, not returned."""
+async def test_reply_for_another_job_is_rejected(amqp_url: str, worker: FakeWorker) -> None:
+    """A reply with the wrong job id raises `BadReply`."""
     worker.answer = lambda _: result("another")
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(BadReply, match="another"):

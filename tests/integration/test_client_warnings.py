@@ -1,4 +1,4 @@
-"""What the client notices by itself: a statement that the worker ignored, and a server that is not verified."""
+"""Tests of the client's warnings about ignored transmitter options and disabled TLS verification."""
 
 import socket
 from dataclasses import replace
@@ -17,9 +17,11 @@ WARNED = {"warnings": [{"code": "transmitter_ignored", "detail": "this model tak
 
 
 def warnings(caplog):
-    """The client's."""
+    """Return the warning messages that the client logged."""
     return [
-        one.getMessage() for one in caplog.records if one.levelname == "WARNING" and one.name.startswith("heimdall")
+        record.getMessage()
+        for record in caplog.records
+        if record.levelname == "WARNING" and record.name.startswith("heimdall")
     ]
 
 
@@ -33,8 +35,10 @@ def warnings(caplog):
         ({"height_m": 900}, WARNED, []),
     ],
 )
-async def test_what_an_older_worker_ignores_is_said_once(amqp_url, caplog, stated, members, ignored):
-    """Its fixes have neither `signal` nor `path`."""
+async def test_client_warns_once_when_an_old_worker_ignores_transmitter_options(
+    amqp_url, caplog, stated, members, ignored
+):
+    """The client recognises an old worker because its results lack the `signal` and `path` fields."""
     async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
         worker.answer = lambda message: result(message.message_id, **members)
         for _ in range(2):
@@ -44,8 +48,8 @@ async def test_what_an_older_worker_ignores_is_said_once(amqp_url, caplog, state
     ]
 
 
-async def test_also_for_a_batch_job(amqp_url, caplog):
-    """Its fixes are among the predictions."""
+async def test_client_warns_about_ignored_transmitter_options_in_a_batch_job(amqp_url, caplog):
+    """The client also checks the predictions of a batch result for ignored options."""
     windows = [SampleRange(sample_start=0, sample_count=500), SampleRange(sample_start=500, sample_count=500)]
     async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
         worker.answer = lambda message: batch_result(message.message_id, 2)
@@ -53,8 +57,8 @@ async def test_also_for_a_batch_job(amqp_url, caplog):
     assert len(warnings(caplog)) == 1
 
 
-async def test_an_unverified_server_is_named_once(caplog):
-    """Not for each attempt or login, and without the password."""
+async def test_disabled_tls_verification_logs_one_warning_per_server(caplog):
+    """The warning is not repeated for each attempt or user, and omits the password."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         server = f"127.0.0.1:{closed.getsockname()[1]}"

@@ -37,16 +37,16 @@ ANNOTATIONS = [pytest.param(it["expr"], id=it["name"]) for it in DASHBOARD["anno
 PANELS = {panel["title"]: panel["targets"] for panel in DASHBOARD["panels"] if "targets" in panel}
 VARIABLES = {variable["name"]: variable for variable in DASHBOARD["templating"]["list"]}
 NEAR, FAR, BAD, REPEATED = 21, 80, 10, 5
-"""The load: beacon jobs whose fix is 1,000 m and 4,130 m off, malformed jobs, and repeats."""
+"""Job counts of the test load: fixes with 1,000 m error, fixes with 4,130 m error, malformed jobs, duplicates."""
 LOCATED = NEAR + FAR
-"""With 101 jobs, each percentile is exactly one of them."""
+"""Number of jobs that get a fix. With 101 jobs, each percentile falls exactly on one job."""
 JOBS = LOCATED + BAD + REPEATED
 AGE_S = 4500
 
 
 @pytest.fixture(scope="module")
 def measured_broker(monkeypatch_module: pytest.MonkeyPatch) -> Iterator[tuple[BrokerServer, int]]:
-    """A broker with its metrics, and their port."""
+    """Run a broker with the Prometheus plugin, and yield it with its metrics port."""
     monkeypatch_module.setattr(rabbit_node, "PLUGINS", "rabbitmq_management,rabbitmq_prometheus")
     with PortLease.take() as lease:
         metrics = {"prometheus.tcp.ip": "127.0.0.1", "prometheus.tcp.port": str(lease.port)}
@@ -68,7 +68,7 @@ def world(
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Station]:
-    """A worker on that broker."""
+    """Run a worker with a shadow model on the broker that exports metrics."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("dashboard"))
     with fresh_database(redis_server) as redis_url, station(measured_broker[0].url, redis_url, uri) as it:
         shadow = write_model(tmp_path_factory.mktemp("shadow") / "model.onnx", latitude=LATITUDE + 0.01)
@@ -79,7 +79,7 @@ def world(
 
 @pytest.fixture(scope="module")
 def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterator[str]:
-    """A Prometheus with the deployed jobs, local addresses and a short interval."""
+    """Run Prometheus with the deployed scrape jobs, using local addresses and a short interval."""
     places = {
         "heimdall-worker": f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}",
         "rabbitmq": f"127.0.0.1:{measured_broker[1]}",
@@ -99,7 +99,7 @@ def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterato
 
 
 async def work(world: Station) -> None:
-    """Run the load, one job at a time."""
+    """Publish the test load, one job at a time."""
     async with publisher(world.amqp_url) as jobs:
         for number in [*range(LOCATED), *range(REPEATED)]:
             latitude, longitude = destination(*expected_position(tone(number), 1), 0.0, 1000 if number < NEAR else 4130)
@@ -125,14 +125,14 @@ def next_scrape(server: str) -> float:
 
 
 def evaluate(server: str, expression: str, start: float, end: float) -> list[Any]:
-    """Run a query of the dashboard, with a time span in place of each of its windows."""
+    """Run a dashboard query with all its range selectors set to the period from `start` to `end`."""
     window = f"[{round(1000 * (end - start)) + 2}ms]"
     query = re.sub(r"\[(\$__rate_interval|\d+m)\]", window, expression).replace("$instance", ".*")
     return ask(server, "query", query=query, time=str(end + 0.001))["result"]
 
 
 def read_panel(server: str, title: str, start: float, end: float) -> dict[str, float]:
-    """The values of a panel by their legend, in which the worker's address is `worker`."""
+    """Return a panel's values keyed by legend, with the instance address replaced by `worker`."""
     values = {}
     for target in PANELS[title]:
         legend = (target.get("legendFormat") or "").replace("{{", "{").replace("}}", "}")
@@ -143,14 +143,14 @@ def read_panel(server: str, title: str, start: float, end: float) -> dict[str, f
 
 @pytest.fixture(scope="module")
 def span(world: Station, server: str) -> tuple[float, float]:
-    """The times of the scrapes before and after the load."""
+    """Run the test load, and return the times of the scrapes before and after it."""
     start = next_scrape(server)
     asyncio.run(work(world))
     return start, next_scrape(server)
 
 
 def counted_values(seconds: float) -> dict[str, dict[str, float]]:
-    """What the panels must show that count jobs, for a load that took so long."""
+    """Return the expected values of the counter panels, for a test load that lasted `seconds`."""
     located, bad, repeated, jobs = (count / seconds for count in (LOCATED, BAD, REPEATED, JOBS))
     return {
         "Jobs per second": {"": jobs},
@@ -187,11 +187,11 @@ ESTIMATED = {
     "Ellipse area, median": {"version 1": math.pi * 1111 * 789},  # 0.01 degrees north and east.
     "Error against the truth": {"version 1, median": 4130, "version 1, p90": 4130},
 }
-"""Percentiles of known values, which Prometheus estimates from buckets."""
+"""Expected values of the percentile panels, which Prometheus estimates from histogram buckets."""
 
 
 def measured_values(world: Station) -> dict[str, dict[str, float]]:
-    """What the panels must show whose values depend on the machine, from other sources than the metrics."""
+    """Return the expected values of the machine-dependent panels, measured without Prometheus."""
     worker = world.workers[0]
     exact, process = page(worker, "/model/performance")[0], psutil.Process(worker.pid)
     latency_s = {name: exact[f"latency_{name}_ms"] / 1000 for name in ("p50", "p95", "p99")}
@@ -212,12 +212,14 @@ QUEUED = {
     "Result lifetime": {"in force": 3600, "configured": 3600},
     "Queue bytes": {"heimdall.inference": 3 * len(tone())},
 }
-"""With three jobs in the queue."""
+"""Expected panel values while three jobs are queued."""
 ONLY_POSITIVE = ("Event-loop lag", "Processor", "Redis memory")
-"""Panels for which the load fixes no value."""
+"""Panels whose values are unpredictable, and are only checked to be positive."""
 
 
-def test_each_panel_shows_the_known_load(server: str, world: Station, span: tuple[float, float]) -> None:
+def test_each_panel_shows_the_expected_values_for_a_known_load(
+    server: str, world: Station, span: tuple[float, float]
+) -> None:
     """Counts are exact, and percentiles are within the width of a bucket."""
     by_tolerance = {0.001: counted_values(span[1] - span[0]), 0.14: ESTIMATED, 0.34: measured_values(world)}
     for tolerance, panels in by_tolerance.items():
@@ -231,12 +233,12 @@ def test_each_panel_shows_the_known_load(server: str, world: Station, span: tupl
 
 @pytest.mark.parametrize("expression", ANNOTATIONS)
 def test_annotations_query_metrics_that_exist(expression: str, server: str, span: tuple[float, float]) -> None:
-    """Without its threshold, each has a series."""
+    """Each annotation query returns a series once its threshold is removed."""
     assert evaluate(server, expression.removesuffix(" > 0"), *span)
 
 
 @pytest.mark.usefixtures("span")
-def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> None:
+def test_alert_rules_query_only_existing_metrics(server: str) -> None:
     """The rules load and run without an error, and all their metrics exist."""
     rules = ask(server, "rules")["groups"][0]["rules"]
     assert rules
@@ -258,7 +260,7 @@ def test_dead_letters_fire_their_alert(server: str) -> None:
 
 @pytest.mark.usefixtures("span")
 async def test_the_panels_of_queues_show_waiting_jobs(server: str, world: Station) -> None:
-    """A queue's bytes may include the headers."""
+    """The queue panels show three waiting jobs. The byte count is approximate, as it may include headers."""
 
     def shows(title: str) -> bool:
         shown, expected = read_panel(server, title, 0, time.time()), QUEUED[title]
@@ -273,7 +275,7 @@ async def test_the_panels_of_queues_show_waiting_jobs(server: str, world: Statio
 
 
 @pytest.mark.usefixtures("span")
-def test_the_variable_of_the_dashboard_lists_the_workers(server: str, world: Station) -> None:
+def test_dashboard_instance_variable_lists_the_workers(server: str, world: Station) -> None:
     """Metric and label in `label_values(metric, label)` exist."""
     requested = VARIABLES["instance"]["query"]["query"]
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", requested).groups()
@@ -281,7 +283,7 @@ def test_the_variable_of_the_dashboard_lists_the_workers(server: str, world: Sta
     assert values == [f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}"]
 
 
-def test_grafana_finds_its_dashboards_and_its_server() -> None:
+def test_grafana_provisioning_matches_the_compose_file_and_dashboard() -> None:
     """Provisioned folder and data source match the compose file and the panels."""
     folder = ROOT / "deploy/grafana/provisioning"
     provider = yaml.safe_load((folder / "dashboards/heimdall.yml").read_text())["providers"][0]

@@ -48,13 +48,13 @@ class World:
         self.redis = redis_client.Redis.from_url(redis_url)
 
     async def run(self, *arguments: str, url: str | None = None, say: str | None = None) -> Result:
-        """Run the command."""
+        """Run `heimdall dead` with these arguments, passing `say` as standard input."""
         options = [*arguments, "--url", url or self.amqp_url]
         options += ["--redis-url", self.redis_url] if arguments[0] == "replay" else []
         return await asyncio.to_thread(CliRunner().invoke, app, options, input=say)
 
     async def json(self, *arguments: str, code: int = 0, **options: Any) -> dict[str, Any]:
-        """Run the command, and parse its JSON."""
+        """Run `heimdall dead` with `--json`, check its exit code and return the parsed output."""
         done = await self.run(*arguments, "--json", **options)
         assert done.exit_code == code, done.output
         return json.loads(done.stdout)
@@ -93,11 +93,11 @@ class World:
         return found
 
     async def count(self, queue: str = DEAD) -> int:
-        """Number of ready messages."""
+        """Return the number of ready messages in a queue."""
         return (await self.channel.declare_queue(queue, passive=True)).declaration_result.message_count or 0
 
     async def until_empty(self) -> None:
-        """Wait until no letter is ready: a quorum queue's count lags behind acknowledgements."""
+        """Wait until the dead-letter queue is empty. A quorum queue's count lags behind acknowledgements."""
 
         async def empty() -> bool:
             return not await self.count()
@@ -105,7 +105,7 @@ class World:
         await until(empty)
 
     async def listed(self) -> list[str]:
-        """Ids of the letters, oldest first."""
+        """Return the job ids of the dead letters, oldest first."""
         return [letter["job_id"] for letter in (await self.json("list"))["letters"]]
 
 
@@ -118,8 +118,8 @@ async def world(amqp_url: str, redis_url: str) -> AsyncIterator[World]:
         yield World(amqp_url, redis_url, channel)
 
 
-async def test_what_a_replay_publishes(world: World) -> None:
-    """Body, id and properties are unchanged, headers are those that a worker reads, and the stored error is deleted."""
+async def test_replay_republishes_the_job_and_deletes_its_stored_error(world: World) -> None:
+    """A replayed job keeps its body, id and properties, but loses its deadline and diagnostic headers."""
     await world.die("a", publisher="guest", confidence=0.5)
     world.store("a", publisher="guest", code="inference_failed")
     done = await world.json("replay", "a")
@@ -137,7 +137,7 @@ async def test_what_a_replay_publishes(world: World) -> None:
 
 
 def publish_unwritable(broker: BrokerServer, vhost: str) -> None:
-    """Publish a letter whose header can be decoded but not encoded: the library writes all integers in 32 bits."""
+    """Publish a dead letter with a numeric header that the AMQP library can decode but not re-encode."""
     headers = {"heimdall-code": "inference_failed", "heimdall-job-id": "odd", "confidence": 1e300, "sigmf": SIGMF}
     message = {
         "routing_key": DEAD,
@@ -148,10 +148,10 @@ def publish_unwritable(broker: BrokerServer, vhost: str) -> None:
     management(broker, "POST", f"/exchanges/{vhost}/amq.default/publish", message)
 
 
-async def test_a_letter_that_cannot_be_written_again_stays_alone(
+async def test_unencodable_dead_letter_does_not_block_other_replays(
     world: World, broker: BrokerServer, vhost: str
 ) -> None:
-    """Its replay is refused with the reason, the others are replayed, and it can be dropped."""
+    """A dead letter that cannot be re-encoded stays queued with an explanation, and can be dropped."""
     await world.die("before")
     await asyncio.to_thread(publish_unwritable, broker, vhost)
     await world.die("behind")
@@ -161,13 +161,16 @@ async def test_a_letter_that_cannot_be_written_again_stays_alone(
         "odd": "kept",
         "behind": "replayed",
     }
-    assert "cannot be written again" in next(one["why"] for one in done["letters"] if one["job_id"] == "odd")
+    assert "cannot be written again" in next(letter["why"] for letter in done["letters"] if letter["job_id"] == "odd")
     await world.json("drop", "odd", "--yes")
     assert await world.listed() == []
 
 
-async def test_a_stored_result_is_never_deleted(world: World) -> None:
-    """For the same input it answers the letter, for other input the letter stays; --new-id replays it with a new id."""
+async def test_replay_never_deletes_a_stored_result(world: World) -> None:
+    """A dead letter counts as answered if a result is stored for the same id and input.
+
+    If the result is for different input, the dead letter stays queued until it is replayed with `--new-id`.
+    """
     await world.die("same")
     await world.die("other")
     same, other = world.store("same", position={}), world.store("other", body=b"another", position={})
@@ -187,7 +190,7 @@ async def test_a_stored_result_is_never_deleted(world: World) -> None:
     assert world.stored("other") == other
 
 
-async def test_an_error_of_other_input_is_left_alone(world: World) -> None:
+async def test_replay_keeps_a_stored_error_that_belongs_to_different_input(world: World) -> None:
     """If the id was used again with another body, the stored outcome belongs to that job."""
     await world.die("a")
     stored = world.store("a", body=b"another", code="malformed_iq")
@@ -196,8 +199,8 @@ async def test_an_error_of_other_input_is_left_alone(world: World) -> None:
     assert await world.listed() == ["a"]
 
 
-async def test_a_full_queue_keeps_letters_and_their_errors(world: World) -> None:
-    """Refused letters stay with their stored errors, accepted ones are gone, and none is lost."""
+async def test_replay_into_a_full_queue_loses_no_dead_letters(world: World) -> None:
+    """Dead letters that the job queue rejects stay in place, along with their stored errors."""
     sent = [f"j{n}" for n in range(200)]
     for job_id in sent:
         await world.die(job_id, body=bytes(20_000))
@@ -212,8 +215,10 @@ async def test_a_full_queue_keeps_letters_and_their_errors(world: World) -> None
 
 
 @pytest.mark.parametrize(("tags", "code"), [("", 3), ("impersonator", 0)])
-async def test_a_job_of_another_user(tags: str, code: int, world: World, broker: BrokerServer) -> None:
-    """With the permission, it is published in its publisher's name; without it, the letter is kept, with a remedy."""
+async def test_replaying_another_users_job_needs_the_impersonator_tag(
+    tags: str, code: int, world: World, broker: BrokerServer
+) -> None:
+    """An impersonator replays a job as its original publisher. Other users get an error with a remedy."""
     vhost = urlsplit(world.amqp_url).path
     user = f"op-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "secret", "tags": tags})
@@ -238,8 +243,8 @@ async def test_a_job_of_another_user(tags: str, code: int, world: World, broker:
         management(broker, "DELETE", f"/users/{user}")
 
 
-async def test_a_letter_that_the_broker_made(world: World) -> None:
-    """It shows the broker's reason instead of an error code, and a replay keeps its reply address."""
+async def test_job_dead_lettered_by_the_broker_is_listed_and_replayed(world: World) -> None:
+    """An expired message is listed with the broker's reason, and keeps its `reply_to` when replayed."""
     message = aio_pika.Message(
         BODY, message_id="late", content_type="application/octet-stream", headers={"sigmf": SIGMF}, expiration=0.001
     )
@@ -255,8 +260,8 @@ async def test_a_letter_that_the_broker_made(world: World) -> None:
     assert (job.message_id, job.reply_to, job.expiration) == ("late", "amq.gen-somebody", None)
 
 
-async def test_a_compressed_job(world: World, tmp_path: Path) -> None:
-    """It is replayed as it was sent; people see the body decompressed, and its stored error is recognised."""
+async def test_compressed_job_is_shown_decompressed_and_replayed_unchanged(world: World, tmp_path: Path) -> None:
+    """`show` decompresses the body. `replay` sends the original bytes and deletes the stored error."""
     packed = gzip.compress(BODY)
     message = aio_pika.Message(
         packed,
@@ -275,8 +280,8 @@ async def test_a_compressed_job(world: World, tmp_path: Path) -> None:
     assert world.stored("packed") is None
 
 
-async def test_reading_and_dropping_keep_the_order(world: World) -> None:
-    """Letters keep their order after any number of reads, and after others are dropped."""
+async def test_list_and_drop_preserve_the_order_of_dead_letters(world: World) -> None:
+    """Dead letters stay in order after repeated listings and after some of them are dropped."""
     ids = [f"j{n}" for n in range(150)]
     for n, job_id in enumerate(ids):
         await world.die(job_id, **{"heimdall-code": ("internal", "malformed_iq")[n % 2]})
@@ -294,8 +299,8 @@ async def test_reading_and_dropping_keep_the_order(world: World) -> None:
     await world.until_empty()
 
 
-async def test_two_replays_at_once(world: World) -> None:
-    """Each letter is replayed by one of them."""
+async def test_concurrent_replays_publish_each_job_once(world: World) -> None:
+    """Two simultaneous replays split the dead letters between them without duplicates."""
     for n in range(100):
         await world.die(f"j{n}")
     manner = {"new_id": False, "routing_key": None}
@@ -307,7 +312,7 @@ async def test_two_replays_at_once(world: World) -> None:
     await world.until_empty()
 
 
-async def test_showing_a_letter(world: World, tmp_path: Path) -> None:
+async def test_show_prints_the_diagnostics_and_saves_the_body(world: World, tmp_path: Path) -> None:
     """All fields are shown, and the body is saved to a file."""
     await world.die("a", **{"heimdall-model-digest": "sha256:00", "heimdall-batch-mates": ["b", "c"]})
     text = (await world.run("show", "a", "--body", str(tmp_path / "body"))).stdout
@@ -317,8 +322,8 @@ async def test_showing_a_letter(world: World, tmp_path: Path) -> None:
     assert await world.listed() == ["a"]
 
 
-async def test_the_keys_of_the_first_release_stay(world: World) -> None:
-    """Scripts read `meant`, `capsule` and `fate`."""
+async def test_json_output_keeps_its_legacy_keys(world: World) -> None:
+    """The keys `meant`, `capsule` and `fate` remain in the output for existing scripts."""
     await world.die("a", **{"heimdall-model-digest": "sha256:00"})
     listed = await world.json("list")
     assert listed["meant"] == listed["matched"] == 1
@@ -326,14 +331,14 @@ async def test_the_keys_of_the_first_release_stay(world: World) -> None:
     assert (await world.json("replay", "a"))["letters"][0]["fate"] == "replayed"
 
 
-async def test_letters_of_a_newer_worker(world: World) -> None:
-    """An unknown code is shown and can be chosen, a reason is shown, and later diagnostics ask for an update."""
+async def test_dead_letters_from_a_newer_worker_can_be_listed_and_dropped(world: World) -> None:
+    """Unknown error codes can be shown and selected, and a newer diagnostics format causes a warning."""
     await world.die("old")
     await world.die(
         "new", **{"heimdall-code": "novel", "heimdall-problem-reason": "why", "heimdall-diagnostics-version": 2}
     )
     letters = (await world.json("list"))["letters"]
-    assert [(one["diagnostics_version"], one["problem_reason"]) for one in letters] == [(1, None), (2, "why")]
+    assert [(letter["diagnostics_version"], letter["problem_reason"]) for letter in letters] == [(1, None), (2, "why")]
     listed = await world.run("list", "--code", "novel")
     assert "novel (why)" in listed.stdout
     assert "diagnostics of version 2" in listed.stderr
@@ -356,15 +361,15 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("arguments", "message"), WRONG, ids=[" ".join(line) for line, _ in WRONG])
-def test_wrong_arguments(arguments: list[str], message: str) -> None:
-    """The exit code is 2, before anything is connected."""
+def test_invalid_arguments_exit_with_code_2(arguments: list[str], message: str) -> None:
+    """Invalid arguments are rejected before any connection is made."""
     done = CliRunner().invoke(app, arguments, env={"COLUMNS": "200", "HEIMDALL_AMQP_URL": f"amqp://{NOBODY}/"})
     assert done.exit_code == 2
     assert message in done.stderr
 
 
-async def test_nobody_answers(amqp_url: str, world: World) -> None:
-    """Without broker, queue or Redis the exit code is 3, and no letter is removed."""
+async def test_unreachable_server_or_missing_queue_exits_with_code_3(amqp_url: str, world: World) -> None:
+    """If the broker, the queue or Redis is unavailable, the command fails and removes no dead letter."""
     assert (await world.run("list", url=f"amqp://guest:secret@{NOBODY}/")).exit_code == 3
     await world.die("a")
     away = ["replay", "a", "--url", amqp_url, "--redis-url", f"redis://{NOBODY}/0"]
@@ -389,10 +394,10 @@ if "worker.commands.dead.rerun" in sys.orig_argv:
 """
 
 
-async def test_a_job_that_kills_is_explained(
+async def test_explain_reports_the_step_in_which_a_job_crashes(
     world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the child process dies, the step is named, and the letter stays."""
+    """If the rerun crashes its child process, `explain` names the step and keeps the dead letter."""
     use_real_children(monkeypatch)
     (tmp_path / "sitecustomize.py").write_text(DEADLY)
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *sys.path]))
@@ -417,10 +422,10 @@ async def test_a_job_that_kills_is_explained(
         ({"confidence": "much"}, "envelope", "fails in the step envelope: malformed_envelope"),
     ],
 )
-async def test_a_job_is_run_again_step_by_step(
+async def test_explain_reruns_a_job_step_by_step(
     letter: dict[str, Any], last_step: str, verdict: str, world: World, registry_file: Path
 ) -> None:
-    """The steps are told up to the one that fails, for programs and for people, and the letter stays."""
+    """`explain` reports each step up to the first failure, and keeps the dead letter."""
     await world.die("a", **letter)
     registry = ("--tracking-uri", f"sqlite:///{registry_file}")
     done = await world.json("explain", "a", *registry)
@@ -429,8 +434,13 @@ async def test_a_job_is_run_again_step_by_step(
     assert await world.listed() == ["a"]
 
 
-async def test_an_explanation_without_a_model(world: World, registry_file: Path, tmp_path: Path) -> None:
-    """It has a line per step. Exit code: the registry has no such version, does not answer, or was not needed."""
+async def test_explain_exit_code_shows_why_the_model_is_unavailable(
+    world: World, registry_file: Path, tmp_path: Path
+) -> None:
+    """`explain` exits with 1 for an unknown model version and 3 for an unreachable registry.
+
+    It exits with 0 if the failure is reproduced before the model is needed.
+    """
     await world.die("a", **{"heimdall-model-version": "7"})
     await world.die("b", **{"heimdall-model-version": "7", "heimdall-code": "malformed_metadata"}, sigmf="{")
     here, nowhere = (f"--tracking-uri=sqlite:///{file}" for file in (registry_file, tmp_path / "nowhere.db"))

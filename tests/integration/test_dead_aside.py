@@ -1,4 +1,4 @@
-"""`heimdall dead` with a letter that RabbitMQ 4 cannot deliver by AMQP 0-9-1."""
+"""Tests of `heimdall dead` with AMQP 1.0 messages that RabbitMQ 4 cannot deliver over AMQP 0-9-1."""
 
 from collections.abc import AsyncIterator
 from uuid import uuid4
@@ -16,7 +16,7 @@ CULPRITS = {"uuid": uuid4(), "char": proton.char("x")}
 
 @pytest.fixture
 async def world(broker: BrokerServer, amqp_url: str, redis_url: str) -> AsyncIterator[World]:
-    """A queue with a letter, an undeliverable one of each kind, and another letter."""
+    """Fill the dead-letter queue with two undeliverable messages between two ordinary ones."""
     need_rabbitmq(broker)
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
@@ -31,8 +31,8 @@ async def world(broker: BrokerServer, amqp_url: str, redis_url: str) -> AsyncIte
         yield it
 
 
-async def test_letters_behind_it_are_read(world: World) -> None:
-    """All are listed in order with their causes, and the queue is unchanged."""
+async def test_undeliverable_dead_letters_do_not_block_the_listing(world: World) -> None:
+    """All dead letters are listed with their causes, and the queue is unchanged."""
     for _ in range(2):
         listed = (await world.json("list"))["letters"]
         assert [letter["job_id"] for letter in listed] == ["uuid", "char", "before", "behind"]
@@ -41,21 +41,21 @@ async def test_letters_behind_it_are_read(world: World) -> None:
     assert await world.count(DEAD) == 4
 
 
-async def test_it_is_shown_with_its_body(world: World) -> None:
-    """It is shown like any other letter."""
+async def test_show_prints_the_body_of_an_undeliverable_dead_letter(world: World) -> None:
+    """`show --body` works for a message that can only be read over AMQP 1.0."""
     done = await world.run("show", "uuid", "--body", "-")
     assert (done.exit_code, done.stdout_bytes) == (0, BODY)
 
 
-async def test_it_is_dropped(world: World) -> None:
-    """Only this letter is dropped; afterwards AMQP 0-9-1 can read the queue again."""
+async def test_undeliverable_dead_letters_can_be_dropped(world: World) -> None:
+    """Dropping the undeliverable messages leaves the ordinary dead letters in the queue."""
     dropped = (await world.json("drop", "uuid", "char", "--yes"))["dropped"]
     assert [letter["job_id"] for letter in dropped] == ["uuid", "char"]
     assert await world.listed() == ["before", "behind"]
 
 
-async def test_it_is_replayed_without_what_cannot_be_said(world: World) -> None:
-    """It is replayed with the headers that a worker reads, and so are those behind it, each once."""
+async def test_replay_omits_properties_that_amqp_091_cannot_represent(world: World) -> None:
+    """Every dead letter is replayed once, with only the headers that a worker reads."""
     done = await world.json("replay", "--all")
     assert done["counts"] == {"replayed": 4, "answered": 0, "kept": 0}
     jobs = [await world.take() for _ in range(4)]

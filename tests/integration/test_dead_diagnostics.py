@@ -10,7 +10,7 @@ from worker.commands.dead.letter import Selection, read_letter, since
 POISON = tone(1, amplitude=1e5)
 
 
-async def test_diagnostic_headers(own_station: Station) -> None:
+async def test_dead_letter_carries_diagnostic_headers(own_station: Station) -> None:
     """A dead letter names the input, the model, the other jobs of the batch and the library versions."""
     own_station.worker(HEIMDALL_EAGER="false", HEIMDALL_MAX_WAIT_MS="1000")  # All jobs share one batch.
     async with publisher(own_station.amqp_url) as jobs:
@@ -29,8 +29,8 @@ async def test_diagnostic_headers(own_station: Station) -> None:
     assert "onnxruntime " in headers["heimdall-versions"]
 
 
-async def test_letter_without_an_input_digest(shared_station: Station, jobs: Publisher) -> None:
-    """`heimdall dead` computes the same input digest as the worker, and selects letters by their age."""
+async def test_missing_input_digest_of_a_dead_letter_is_recomputed(shared_station: Station, jobs: Publisher) -> None:
+    """`heimdall dead` computes the same input digest as the worker, and can filter dead letters by age."""
     await jobs.publish(tone(1)[:-3], job_id="young", properties={"user_id": "guest"})
     await jobs.until(lambda: any(letter.headers["heimdall-job-id"] == "young" for letter in jobs.dead))
     young = next(letter for letter in jobs.dead if letter.headers["heimdall-job-id"] == "young")

@@ -22,13 +22,13 @@ PAGE = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
 
 
 def example(name: str) -> str:
-    """The code block after a comment with this name."""
+    """Return the code block that follows the named HTML comment in docs/deployment.md."""
     (text,) = re.findall(rf"<!-- {name} -->\n *```\w+\n(.*?)```", PAGE, re.DOTALL)
     return dedent(text)
 
 
 def test_prometheus_accepts_the_scrape_job_of_the_gateways(tmp_path: Path) -> None:
-    """With a file for the token, which every gateway in Kubernetes requires."""
+    """The documented scrape job is valid, including the token file that gateways in Kubernetes require."""
     (job,) = yaml.safe_load(example("scrape job"))
     assert job.pop("kubernetes_sd_configs")  # Debian's Prometheus is built without it.
     job["authorization"]["credentials_file"] = str(tmp_path / "token")
@@ -37,8 +37,8 @@ def test_prometheus_accepts_the_scrape_job_of_the_gateways(tmp_path: Path) -> No
     assert "SUCCESS" in promtool(["check", "config", "prometheus.yml"], tmp_path)
 
 
-def test_prometheus_accepts_the_alertmanager(tmp_path: Path) -> None:
-    """Added to the deployed configuration."""
+def test_prometheus_accepts_the_alertmanager_example(tmp_path: Path) -> None:
+    """The deployed configuration remains valid when the Alertmanager example is added."""
     deployed = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
     (tmp_path / "alerts.yml").write_text((ROOT / "deploy/prometheus/alerts.yml").read_text())
     (tmp_path / "prometheus.yml").write_text(yaml.safe_dump(deployed | yaml.safe_load(example("alertmanager"))))
@@ -46,7 +46,7 @@ def test_prometheus_accepts_the_alertmanager(tmp_path: Path) -> None:
 
 
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    """It starts a program that exists, and waits until the worker has drained."""
+    """The example unit starts an existing program, and its stop timeout lets the worker drain."""
     unit = ConfigParser(interpolation=None)
     unit.read_string(example("unit"))
     service = unit["Service"]
@@ -62,7 +62,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
 
 
 def test_the_backup_of_a_running_registry_is_complete(tmp_path: Path) -> None:
-    """The page's commands, in a folder instead of the container."""
+    """The documented backup commands copy an open database. A folder stands in for the container."""
     (tmp_path / "artifacts").mkdir()
     with sqlite3.connect(tmp_path / "mlflow.db") as database:
         database.execute("CREATE TABLE versions AS SELECT 7 AS version")
@@ -75,8 +75,8 @@ def test_the_backup_of_a_running_registry_is_complete(tmp_path: Path) -> None:
         assert saved.execute("SELECT version FROM versions").fetchall() == [(7,)]
 
 
-def test_larger_jobs_fit_the_default_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The settings are valid together, and allow the most that the client sends."""
+def test_example_settings_for_large_jobs_fit_the_default_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The example settings are valid, and allow the largest body that the client can send."""
     for line in example("larger jobs").splitlines():
         monkeypatch.setenv(*line.split("="))
     assert Settings().max_body_bytes == MAX_BODY_BYTES

@@ -1,4 +1,4 @@
-"""`heimdall doctor` finds each fault of a set-up, on the real parts, and says the cure."""
+"""Tests that `heimdall doctor` detects each misconfiguration of real servers and suggests a remedy."""
 
 import asyncio
 import json
@@ -38,22 +38,24 @@ from worker.stack import BrokerServer
 
 @dataclass
 class Diagnosis:
-    """What the command said."""
+    """The exit code, findings and error output of one `heimdall doctor` run."""
 
     code: int
     findings: list[dict[str, str]] = field(default_factory=list)
     text: str = ""
 
     def wrong(self) -> dict[str, dict[str, str]]:
-        """What is wrong, by part and trial."""
+        """Return the failed checks, keyed by "component: check"."""
         return self.of("wrong")
 
     def of(self, state: str) -> dict[str, dict[str, str]]:
-        """What is in a state."""
-        return {f"{one['part']}: {one['what']}": one for one in self.findings if one["state"] == state}
+        """Return the findings with the given state, keyed by "component: check"."""
+        return {
+            f"{finding['part']}: {finding['what']}": finding for finding in self.findings if finding["state"] == state
+        }
 
     def one_fault(self, name: str) -> dict[str, str]:
-        """The only fault there is; with a cure, and exit code 1."""
+        """Assert that only the named check failed, with a remedy and exit code 1, and return its finding."""
         assert list(self.wrong()) == [name], self.findings
         assert self.code == 1
         assert self.wrong()[name]["cure"]
@@ -71,7 +73,7 @@ def doctor(*arguments: str, environment: dict[str, str] | None = None) -> Diagno
 
 @pytest.fixture
 def examine(own_station: Station, tmp_path: Path) -> Callable[..., Diagnosis]:
-    """Examine a worker's settings, of which some are given."""
+    """Return a function that runs the doctor on a working configuration, with optional overrides."""
 
     def run(*arguments: str, **settings: str) -> Diagnosis:
         env = {
@@ -91,11 +93,11 @@ def examine(own_station: Station, tmp_path: Path) -> Callable[..., Diagnosis]:
 # --- A worker's settings --------------------------------------------------------------------------------------------
 
 
-def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Diagnosis]) -> None:
-    """Each part has its findings; the exit code is 0."""
+def test_healthy_setup_passes_all_checks(examine: Callable[..., Diagnosis]) -> None:
+    """The doctor reports on every component and exits with code 0."""
     diagnosis = examine()
     assert diagnosis.code == 0, diagnosis.wrong()
-    assert {one["part"] for one in diagnosis.findings} == {
+    assert {finding["part"] for finding in diagnosis.findings} == {
         "machine",
         "RabbitMQ",
         "name",
@@ -107,15 +109,15 @@ def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Diagnosis]) -
     assert not diagnosis.of("note")
 
 
-def test_what_was_tried_in_redis_is_gone_in_seconds(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """No key of a trial is for ever, or of a job."""
+def test_redis_check_leaves_no_permanent_keys(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
+    """Every key that the doctor writes to Redis has an expiry time."""
     assert examine("--only", "redis").code == 0
     keys = [key for key in own_station.redis.scan_iter() if own_station.redis.ttl(key) == -1]
     assert keys == []
 
 
-def test_the_folder_for_kept_jobs_is_tried(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
-    """A folder that a worker could create is not created."""
+def test_archive_folder_is_checked_without_being_created(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
+    """An archive folder that could be created passes, and a path that is blocked by a file fails."""
     blocked = tmp_path / "a file"
     blocked.touch()
     assert examine("--only", "keep", KEEP_TO=(tmp_path / "new").as_uri()).of("well")
@@ -124,8 +126,8 @@ def test_the_folder_for_kept_jobs_is_tried(examine: Callable[..., Diagnosis], tm
     assert "Not a directory" in fault["found"]
 
 
-def test_missing_permissions_for_other_keys_are_found(examine: Callable[..., Diagnosis]) -> None:
-    """Those for beacons only matter with HEIMDALL_TRUTH_USERS."""
+def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagnosis]) -> None:
+    """Access to the beacon score keys is required only if HEIMDALL_TRUTH_USERS is set."""
     with shipped_redis() as store, redis_client.Redis.from_url(store.url) as admin:
         url = with_login(store.url, "worker")
         assert examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").code == 0
@@ -137,15 +139,17 @@ def test_missing_permissions_for_other_keys_are_found(examine: Callable[..., Dia
 
 
 @pytest.mark.slow
-def test_a_host_that_mlflow_refuses_has_its_remedy(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
-    """MLflow's own message is not mistaken for one."""
+def test_host_name_rejected_by_mlflow_is_reported_with_a_remedy(
+    examine: Callable[..., Diagnosis], tmp_path: Path
+) -> None:
+    """The remedy says to add the host to MLflow's allowed hosts, instead of quoting MLflow's error."""
     with mlflow_server(tmp_path, str(tmp_path / "files"), {"MLFLOW_SERVER_ALLOWED_HOSTS": "mlflow"}) as url:
         fault = examine("--only", "models", MLFLOW_TRACKING_URI=url).one_fault("registry: answer")
     assert fault["cure"].startswith("add the host and port")
 
 
-def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_station: Station) -> None:
-    """As the worker says it; exit code 2."""
+def test_invalid_settings_exit_with_code_2(examine: Callable[..., Diagnosis], own_station: Station) -> None:
+    """The error names each invalid environment variable."""
     diagnosis = examine(REDIS_URL=f"{own_station.redis_url}?foo=bar", PREFETCH_COUNT="0")
     assert diagnosis.code == 2
     assert "HEIMDALL_REDIS_URL" in diagnosis.text
@@ -163,10 +167,10 @@ def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_sta
         ("amqp://guest:guest@HOST/nowhere", "virtual host"),
     ],
 )
-def test_a_broker_that_lets_nobody_in(
+def test_broker_connection_failure_gets_a_specific_remedy(
     examine: Callable[..., Diagnosis], broker: BrokerServer, url: str, cure: str
 ) -> None:
-    """Nobody there, a wrong login, a virtual host that is missing."""
+    """An unreachable host, wrong credentials and a missing virtual host each get their own remedy."""
     diagnosis = examine(
         "--only", "rabbitmq", AMQP_URL=url.replace("HOST", urlsplit(broker.url).netloc.rpartition("@")[2])
     )
@@ -176,17 +180,17 @@ def test_a_broker_that_lets_nobody_in(
     assert list(diagnosis.of("skipped")) == ["RabbitMQ: exchanges, queues and rights"]
 
 
-def test_a_broker_that_takes_no_more_connections(
+def test_broker_connection_limit_is_reported(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
 ) -> None:
-    """Login and virtual host are right, and are not blamed."""
+    """The remedy points to the connection limit instead of the credentials or the virtual host."""
     management(broker, "PUT", f"/vhost-limits/{vhost}/max-connections", {"value": 0})
     assert "limit" in examine("--only", "rabbitmq").one_fault("RabbitMQ: connection")["cure"]
 
 
 @pytest.fixture
 async def declared(amqp_url: str) -> None:
-    """Exchanges and queues, as a worker with the default settings leaves them."""
+    """Declare the exchanges and queues as a worker with default settings does."""
     async with await aio_pika.connect(amqp_url) as connection:
         await Topology("heimdall.inference", "localize", 2**30, 2**28, declare=True).establish(connection.channel, 15)
 
@@ -194,15 +198,19 @@ async def declared(amqp_url: str) -> None:
 def test_the_doctor_changes_nothing(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, tmp_path: Path
 ) -> None:
-    """Before the first worker, what that will declare or create is neither missing nor made."""
+    """Queues and folders that the first worker will create are neither created nor reported as missing."""
     assert examine("--only", "rabbitmq", "--only", "machine", STATE_DIR=str(tmp_path / "new")).code == 0
     assert not (tmp_path / "new").exists()
     for kind in ("exchanges", "queues"):
-        assert not [one for one in management(broker, "GET", f"/{kind}/{vhost}") if "heimdall" in one["name"]]
+        assert not [
+            resource for resource in management(broker, "GET", f"/{kind}/{vhost}") if "heimdall" in resource["name"]
+        ]
 
 
-def test_a_login_that_may_not_declare(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str) -> None:
-    """This is found without declaring anything."""
+def test_missing_configure_permission_is_reported(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
+) -> None:
+    """The doctor detects that the user may not declare the topology, without declaring anything."""
     own = {"configure": "^amq\\.gen.*$", "write": ".*", "read": ".*"}
     management(broker, "PUT", f"/permissions/{vhost}/{urlsplit(broker.url).username}", own)
     wrong = examine("--only", "rabbitmq").wrong()
@@ -211,16 +219,18 @@ def test_a_login_that_may_not_declare(examine: Callable[..., Diagnosis], broker:
 
 @pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize("declares", ["true", "false"])
-def test_a_deleted_exchange(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, declares: str) -> None:
-    """It is reported, and stays deleted."""
+def test_deleted_exchange_is_reported_and_not_recreated(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, declares: str
+) -> None:
+    """A second run of the doctor still reports the exchange as missing."""
     assert examine("--only", "rabbitmq", DECLARE_TOPOLOGY=declares).code == 0
     management(broker, "DELETE", f"/exchanges/{vhost}/heimdall.iq")
     for _ in range(2):
         examine("--only", "rabbitmq", DECLARE_TOPOLOGY=declares).one_fault("RabbitMQ: exchange heimdall.iq")
 
 
-def test_a_broker_without_queues(examine: Callable[..., Diagnosis]) -> None:
-    """Where the worker declares nothing each that is missing is named, and each right that it cannot have."""
+def test_missing_topology_is_reported_when_workers_do_not_declare_it(examine: Callable[..., Diagnosis]) -> None:
+    """With DECLARE_TOPOLOGY off, every missing exchange and queue is listed, as is each dependent check."""
     diagnosis = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
     assert diagnosis.code == 1
     missing = [
@@ -239,8 +249,10 @@ def test_a_broker_without_queues(examine: Callable[..., Diagnosis]) -> None:
     assert all("definitions.json" in fault["cure"] for fault in diagnosis.wrong().values())
 
 
-def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str) -> None:
-    """It was declared by hand; only it is wrong."""
+def test_queue_with_mismatched_arguments_is_reported(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
+) -> None:
+    """A job queue that was declared with different arguments causes exactly one failed check."""
     management(broker, "PUT", f"/queues/{vhost}/heimdall.inference", {"durable": True})
     diagnosis = examine("--only", "rabbitmq")
     assert "inequivalent arg" in diagnosis.one_fault("RabbitMQ: queue heimdall.inference")["found"]
@@ -259,10 +271,10 @@ def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: Brok
     ],
 )
 @pytest.mark.usefixtures("declared")
-def test_a_right_that_is_missing(
+def test_missing_broker_permission_is_reported(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, permissions: dict[str, str], faults: list[str]
 ) -> None:
-    """Each right is tried for itself, on exchanges and queues that are there."""
+    """Each read and write permission is checked separately against the existing topology."""
     assert examine("--only", "rabbitmq").code == 0
     user = urlsplit(broker.url).username
     own = {"configure": "^amq\\.gen.*$", "write": "^(amq\\..*|heimdall\\.(events|dead))$", "read": ".*"} | permissions
@@ -278,8 +290,8 @@ def test_a_right_that_is_missing(
 
 
 @pytest.mark.slow
-def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """Their answers are counted; one alone is noted, as it may be the worker of these settings."""
+def test_duplicate_worker_names_are_reported(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
+    """Two workers with the configured name are an error. One is a note, as it may be the worker under test."""
     assert examine("--only", "name", INSTANCE="twin").of("well")["name: another worker of this name"]
     own_station.worker(HEIMDALL_INSTANCE="twin")
     noted = examine("--only", "name", INSTANCE="twin")
@@ -294,16 +306,14 @@ def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Di
 # --- Redis ----------------------------------------------------------------------------------------------------------
 
 
-def test_no_redis(examine: Callable[..., Diagnosis]) -> None:
-    """Nobody there."""
+def test_unreachable_redis_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy for a failed Redis connection names HEIMDALL_REDIS_URL."""
     diagnosis = examine("--only", "redis", REDIS_URL=f"redis://{NOBODY}/0")
     assert "HEIMDALL_REDIS_URL" in diagnosis.one_fault("Redis: connection")["cure"]
 
 
-def test_a_redis_that_takes_no_more_connections(
-    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
-) -> None:
-    """Somebody else holds them all: the address is right, and is not blamed."""
+def test_redis_connection_limit_is_reported(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
+    """When all Redis connections are in use, the remedy points to `maxclients` instead of the URL."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.config_set("maxclients", 1)
@@ -311,8 +321,10 @@ def test_a_redis_that_takes_no_more_connections(
     assert "maxclients" in diagnosis.one_fault("Redis: connection")["cure"]
 
 
-def test_a_replica(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """It answers, and takes no writes."""
+def test_read_only_redis_replica_is_reported(
+    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
+) -> None:
+    """A replica rejects writes, so the remedy says to connect to the primary."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.replicaof("127.0.0.1", 9)
@@ -322,8 +334,10 @@ def test_a_replica(examine: Callable[..., Diagnosis], start_redis: Callable[...,
         )
 
 
-def test_a_cluster(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """One that the worker does not use."""
+def test_redis_cluster_is_reported_as_unsupported(
+    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
+) -> None:
+    """Every check that fails on a cluster node names Redis Cluster as the cause."""
     server = start_redis(cluster_enabled="yes", databases="1")
     with redis_client.Redis.from_url(server.url) as admin:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -333,10 +347,10 @@ def test_a_cluster(examine: Callable[..., Diagnosis], start_redis: Callable[...,
 
 
 @pytest.mark.parametrize("missing", ["evalsha", "mget", "incrby"])
-def test_a_login_that_may_not_do_the_work(
+def test_missing_redis_command_permission_is_reported(
     examine: Callable[..., Diagnosis], start_redis: Callable[..., Any], missing: str
 ) -> None:
-    """The command is named, and where the grants stand."""
+    """The finding names the denied command, and the remedy points to users.acl."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.execute_command("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@all", f"-{missing}")
@@ -347,15 +361,17 @@ def test_a_login_that_may_not_do_the_work(
     assert "users.acl" in fault["cure"]
 
 
-def test_a_redis_whose_info_is_renamed(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """It works, and its eviction policy is not claimed to be right."""
+def test_redis_without_the_info_command_passes_with_a_note(
+    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
+) -> None:
+    """If INFO has been renamed, the doctor passes but does not report the eviction policy as verified."""
     diagnosis = examine("--only", "redis", REDIS_URL=start_redis(**{"rename-command INFO": "hidden"}).url)
     assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: release"])
     assert "Redis: eviction policy" not in diagnosis.of("well")
 
 
-def test_a_redis_that_evicts(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """Its policy drops what is still wanted."""
+def test_evicting_redis_policy_is_reported(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
+    """`allkeys-lru` can evict results that are still needed, so the remedy is `noeviction`."""
     fault = examine("--only", "redis", REDIS_URL=start_redis(maxmemory_policy="allkeys-lru").url).one_fault(
         "Redis: eviction policy"
     )
@@ -375,10 +391,13 @@ def test_a_redis_that_evicts(examine: Callable[..., Diagnosis], start_redis: Cal
         ("off", "heimdall", "yes", True),
     ],
 )
-def test_users_with_which_a_restart_loses_results(
+def test_redis_acl_that_loses_results_on_restart_causes_a_warning(
     examine: Callable[..., Diagnosis], default: str | None, login: str, appendonly: str, *, warned: bool
 ) -> None:
-    """They are seen by a login that may ask, or else by what a client without a login may do."""
+    """The doctor warns if the default user's ACL makes Redis before 8.6 lose results on restart.
+
+    It reads the ACL if permitted, and otherwise checks what an unauthenticated client may do.
+    """
     with shipped_redis({"appendonly": appendonly}) as server, redis_client.Redis.from_url(server.url) as admin:
         if default:
             admin.execute_command("ACL", "SETUSER", "default", "reset", *default.split())
@@ -391,15 +410,15 @@ def test_users_with_which_a_restart_loses_results(
 # --- The registry and the models ------------------------------------------------------------------------------------
 
 
-def test_no_registry(examine: Callable[..., Diagnosis]) -> None:
-    """Nobody there."""
+def test_unreachable_registry_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy for an unreachable registry names HEIMDALL_MLFLOW_TRACKING_URI."""
     fault = examine("--only", "models", MLFLOW_TRACKING_URI=f"http://{NOBODY}").one_fault("registry: answer")
     assert "HEIMDALL_MLFLOW_TRACKING_URI" in fault["cure"]
 
 
 @pytest.mark.slow
-def test_a_registry_that_stays_silent(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The look has its time, as the worker's has."""
+def test_unresponsive_registry_times_out(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The doctor applies the worker's registry timeout, and the remedy names that setting."""
     use_real_children(monkeypatch)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -409,25 +428,27 @@ def test_a_registry_that_stays_silent(examine: Callable[..., Diagnosis], monkeyp
     assert "HEIMDALL_REGISTRY_TIMEOUT_S" in fault["cure"]
 
 
-def test_a_model_that_is_not_registered(examine: Callable[..., Diagnosis]) -> None:
-    """The name is wrong."""
+def test_unregistered_model_name_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy quotes the model name that the registry does not know."""
     assert "'elsewhere'" in examine("--only", "models", MODEL_NAME="elsewhere").one_fault("registry: answer")["cure"]
 
 
-def test_no_alias(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """No version is named for production."""
+def test_missing_production_alias_is_reported(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
+    """If no version has the production alias, the remedy says to promote one."""
     own_station.registry._client().delete_registered_model_alias("heimdall", "production")
     assert "promote" in examine("--only", "models").one_fault("registry: aliases")["cure"]
 
 
-def test_an_alias_to_a_deleted_version(own_station: Station, examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
-    """Deleting a version takes its alias with it."""
+def test_deleted_production_version_is_reported(
+    own_station: Station, examine: Callable[..., Diagnosis], tmp_path: Path
+) -> None:
+    """Deleting a version also deletes its alias, which the doctor reports as missing."""
     own_station.registry._client().delete_model_version("heimdall", "1")
     assert "production" in examine("--only", "models").one_fault("registry: aliases")["found"]
 
 
 def second_version(station: Station, source: str, **tags: str) -> None:
-    """Production is a version that lies elsewhere."""
+    """Register a version whose files are at `source`, and give it the production alias."""
     client = station.registry._client()
     made = client.create_model_version("heimdall", source, tags={"heimdall.digest": "sha256:0"} | tags)
     client.set_registered_model_alias("heimdall", "production", made.version)
@@ -442,10 +463,10 @@ def second_version(station: Station, source: str, **tags: str) -> None:
         ("https://elsewhere.example/one", "register"),
     ],
 )
-def test_a_store_that_gives_no_files(
+def test_unusable_artifact_store_gets_a_specific_remedy(
     own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch, source: str, cure: str
 ) -> None:
-    """Without credentials, without the store's client, or where no files come from."""
+    """Missing credentials, a missing client library and an unsupported URL each get their own remedy."""
     for name in LOGIN:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -456,18 +477,18 @@ def test_a_store_that_gives_no_files(
     assert list(diagnosis.of("skipped")) == ["model: load production 2"]
 
 
-def test_a_store_that_is_away(
+def test_unreachable_artifact_store_is_reported(
     own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The endpoint does not answer."""
+    """If the S3 endpoint is down, the remedy points to the artifact store."""
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}", "AWS_MAX_ATTEMPTS": "1"}).items():
         monkeypatch.setenv(name, value)
     second_version(own_station, "s3://models/one")
     assert "artifact store" in examine("--only", "models").one_fault("model: files of production 2")["cure"]
 
 
-def test_a_version_that_is_not_what_was_registered(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """Its digest is another."""
+def test_model_digest_mismatch_is_reported(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
+    """The load check fails if the model file does not match its registered digest."""
     client = own_station.registry._client()
     client.set_model_version_tag("heimdall", "1", "heimdall.digest", "sha256:0")
     fault = examine("--only", "models").one_fault("model: load production 1")
@@ -478,8 +499,10 @@ def test_a_version_that_is_not_what_was_registered(own_station: Station, examine
 # --- Claims, and this machine ---------------------------------------------------------------------------------------
 
 
-def test_places_of_claims(examine: Callable[..., Diagnosis], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A folder that is there, one that is not, and a store that does not answer."""
+def test_inaccessible_claim_sources_are_reported(
+    examine: Callable[..., Diagnosis], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An existing folder passes, while a missing folder and an unreachable S3 endpoint fail."""
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}"}).items():
         monkeypatch.setenv(name, value)
     sources = f"file://{tmp_path},file://{tmp_path}/missing,s3://recordings"
@@ -488,8 +511,10 @@ def test_places_of_claims(examine: Callable[..., Diagnosis], tmp_path: Path, mon
     assert f"claims: file://{tmp_path}/" in diagnosis.of("well")
 
 
-def test_a_collector_that_never_answers(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes the connection, and would hold up each exit."""
+def test_unresponsive_trace_collector_is_reported(
+    examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A collector that accepts connections but never replies would delay every shutdown."""
     monkeypatch.setattr("worker.commands.doctor.host._ANSWER_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{silent.getsockname()[1]}")
@@ -498,7 +523,7 @@ def test_a_collector_that_never_answers(examine: Callable[..., Diagnosis], monke
 
 @contextmanager
 def few_descriptors() -> Iterator[None]:
-    """A limit that is too low for a worker."""
+    """Temporarily lower the open-file limit below what a worker needs."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (512, hard))
     try:
@@ -507,27 +532,27 @@ def few_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_too_few_open_files(examine: Callable[..., Diagnosis]) -> None:
-    """The limit and how to raise it."""
+def test_low_open_file_limit_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy shows how to raise the limit with `ulimit -n`."""
     with few_descriptors():
         assert "ulimit -n" in examine("--only", "machine").one_fault("machine: open files")["cure"]
 
 
-def test_more_memory_than_there_is(examine: Callable[..., Diagnosis]) -> None:
-    """A budget that the machine does not have."""
+def test_memory_budget_above_available_memory_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy for an excessive budget names HEIMDALL_MEMORY_BUDGET_BYTES."""
     fault = examine("--only", "machine", MEMORY_BUDGET_BYTES=str(1 << 50)).one_fault("machine: memory")
     assert "HEIMDALL_MEMORY_BUDGET_BYTES" in fault["cure"]
 
 
-def test_a_provider_that_is_not_installed(examine: Callable[..., Diagnosis]) -> None:
-    """Those that are here are named; the worker refuses the model for the same reason."""
+def test_missing_onnx_provider_is_reported(examine: Callable[..., Diagnosis]) -> None:
+    """The remedy lists the execution providers that are installed."""
     diagnosis = examine("--only", "machine", PROVIDERS="CUDAExecutionProvider")
     assert "CPUExecutionProvider" in diagnosis.wrong()["machine: ONNX Runtime providers"]["cure"]
     assert diagnosis.code == 1
 
 
-def test_a_folder_that_cannot_be(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
-    """A file stands in its place."""
+def test_unusable_state_directory_is_reported(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
+    """The check fails if a file blocks the path of the state directory."""
     (tmp_path / "file").touch()
     assert (
         "machine: HEIMDALL_STATE_DIR"
@@ -535,16 +560,18 @@ def test_a_folder_that_cannot_be(examine: Callable[..., Diagnosis], tmp_path: Pa
     )
 
 
-def test_no_folder_for_temporary_files(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a full or read-only disk, Python finds none; the folder that it should be is named."""
+def test_missing_temporary_directory_is_reported(
+    examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If Python finds no writable temporary directory, the finding names the configured TMPDIR."""
     monkeypatch.setenv("TMPDIR", "/proc/none")
     monkeypatch.setattr("tempfile._get_default_tempdir", Mock(side_effect=FileNotFoundError))
     monkeypatch.setattr("tempfile.tempdir", None)
     assert "/proc/none" in examine("--only", "machine").one_fault("machine: temporary folder")["found"]
 
 
-def test_what_is_to_be_known(examine: Callable[..., Diagnosis]) -> None:
-    """A misspelt setting, an address in use, and a start that needs the registry: noted, and no fault."""
+def test_misspelt_setting_and_busy_port_are_only_notes(examine: Callable[..., Diagnosis]) -> None:
+    """A misspelt variable and an HTTP port in use are reported, but the exit code stays 0."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         diagnosis = examine("--only", "machine", HTTP_PORT=str(taken.getsockname()[1]), STATE_DIR_="x")
     assert diagnosis.code == 0
@@ -552,8 +579,8 @@ def test_what_is_to_be_known(examine: Callable[..., Diagnosis]) -> None:
     assert "HEIMDALL_STATE_DIR" in diagnosis.of("note")["machine: settings"]["cure"]
 
 
-def test_a_setting_without_effect(examine) -> None:
-    """It is noted, with the reason."""
+def test_setting_without_effect_is_noted(examine) -> None:
+    """The doctor notes that a cache TTL has no effect while the cache is disabled."""
     diagnosis = examine("--only", "machine", CACHE_ENABLED="false", CACHE_TTL_S="5")
     assert "HEIMDALL_CACHE_TTL_S has no effect" in diagnosis.of("note")["machine: settings"]["found"]
 
@@ -561,20 +588,20 @@ def test_a_setting_without_effect(examine) -> None:
 # --- A client's settings --------------------------------------------------------------------------------------------
 
 
-async def test_a_client_where_a_worker_answers(own_station: Station) -> None:
-    """The test job goes the whole way, costs no inference, and leaves no dead letter."""
+async def test_client_check_passes_with_a_running_worker(own_station: Station) -> None:
+    """The doctor's test job reaches a worker, but runs no inference and leaves no dead letter."""
     where = ("--client", "--url", own_station.amqp_url, "--redis-url", own_station.redis_url)
     async with running_service(own_station), publisher(own_station.amqp_url) as jobs:
         diagnosis = await asyncio.to_thread(doctor, *where)
         assert diagnosis.code == 0, diagnosis.findings
-        assert [one["state"] for one in diagnosis.findings] == ["well"] * 6
+        assert [finding["state"] for finding in diagnosis.findings] == ["well"] * 6
         await jobs.until(lambda: bool(jobs.events))
         assert [event.json["data"]["code"] for event in jobs.events] == ["expired"]
         assert jobs.dead == []
 
 
-async def test_a_client_whose_clock_is_wrong(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behind the worker's, its jobs would expire at once."""
+async def test_client_check_reports_clock_skew(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The finding says whether the client's clock is behind or ahead of the worker's."""
     async with running_service(own_station):
         for error_s, direction in ((-600, "behind"), (600, "ahead of")):
             monkeypatch.setattr(checks, "time", SimpleNamespace(time=lambda error_s=error_s: time.time() + error_s))
@@ -582,22 +609,22 @@ async def test_a_client_whose_clock_is_wrong(own_station: Station, monkeypatch: 
             assert f"s {direction} the worker's" in diagnosis.one_fault("clock: agreement")["found"]
 
 
-def test_a_client_without_a_worker(amqp_url: str) -> None:
-    """No queue takes jobs."""
+def test_client_check_reports_missing_topology(amqp_url: str) -> None:
+    """Publishing fails if no worker has ever declared the job queue."""
     fault = doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("RabbitMQ: publish to heimdall.iq")
     assert "worker" in fault["cure"]
 
 
 @pytest.mark.usefixtures("declared")
-def test_a_client_whose_worker_has_gone(amqp_url: str) -> None:
-    """A queue takes jobs, and nobody answers."""
+def test_client_check_reports_that_no_worker_replies(amqp_url: str) -> None:
+    """If the job is queued but not answered, the remedy says to start a worker."""
     assert (
         "start a worker" in doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("worker: answer")["cure"]
     )
 
 
-def test_a_client_with_a_wrong_redis(own_station: Station) -> None:
-    """Outcomes cannot be looked up."""
+def test_client_check_reports_unreachable_redis(own_station: Station) -> None:
+    """The outcome lookup check fails if the Redis URL is wrong."""
     diagnosis = doctor(
         "--client", "--timeout", "1", "--url", own_station.amqp_url, "--redis-url", f"redis://{NOBODY}/0"
     )
@@ -614,14 +641,14 @@ def test_a_client_with_a_wrong_redis(own_station: Station) -> None:
         "--client --operator-url x",
     ],
 )
-def test_an_option_that_would_have_no_effect(arguments: str) -> None:
-    """It is refused: a worker is checked with the settings in its environment, and a client as a whole."""
+def test_options_for_the_wrong_mode_are_rejected(arguments: str) -> None:
+    """Client options require `--client`, and worker options cannot be combined with it."""
     ran = CliRunner().invoke(app, arguments.split(), env={"COLUMNS": "200"})
     assert (ran.exit_code, "--client" in ran.stderr) == (2, True)
 
 
-def test_no_url_at_all() -> None:
-    """Exit code 2, and no traceback."""
+def test_non_amqp_url_exits_with_code_2() -> None:
+    """A URL with the wrong scheme gives an error message instead of a traceback."""
     diagnosis = doctor("--client", "--url", "http://example.org")
     assert diagnosis.code == 2
     assert "amqp://" in diagnosis.text

@@ -1,4 +1,4 @@
-"""Every kind of bad input is answered, stored and dead-lettered; and job ids belong to one user."""
+"""Tests of how a worker handles invalid jobs, conflicting job ids and bad reply addresses."""
 
 import asyncio
 import json
@@ -20,7 +20,9 @@ UNDELIVERABLE = "heimdall_undeliverable_replies_total"
 
 
 @pytest.mark.parametrize("kind", BAD_JOBS)
-async def test_each_kind_of_bad_input(kind: str, jobs: Publisher, shared_station: Station) -> None:
+async def test_invalid_job_gets_an_error_reply_and_is_dead_lettered(
+    kind: str, jobs: Publisher, shared_station: Station
+) -> None:
     """Reply and stored error have the same bytes, and the original is dead-lettered with code and reason."""
     job = BAD_JOBS[kind]()
     job_id = uuid4().hex
@@ -39,7 +41,7 @@ async def test_each_kind_of_bad_input(kind: str, jobs: Publisher, shared_station
     assert letter.body == job.get("body", tone())
 
 
-async def test_every_code_has_a_bad_job_or_a_test_of_its_own() -> None:
+async def test_every_error_code_is_covered_by_a_test() -> None:
     """Every row of the error table is tested here or in the acceptance tests."""
     elsewhere = {"job_id_conflict", "crashes_worker", "internal"}
     claims = {str(code) for code in ErrorCode if code.startswith("claim_")}  # tests/integration/test_claims.py
@@ -53,13 +55,13 @@ async def test_a_job_without_a_valid_id_is_answered_and_dead_lettered(jobs: Publ
     await jobs.until(lambda: any(letter.correlation_id == answer.correlation_id for letter in jobs.dead))
 
 
-async def test_a_swapped_position_is_told_that_longitude_comes_first(jobs: Publisher) -> None:
+async def test_receiver_mismatch_error_hints_at_swapped_coordinates(jobs: Publisher) -> None:
     """The error for a receiver far from the model's area suggests swapped coordinates."""
     assert "longitude comes first" in (await jobs.locate(**BAD_JOBS["receiver_mismatch"]())).json["detail"]
 
 
-async def test_the_wanted_rate_is_reported_for_programs(jobs: Publisher) -> None:
-    """The error for a wrong sample rate has the right one in machine-readable form."""
+async def test_sample_rate_error_includes_the_expected_rate(jobs: Publisher) -> None:
+    """The error gives the model's sample rate in a machine-readable field."""
     errors = (await jobs.locate(**BAD_JOBS["sample_rate_mismatch"]())).json["errors"]
     assert errors[0]["pointer"] == "global/core:sample_rate"
     assert errors[0]["expected"] == 48_000
@@ -75,8 +77,8 @@ async def test_the_same_id_with_another_body_is_a_conflict(jobs: Publisher, shar
     await jobs.until(lambda: any(letter.headers["heimdall-code"] == "job_id_conflict" for letter in jobs.dead))
 
 
-async def test_the_same_id_twice_in_one_batch(jobs: Publisher) -> None:
-    """A repeat gets the same outcome, and other input with the same id is a conflict."""
+async def test_repeated_id_within_a_batch_is_a_duplicate_or_a_conflict(jobs: Publisher) -> None:
+    """An identical job gets the same outcome, while different input under the same id is a conflict."""
     job_id = uuid4().hex
     sent = [await jobs.publish(tone(seed), job_id=job_id) for seed in (1, 1, 2)]
     codes = [(await jobs.reply(correlation_id)).code for correlation_id in sent]
@@ -111,7 +113,7 @@ async def test_the_same_id_from_another_user_is_a_conflict(
 @pytest.mark.parametrize(
     "reply_to", ["heimdall.inference", "heimdall.dead", "heimdall.reply.mallory.q", "heimdall.reply.guest.", "amq.gen-"]
 )
-async def test_a_foreign_reply_address_is_refused_before_any_work(
+async def test_forbidden_reply_address_is_rejected_before_inference(
     reply_to: str, jobs: Publisher, shared_station: Station
 ) -> None:
     """Nothing is published to the address, and the job is not computed."""
@@ -124,8 +126,8 @@ async def test_a_foreign_reply_address_is_refused_before_any_work(
     assert await jobs.queue_counts() == 0
 
 
-async def test_a_reply_queue_of_ones_own_user(jobs: Publisher) -> None:
-    """A queue with the job's validated user in its name gets the reply."""
+async def test_reply_goes_to_a_queue_named_after_the_publisher(jobs: Publisher) -> None:
+    """A reply queue is allowed if its name contains the job's validated `user_id`."""
     queue = await jobs.channel.declare_queue("heimdall.reply.guest.mine", exclusive=True)
     await jobs.publish(job_id="mine", properties={"reply_to": queue.name, "user_id": "guest"})
     async with queue.iterator(timeout=30) as messages:
@@ -133,7 +135,7 @@ async def test_a_reply_queue_of_ones_own_user(jobs: Publisher) -> None:
     assert json.loads(message.body)["job_id"] == "mine"
 
 
-async def test_an_undeliverable_reply_is_no_obstacle(jobs: Publisher, shared_station: Station) -> None:
+async def test_undeliverable_reply_does_not_block_the_worker(jobs: Publisher, shared_station: Station) -> None:
     """If the reply queue is gone, the reply is counted as undeliverable; the result is in the store."""
     before = value(shared_station.workers[0], UNDELIVERABLE)
     gone = await jobs.channel.declare_queue(exclusive=True)
@@ -145,8 +147,8 @@ async def test_an_undeliverable_reply_is_no_obstacle(jobs: Publisher, shared_sta
     assert value(shared_station.workers[0], UNDELIVERABLE) == before + 1
 
 
-async def test_a_direct_reply_is_not_taken_for_undeliverable(jobs: Publisher, shared_station: Station) -> None:
-    """The broker returns every mandatory message to such an address, even if the requester gets it."""
+async def test_direct_reply_is_not_counted_as_undeliverable(jobs: Publisher, shared_station: Station) -> None:
+    """RabbitMQ returns mandatory messages sent via direct reply-to even when it has delivered them."""
     before = value(shared_station.workers[0], UNDELIVERABLE)
     replies: asyncio.Queue[AbstractIncomingMessage] = asyncio.Queue()
     direct = await jobs.channel.get_queue("amq.rabbitmq.reply-to", ensure=False)
@@ -159,8 +161,8 @@ async def test_a_direct_reply_is_not_taken_for_undeliverable(jobs: Publisher, sh
     assert value(shared_station.workers[0], UNDELIVERABLE) == before
 
 
-async def test_headers_of_a_job_are_never_copied(jobs: Publisher) -> None:
-    """The dead letter has neither CC and BCC, which add routes, nor unknown headers, but all that a replay needs."""
+async def test_dead_letter_keeps_only_known_job_headers(jobs: Publisher) -> None:
+    """A dead letter keeps the headers needed for a replay, and omits CC, BCC and unknown headers."""
     job_id = uuid4().hex
     headers = {"CC": ["heimdall.inference"], "BCC": ["heimdall.inference"], "x-secret": "1", "session_id": "s"}
     await jobs.locate(tone(1)[:-1], job_id=job_id, headers=headers, sigmf=metadata(1))

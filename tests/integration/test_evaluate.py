@@ -49,7 +49,7 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
 
 @pytest.fixture
 def evaluate(amqp_url: str) -> Evaluate:
-    """Run `heimdall evaluate` with these arguments, without blocking the test's event loop."""
+    """Return a function that runs `heimdall evaluate` without blocking the test's event loop."""
 
     async def run(*arguments: object) -> Result:
         environment = {"HEIMDALL_AMQP_URL": amqp_url, "COLUMNS": "120"}
@@ -60,7 +60,7 @@ def evaluate(amqp_url: str) -> Evaluate:
 
 
 def record(directory: Path, name: str, *, samples: int = 1, **annotation: object) -> None:
-    """Write a labelled recording of one receiver; several samples make it a batch job."""
+    """Write a one-receiver recording with ground truth, split into `samples` batch windows."""
     directory.mkdir(exist_ok=True)
     described = {
         "core:datatype": "ci8",
@@ -84,10 +84,10 @@ def dataset(tmp_path: Path) -> Path:
     return tmp_path / "drives"
 
 
-async def test_reports_figures_and_pictures(
+async def test_evaluate_writes_a_summary_report_and_plots(
     evaluate: Evaluate, worker: FakeWorker, dataset: Path, tmp_path: Path
 ) -> None:
-    """The last line is a summary, the directory has report and plots, and true positions are not published."""
+    """The command prints a summary, writes a report and plots, and never sends ground truth to the worker."""
     ran = await evaluate(dataset, "--out", tmp_path / "out")
     assert ran.exit_code == 0, ran.output
     # d² = 1.111² of every scene: within the 50 % ellipse (1.386), whose sigma is 100 m.
@@ -105,7 +105,7 @@ async def test_reports_figures_and_pictures(
     assert all("truth" not in str(job.headers["sigmf"]) for job in worker.jobs)
 
 
-async def test_reports_are_judged_again_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:
+async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:
     """Reports can be combined, and nothing is published for them."""
     fix = result("job", position={"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]})
     label = Label(Point(coordinates=(TURIN[0], TURIN[1])), None)
@@ -121,7 +121,7 @@ async def test_reports_are_judged_again_without_a_broker(evaluate: Evaluate, tmp
     assert document["figures"]["median_m"]["value"] == pytest.approx(111.1, abs=0.1)
 
 
-async def test_a_condition_that_holds_fails(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
+async def test_met_fail_if_condition_exits_with_code_1(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
     """The exit code is 1, with condition and value on standard error; false conditions are ignored."""
     ran = await evaluate(dataset, "--fail-if", "coverage90<0.8", "--fail-if", "median_m > 100")
     assert ran.exit_code == 1
@@ -129,8 +129,10 @@ async def test_a_condition_that_holds_fails(evaluate: Evaluate, worker: FakeWork
     assert "coverage90<0.8" not in ran.stderr
 
 
-async def test_scenes_without_a_fix_are_no_success(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
-    """Refusing difficult recordings does not improve a model's results: the exit code is 1, and each is named."""
+async def test_recording_without_a_fix_fails_the_evaluation(
+    evaluate: Evaluate, worker: FakeWorker, dataset: Path
+) -> None:
+    """Recordings without a fix are listed and give exit code 1, so a model cannot gain by rejecting them."""
     fine = worker.answer
     worker.answer = lambda message: (
         problem(message.message_id or "", ErrorCode.TOO_FEW_SAMPLES) if len(worker.jobs) == 2 else fine(message)
@@ -141,8 +143,10 @@ async def test_scenes_without_a_fix_are_no_success(evaluate: Evaluate, worker: F
     assert "evaluate: n=3 " in ran.stdout
 
 
-async def test_samples_of_a_batch_recording_count_each(evaluate: Evaluate, worker: FakeWorker, tmp_path: Path) -> None:
-    """A fix and an error of one job are two scenes."""
+async def test_each_window_of_a_batch_recording_is_scored_separately(
+    evaluate: Evaluate, worker: FakeWorker, tmp_path: Path
+) -> None:
+    """A batch job with one fix and one error counts as two evaluation cases."""
     record(tmp_path / "batch", "tour", samples=2)
     worker.answer = lambda message: batch_result(message.message_id or "", 2)
     ran = await evaluate(tmp_path / "batch")
@@ -155,7 +159,7 @@ async def test_samples_of_a_batch_recording_count_each(evaluate: Evaluate, worke
 async def test_documented_commands_run(
     evaluate: Evaluate, worker: FakeWorker, dataset: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Run each `heimdall evaluate` of the documentation, on a data set with that name."""
+    """Every `heimdall evaluate` command in docs/evaluation.md succeeds on a small data set."""
     monkeypatch.chdir(dataset.parent)
     commands = re.findall(r"^heimdall evaluate (.+)$", PAGE.read_text("utf-8"), re.MULTILINE)
     assert len(commands) == 3
@@ -167,7 +171,7 @@ async def test_documented_commands_run(
 
 
 async def test_nothing_is_sent_when_an_input_is_wrong(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
-    """A recording without a true position or an invalid condition: exit code 2."""
+    """Missing ground truth, an invalid condition or a bad output path gives exit code 2."""
     ran = await evaluate(dataset, "--fail-if", "cov90<0.8")
     assert (ran.exit_code, "unknown metric 'cov90'" in ran.stderr) == (2, True)
     ran = await evaluate(dataset, "--out", dataset / "drive-0.sigmf-meta")
@@ -178,18 +182,18 @@ async def test_nothing_is_sent_when_an_input_is_wrong(evaluate: Evaluate, worker
     assert worker.jobs == []
 
 
-async def test_no_broker_is_exit_code_three(evaluate: Evaluate, dataset: Path) -> None:
-    """The exit code is the same in all commands."""
+async def test_unreachable_broker_exits_with_code_3(evaluate: Evaluate, dataset: Path) -> None:
+    """`evaluate` uses the same exit code for an unreachable broker as the other commands."""
     ran = await evaluate(dataset, "--url", "amqp://127.0.0.1:1/", "--timeout", "0.5")
     assert ran.exit_code == 3
     assert "heimdall: " in ran.stderr
 
 
 @pytest.mark.slow
-def test_powder_evaluates_an_unseen_file_through_the_queue(
+def test_powder_example_evaluates_a_new_file_through_a_worker(
     amqp_url: str, redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """The committed model, a real worker, and a file in the format of the data set with made-up powers."""
+    """The POWDER example runs its committed model on a real worker, using synthetic power readings."""
     monkeypatch.setenv("HEIMDALL_TEST_AMQP_URL", amqp_url)
     monkeypatch.setenv("HEIMDALL_TEST_REDIS_URL", redis_url)
     monkeypatch.setenv(DIRECTORY, str(tmp_path / "absent"))
@@ -197,7 +201,7 @@ def test_powder_evaluates_an_unseen_file_through_the_queue(
     lines = [",".join(["timestamp", *campus.ids, "tx_x_coord", "tx_y_coord"])]
     for number in range(6):
         powers = rng.uniform(-95.0, -60.0, len(campus.ids))
-        # The last has too few receivers, and is left out with a word.
+        # The last has too few receivers, and is skipped with a message.
         powers[(4 if number == 5 else 12) :] = -101.0
         lines.append(",".join([f"t{number}", *map(str, powers), "40.766", "-111.841"]))
     (tmp_path / "unseen.csv").write_text("\n".join(lines))
@@ -208,7 +212,7 @@ def test_powder_evaluates_an_unseen_file_through_the_queue(
     assert json.loads((tmp_path / "out" / "report.json").read_bytes())["models"][0]["scenes"] == 5
 
 
-def test_powder_without_its_data_is_skipped_with_a_word(
+def test_powder_example_is_skipped_when_its_data_set_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The data set is not part of the project, so its absence is only reported."""

@@ -32,7 +32,7 @@ Run = Callable[..., Awaitable[Result]]
 
 @pytest.fixture
 def heimdall(amqp_url: str, redis_url: str) -> Run:
-    """Run a command without blocking the test's event loop."""
+    """Return a function that runs a CLI command without blocking the test's event loop."""
 
     async def run(*arguments: object) -> Result:
         environment = {"HEIMDALL_AMQP_URL": amqp_url, "HEIMDALL_REDIS_URL": redis_url, "COLUMNS": "200"}
@@ -43,7 +43,7 @@ def heimdall(amqp_url: str, redis_url: str) -> Run:
 
 @pytest.fixture
 def followed(heimdall: Run, broker: BrokerServer, vhost: str) -> Run:
-    """Run `heimdall follow`, and publish events once it is bound to both kinds."""
+    """Return a function that starts `heimdall follow` and publishes events once it has subscribed."""
 
     async def run(tell: Callable[[], Awaitable[None]], *arguments: object) -> Result:
         following = asyncio.create_task(heimdall("follow", "--timeout", 60, *arguments))
@@ -56,8 +56,8 @@ def followed(heimdall: Run, broker: BrokerServer, vhost: str) -> Run:
     return run
 
 
-async def test_rows_for_people(followed: Run, teller: Teller) -> None:
-    """A table with position, largest ellipse, age, model and job; failures go to standard error."""
+async def test_follow_prints_fixes_as_a_table(followed: Run, teller: Teller) -> None:
+    """Each row shows position, largest ellipse, age, model and job. Failures go to standard error."""
 
     async def tell() -> None:
         await teller.locate("job-1")
@@ -73,20 +73,20 @@ async def test_rows_for_people(followed: Run, teller: Teller) -> None:
     assert "followed: fixes=1 failures=1" in ran.stderr
 
 
-async def test_geojson_text_sequence(followed: Run, teller: Teller) -> None:
-    """Standard output follows RFC 8142 exactly: separator, text, line feed; the features are the worker's."""
+async def test_follow_writes_a_geojson_text_sequence(followed: Run, teller: Teller) -> None:
+    """`--geojson-seq` writes the worker's features with the record framing of RFC 8142."""
     ran = await followed(lambda: teller.locate("job-1", times=3), "--count", 3, "--geojson-seq")
     assert ran.exit_code == 0, ran.stderr
     begin, *texts = ran.stdout_bytes.split(b"\x1e")
     assert begin == b""
     assert [text.endswith(b"\n") for text in texts] == [True] * 3
     features = [json.loads(text) for text in texts]
-    assert [one | {"properties": {}} for one in features] == FIX["geojson"]["features"] * 3
+    assert [feature | {"properties": {}} for feature in features] == FIX["geojson"]["features"] * 3
     assert features[0]["properties"]["warnings"] == "few receivers took part"
 
 
-async def test_cursor_on_target(followed: Run, teller: Teller) -> None:
-    """Each line is an event with position, accuracy and session."""
+async def test_follow_writes_cursor_on_target_events(followed: Run, teller: Teller) -> None:
+    """`--cot` prints one XML event per fix, with its position and a UID derived from the session."""
     ran = await followed(lambda: teller.locate("job-1", times=2, session_id="a<b"), "--count", 2, "--cot")
     assert ran.exit_code == 0, ran.stderr
     events = [ET.fromstring(line) for line in ran.stdout.splitlines()]
@@ -96,7 +96,7 @@ async def test_cursor_on_target(followed: Run, teller: Teller) -> None:
     assert (float(point.attrib["lat"]), float(point.attrib["lon"])) == (45.044, 7.672)
 
 
-async def test_one_session_only(followed: Run, teller: Teller) -> None:
+async def test_follow_filters_by_session(followed: Run, teller: Teller) -> None:
     """`--session` shows only fixes and failures of that session."""
 
     async def tell() -> None:
@@ -111,14 +111,14 @@ async def test_one_session_only(followed: Run, teller: Teller) -> None:
     assert (ran.exit_code, sorted(jobs)) == (1, ["mine-1", "mine-2"])
 
 
-async def test_too_few_in_time(heimdall: Run, teller: Teller) -> None:
+async def test_follow_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller) -> None:
     """With fewer than `--count` events within `--timeout`, the exit code is 3, and the message has their number."""
     ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
     assert ran.exit_code == 3
     assert "0 of 5 results within 0.5 s" in ran.stderr
 
 
-async def test_samples_of_a_batch_job(amqp_url: str, teller: Teller) -> None:
+async def test_batch_event_carries_its_sample_index(amqp_url: str, teller: Teller) -> None:
     """An event for a sample of a batch job has its index."""
     batch = batch_result("batch", 2).model_dump(mode="json")
     sample = {name: value for name, value in batch.items() if name not in ("predictions", "timings_ms")}
@@ -132,7 +132,7 @@ async def test_samples_of_a_batch_job(amqp_url: str, teller: Teller) -> None:
     assert heard[0].data.sample == 0
 
 
-async def test_a_lost_connection_is_made_anew(amqp_url: str, teller: Teller) -> None:
+async def test_follow_reconnects_after_a_lost_connection(amqp_url: str, teller: Teller) -> None:
     """Following continues after a lost connection, and invalid events are ignored."""
     proxy, ready = Proxy(amqp_url), asyncio.Event()
     heard: list[str] = []
@@ -156,8 +156,8 @@ async def test_a_lost_connection_is_made_anew(amqp_url: str, teller: Teller) -> 
     assert heard == ["job-1", "job-2"]
 
 
-async def test_a_broker_may_come_back_without_its_data(amqp_url: str, teller: Teller) -> None:
-    """Following waits until a worker has declared the exchange again."""
+async def test_follow_resumes_after_the_broker_loses_its_exchange(amqp_url: str, teller: Teller) -> None:
+    """The subscriber waits until a worker has declared the exchange again."""
     proxy, ready, lost = Proxy(amqp_url), asyncio.Event(), asyncio.Event()
 
     async def hear(url: str) -> str | None:
@@ -179,15 +179,15 @@ async def test_a_broker_may_come_back_without_its_data(amqp_url: str, teller: Te
         assert await hearing == "job-1"
 
 
-async def test_without_the_exchange_it_says_so(amqp_url: str) -> None:
-    """The message differs from that for an unreachable broker."""
+async def test_follow_reports_a_missing_events_exchange(amqp_url: str) -> None:
+    """The error names the missing exchange, which distinguishes it from a connection failure."""
     async with aclosing(follow(amqp_url)) as events:
         with pytest.raises(BrokerUnreachable, match=r"heimdall\.events"):
             await anext(events)
 
 
-async def test_outcomes_are_looked_up(heimdall: Run, redis_url: str) -> None:
-    """Results, batch results and errors are shown as by `heimdall locate`; the exit code is the worst of them."""
+async def test_result_command_prints_stored_outcomes(heimdall: Run, redis_url: str) -> None:
+    """Outcomes are printed as by `heimdall locate`, and the worst outcome determines the exit code."""
     with redis_client.Redis.from_url(redis_url) as store:
         for outcome in (result("one"), batch_result("many", 2), problem("bad", ErrorCode.TOO_FEW_SAMPLES)):
             store.set(f"heimdall:result:{outcome.job_id}", outcome.model_dump_json())
@@ -216,19 +216,19 @@ async def test_outcomes_are_looked_up(heimdall: Run, redis_url: str) -> None:
     assert orjson.loads(ran.stdout)["type"] == "FeatureCollection"
 
 
-async def test_an_outcome_is_waited_for(heimdall: Run, redis_url: str) -> None:
+async def test_result_command_waits_for_the_outcome(heimdall: Run, redis_url: str) -> None:
     """`--wait` returns when the outcome is stored."""
     asking = asyncio.create_task(heimdall("result", "late", "--wait", 60))
     with redis_client.Redis.from_url(redis_url) as store:
         database = store.connection_pool.connection_kwargs["db"]
-        last = lambda: {one["cmd"] for one in store.client_list() if int(one["db"]) == database}  # noqa: E731
+        last = lambda: {client["cmd"] for client in store.client_list() if int(client["db"]) == database}  # noqa: E731
         await until(lambda: bool({"get", "mget"} & last()))
         assert not asking.done()
         store.set("heimdall:result:late", result("late").model_dump_json())
     assert (await asking).exit_code == 0
 
 
-async def test_a_redis_that_is_away(heimdall: Run) -> None:
+async def test_result_command_reports_unreachable_redis(heimdall: Run) -> None:
     """The exit code is 3, and the URL is shown without its password."""
     ran = await heimdall("result", "one", "--redis", "redis://:s3cret@127.0.0.1:1/0")
     assert ran.exit_code == 3
@@ -236,8 +236,8 @@ async def test_a_redis_that_is_away(heimdall: Run) -> None:
     assert "s3cret" not in ran.output
 
 
-async def test_a_process_that_stood_still_goes_on(amqp_url: str, teller: Teller) -> None:
-    """After Ctrl-Z, or on a laptop that slept, it finds events of a connection that was closed in the meantime."""
+async def test_follow_resumes_after_the_process_was_suspended(amqp_url: str, teller: Teller) -> None:
+    """`follow` recovers if its connection closed while it was suspended with unread events pending."""
     proxy = Proxy(amqp_url)
     async with proxy.running() as url, asyncio.timeout(60):
         command = (sys.executable, "-m", "heimdall.cli", "follow", "--json", "--amqp-url", url)

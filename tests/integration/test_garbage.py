@@ -1,4 +1,4 @@
-"""No kind of job leaves a reference cycle, which would keep its samples in memory: in a worker, or in this process."""
+"""Tests that jobs leave no reference cycles, which would keep their samples in memory."""
 
 import asyncio
 import gzip
@@ -29,7 +29,7 @@ LAYOUT = Layout.random(np.random.default_rng(1), 5, 60e3)
 
 @cache
 def kinds():
-    """Jobs for the built-in model by name, each with the code of its error, if any."""
+    """Return named jobs for the built-in model, each paired with its expected error code or None."""
     lengths_m = LAYOUT.ground_m()
     short, long = LAYOUT.capture(lengths_m), LAYOUT.capture(lengths_m, samples=1 << 16)
     lost = long.array().copy()
@@ -49,8 +49,8 @@ def kinds():
     }
 
 
-def test_a_cycle_is_found():
-    """Proves that the other tests can fail."""
+def test_garbage_detector_finds_a_deliberate_cycle():
+    """`cyclic_garbage` detects a deliberate cycle, which shows that the other tests can fail."""
 
     def leak():
         def again():
@@ -62,7 +62,7 @@ def test_a_cycle_is_found():
 
 
 def code_of(action, *arguments, **options):
-    """The code of the error that an action raises, or None."""
+    """Call `action`, and return the code of the `LocalizationError` it raises, or None on success."""
     try:
         action(*arguments, **options)
     except LocalizationError as error:
@@ -71,8 +71,8 @@ def code_of(action, *arguments, **options):
 
 
 @pytest.mark.parametrize("kind", kinds())
-def test_a_local_job(kind):
-    """The first of its kind may import and cache what it needs."""
+def test_local_job_leaves_no_reference_cycle(kind):
+    """Each job is measured on its second run, because the first may import modules and fill caches."""
     job, code = kinds()[kind]
     code_of(builtin().request, job)
     with cyclic_garbage() as garbage:
@@ -82,8 +82,8 @@ def test_a_local_job(kind):
 
 @pytest.mark.parametrize("name", ["two_at_once", "nbfm_offsets", "rates", "overflow", "noise_only", "lost_block"])
 @pytest.mark.slow
-def test_local_files(name, tmp_path):
-    """They are read, aligned and resampled first."""
+def test_locating_files_leaves_no_reference_cycle(name, tmp_path):
+    """Reading, aligning, resampling and locating recordings creates no cyclic garbage."""
     write_scene(name, tmp_path)
     files = sorted([*tmp_path.glob("*.sigmf-meta"), *tmp_path.glob("*.wav")])
     options = {"receivers": tmp_path / "receivers.csv", "time_sigma_ns": 100}
@@ -93,8 +93,8 @@ def test_local_files(name, tmp_path):
     assert not garbage
 
 
-def test_every_transmitter_of_a_band():
-    """Only the model that it loads is left, whose caches refer to it."""
+def test_locate_all_leaves_no_cycles_beyond_the_model():
+    """The only cyclic garbage from `locate_all` is the model it loads, whose caches refer back to it."""
     locate_all(busy().capture)
     with cyclic_garbage() as of_a_model:
         Locator()
@@ -105,8 +105,8 @@ def test_every_transmitter_of_a_band():
 
 @pytest.mark.parametrize("where", ["local", "queued"])
 @pytest.mark.slow
-async def test_the_command_for_every_transmitter(own_station, tmp_path, where):
-    """Its parser of options leaves cycles, but none holds samples."""
+async def test_locate_all_command_keeps_no_samples_in_reference_cycles(own_station, tmp_path, where):
+    """The CLI's option parser creates cycles, but none of them holds samples."""
     own_station.registry.register(BUILTIN)
     way = ["--local"] if where == "local" else ["--amqp-url", own_station.amqp_url, "--timeout=120"]
     line = ["locate", "--all", "--json", *way, str(write(tmp_path, busy().capture))]
@@ -119,8 +119,8 @@ async def test_the_command_for_every_transmitter(own_station, tmp_path, where):
 
 @pytest.mark.parametrize("cache_enabled", [False, True])
 @pytest.mark.slow
-async def test_a_worker_with_the_built_in_model(own_station, cache_enabled):
-    """Each kind alone, all in one batch, and each again under its id. The client in this process leaves none either."""
+async def test_worker_with_builtin_model_leaves_no_reference_cycles(own_station, cache_enabled):
+    """Neither worker nor client creates cycles for single, batched or duplicate jobs."""
     own_station.registry.register(BUILTIN)
 
     async def ask(kind, job_id):
@@ -144,8 +144,8 @@ async def test_a_worker_with_the_built_in_model(own_station, cache_enabled):
     assert not garbage
 
 
-async def test_a_worker_with_bad_jobs(own_station):
-    """Every error that a publisher can cause, beside good jobs."""
+async def test_invalid_jobs_leave_no_reference_cycles_in_the_worker(own_station):
+    """A mix of valid jobs and every kind of invalid job creates no cyclic garbage."""
 
     async def send_all():
         good = [{}, {"body": gzip.compress(tone()), "properties": {"content_encoding": "gzip"}}]

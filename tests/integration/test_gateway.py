@@ -1,4 +1,4 @@
-"""`heimdall gateway` before a real broker, Redis and worker."""
+"""Tests of `heimdall gateway` with a real broker, Redis and worker."""
 
 import asyncio
 import io
@@ -33,14 +33,14 @@ PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predic
 
 @pytest.fixture(scope="module")
 def gateway(shared_station: Station) -> Iterator[RunningGateway]:
-    """A gateway on loopback that asks for no tokens."""
+    """Run a gateway on the loopback interface without token authentication."""
     with running_gateway(shared_station) as it:
         yield it
 
 
 @pytest.fixture
 async def http(gateway: RunningGateway) -> AsyncIterator[httpx.AsyncClient]:
-    """A client of it."""
+    """Open an HTTP client for the gateway."""
     async with gateway.client() as it:
         yield it
 
@@ -49,7 +49,7 @@ async def http(gateway: RunningGateway) -> AsyncIterator[httpx.AsyncClient]:
 def secured(
     shared_station: Station, broker: BrokerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RunningGateway]:
-    """A gateway with tokens, which asks the worker itself for its pages."""
+    """Run a gateway that requires tokens and proxies the worker's HTTP endpoints."""
     tokens = write_tokens(broker, shared_station, tmp_path_factory.mktemp("tokens"))
     with running_gateway(
         shared_station, "--tokens", str(tokens), "--worker-url", shared_station.workers[0].http_url
@@ -58,29 +58,31 @@ def secured(
 
 
 def iq(seed: int = 0, n: int = 1024, channels: int = 1) -> list[Any]:
-    """IQ as the wire's JSON has it: [N][2], or [receiver][N][2]."""
+    """Return test IQ samples as nested lists of shape [N][2] or [receiver][N][2]."""
     samples = np.frombuffer(tone(seed, n=n, channels=channels), "<c8").reshape(n, channels).T
     pairs = np.stack([samples.real, samples.imag], axis=-1).astype(float)
     return pairs.tolist() if channels > 1 else pairs[0].tolist()
 
 
 def saved(array: np.ndarray) -> bytes:
-    """As `numpy.save` writes it."""
+    """Return the bytes that `numpy.save` writes for an array."""
     file = io.BytesIO()
     np.save(file, array)
     return file.getvalue()
 
 
 def parts(seed: int = 0, **changes: Any) -> dict[str, Any]:
-    """A SigMF recording as multipart parts."""
+    """Return a SigMF recording as the parts of a multipart upload."""
     return {
         "metadata": ("x.sigmf-meta", json.dumps(metadata(**changes)), "application/json"),
         "dataset": ("x.sigmf-data", tone(seed), "application/octet-stream"),
     }
 
 
-async def test_json_is_answered_with_the_workers_bytes(http: httpx.AsyncClient, shared_station: Station) -> None:
-    """The answer to JSON is what the store holds, to the byte, under the id that the key gives, quoted or not."""
+async def test_response_is_byte_identical_to_the_stored_result(
+    http: httpx.AsyncClient, shared_station: Station
+) -> None:
+    """The Idempotency-Key, quoted or not, becomes the job id under which the result is stored."""
     key = uuid4().hex
     answer = await http.post(PREDICT, json={"iq_data": iq(1)}, headers={"Idempotency-Key": key})
     assert answer.status_code == 200, answer.text
@@ -93,8 +95,8 @@ async def test_json_is_answered_with_the_workers_bytes(http: httpx.AsyncClient, 
     assert (await http.get(f"{RESULTS}/{key}")).content == answer.content
 
 
-async def test_a_recording_in_parts(http: httpx.AsyncClient) -> None:
-    """SigMF metadata and dataset as parts; the session and the confidence of the query."""
+async def test_multipart_sigmf_upload_is_located(http: httpx.AsyncClient) -> None:
+    """A multipart upload is located with the session and confidence levels given in the query."""
     query = {"session_id": "walk", "confidence": [0.5, 0.9]}
     answer = await http.post(PREDICT, files=parts(2), params=query)
     assert answer.status_code == 200, answer.text
@@ -102,8 +104,8 @@ async def test_a_recording_in_parts(http: httpx.AsyncClient) -> None:
     assert [ellipse["confidence"] for ellipse in answer.json()["ellipses"]] == [0.5, 0.9]
 
 
-async def test_files_as_locate_reads_them(http: httpx.AsyncClient, tmp_path: Path) -> None:
-    """A SigMF pair, an array and raw IQ, each under its own name, end in positions."""
+async def test_uploaded_sigmf_npy_and_raw_files_are_located(http: httpx.AsyncClient, tmp_path: Path) -> None:
+    """The gateway reads files as `heimdall locate` does, but rejects paths outside the upload."""
     samples = np.frombuffer(tone(3), "<c8")
     np.save(tmp_path / "walk.npy", samples)
     array = {"file": ("walk.npy", (tmp_path / "walk.npy").read_bytes())}
@@ -125,8 +127,8 @@ async def test_files_as_locate_reads_them(http: httpx.AsyncClient, tmp_path: Pat
     assert (refused.status_code, refused.json()["code"]) == (400, "malformed_request")
 
 
-async def test_a_file_for_each_receiver(http: httpx.AsyncClient) -> None:
-    """Arrays of one channel each are one recording where each has a receiver, by the query or as GeoJSON."""
+async def test_upload_with_one_file_per_receiver_is_located(http: httpx.AsyncClient) -> None:
+    """Single-channel files are combined if the query or a GeoJSON part gives each receiver's position."""
     channels = np.frombuffer(tone(3, channels=2), "<c8").reshape(-1, 2).T
     files = [("file", (f"{name}.npy", saved(channel))) for name, channel in zip(("a", "b"), channels, strict=True)]
     places = [{"type": "Point", "coordinates": [7.5 + at, 45.0]} for at in (0, 0.1)]
@@ -137,30 +139,30 @@ async def test_a_file_for_each_receiver(http: httpx.AsyncClient) -> None:
     by_file = await http.post(PREDICT, files=[*files, geojson], params=query)
     for answer in (by_query, by_file):
         assert answer.status_code == 200, answer.text
-        assert [one["id"] for one in answer.json()["receivers_used"]] == ["rx0", "rx1"]
+        assert [receiver["id"] for receiver in answer.json()["receivers_used"]] == ["rx0", "rx1"]
     assert by_file.json()["position"] == by_query.json()["position"]
     homeless = await http.post(PREDICT, files=files, params=query)
     assert "an `rx` for each" in homeless.json()["detail"]
 
 
-async def test_a_message_names_what_the_query_has(http: httpx.AsyncClient) -> None:
-    """What a file does not say is asked for by the parameter's name, not by the command's option."""
+async def test_error_names_the_missing_query_parameter(http: httpx.AsyncClient) -> None:
+    """An error about missing metadata names the query parameter instead of the CLI option."""
     answer = await http.post(PREDICT, files={"file": ("x.npy", saved(np.ones(1024, "<c8")))})
     assert (answer.status_code, answer.json()["code"]) == (400, "malformed_request")
     assert "give sample_rate" in answer.json()["detail"]
 
 
-async def test_a_batch(http: httpx.AsyncClient) -> None:
-    """Predictions in the order asked; a failure stands beside the others, or fails all where that is asked."""
+async def test_batch_endpoint_returns_predictions_and_errors_in_order(http: httpx.AsyncClient) -> None:
+    """A failed sample is reported in place, or fails the whole batch if `continue_on_error` is false."""
     both = await http.post(BATCH, json={"iq_samples": [iq(4), iq(5)], "continue_on_error": False})
     assert both.status_code == 200, both.text
-    assert [one["sample"] for one in both.json()["predictions"]] == [0, 1]
+    assert [prediction["sample"] for prediction in both.json()["predictions"]] == [0, 1]
     several = parts(4, **{"heimdall:samples": [{"sample_start": at, "sample_count": 512} for at in (0, 512)]})
     dataset = np.frombuffer(tone(4), "<c8").copy()
     dataset[700] = np.nan
     several["dataset"] = ("x", dataset.tobytes())
-    one = await http.post(BATCH, files=several)
-    assert [prediction.get("code") for prediction in one.json()["predictions"]] == [None, "non_finite_iq"]
+    partly_failed = await http.post(BATCH, files=several)
+    assert [prediction.get("code") for prediction in partly_failed.json()["predictions"]] == [None, "non_finite_iq"]
     refused = await http.post(BATCH, files=several, params={"continue_on_error": False})
     assert (refused.status_code, refused.json()["code"]) == (422, "non_finite_iq")
     assert (await http.post(BATCH, files=parts(4))).status_code == 400
@@ -180,8 +182,10 @@ async def test_a_batch(http: httpx.AsyncClient) -> None:
         pytest.param(b'{"iq_data": [[0]]}' + b" " * 1024 * 1024, 400, "malformed_iq", id="long"),
     ],
 )
-async def test_a_problem_has_its_status(http: httpx.AsyncClient, body: bytes, status: int, code: str) -> None:
-    """What the worker finds wrong is its own problem document, under the status of its code."""
+async def test_worker_error_is_mapped_to_an_http_status(
+    http: httpx.AsyncClient, body: bytes, status: int, code: str
+) -> None:
+    """The gateway returns the worker's problem document, with the HTTP status for its error code."""
     answer = await http.post(PREDICT, content=body, headers={"Content-Type": "application/json"})
     assert (answer.status_code, answer.json()["code"]) == (status, code)
     assert answer.headers["content-type"] == "application/problem+json"
@@ -191,10 +195,10 @@ async def test_a_problem_has_its_status(http: httpx.AsyncClient, body: bytes, st
     ("login", "length", "status", "code"),
     [("guest", 10_000, 413, "too_large"), ("reader", 1, 403, "forbidden"), ("guest", 1, 503, "unavailable")],
 )
-async def test_what_the_broker_refuses(
+async def test_broker_rejection_is_mapped_to_an_http_status(
     strict_broker: BrokerServer, strict_amqp_url: str, login: str, length: int, status: int, code: str
 ) -> None:
-    """Only a missing queue is a reason to try again: a worker that starts declares it."""
+    """Only a missing queue is reported as retriable, because a starting worker will declare it."""
     url, vhost = strict_amqp_url, strict_amqp_url.rpartition("/")[2]
     async with await aio_pika.connect(url) as connection:
         await (await connection.channel()).declare_exchange("heimdall.iq", durable=True)
@@ -210,16 +214,18 @@ async def test_what_the_broker_refuses(
     assert answer.json()["retriable"] == ("retry-after" in answer.headers) == (status == 503)
 
 
-async def test_an_id_for_other_input_is_a_conflict(http: httpx.AsyncClient) -> None:
-    """The same key with another body is 409."""
+async def test_reused_idempotency_key_with_another_body_is_a_conflict(http: httpx.AsyncClient) -> None:
+    """Sending a different body under the same Idempotency-Key returns 409."""
     key = {"Idempotency-Key": uuid4().hex}
     assert (await http.post(PREDICT, json={"iq_data": iq(6)}, headers=key)).status_code == 200
     other = await http.post(PREDICT, json={"iq_data": iq(7)}, headers=key)
     assert (other.status_code, other.json()["code"]) == (409, "job_id_conflict")
 
 
-async def test_requests_that_are_none(http: httpx.AsyncClient, shared_station: Station) -> None:
-    """Paths, methods, kinds of body, parameters and keys that are none are told apart, and reach no queue."""
+async def test_invalid_requests_are_rejected_without_publishing_a_job(
+    http: httpx.AsyncClient, shared_station: Station
+) -> None:
+    """A bad path, method, content type, parameter or idempotency key gets the matching 4xx status."""
     before = shared_station.redis.dbsize()
     assert (await http.get("/nothing")).status_code == 404
     wrong_method = await http.get(PREDICT)
@@ -231,8 +237,8 @@ async def test_requests_that_are_none(http: httpx.AsyncClient, shared_station: S
     assert shared_station.redis.dbsize() == before
 
 
-async def test_pages_of_other_sites_are_kept_out(http: httpx.AsyncClient) -> None:
-    """An origin that is not named, or a name of another machine, is 403; one's own page may call."""
+async def test_cross_origin_requests_are_forbidden(http: httpx.AsyncClient) -> None:
+    """An unlisted Origin or Host header gets 403, while same-origin requests succeed."""
     assert (await http.get("/health/live", headers={"Origin": "https://evil.example"})).status_code == 403
     assert (await http.get("/health/live", headers={"Host": "evil.example"})).status_code == 403
     own = str(http.base_url).rstrip("/")
@@ -242,7 +248,7 @@ async def test_pages_of_other_sites_are_kept_out(http: httpx.AsyncClient) -> Non
 
 
 async def exchange(http: httpx.AsyncClient, *sent: bytes) -> bytes:
-    """Send pieces as they are, and read until the gateway ends the connection."""
+    """Send raw byte chunks to the gateway, and return its response once it closes the connection."""
     reader, writer = await asyncio.open_connection(http.base_url.host, http.base_url.port)
     for piece in sent:
         writer.write(piece)
@@ -254,8 +260,8 @@ async def exchange(http: httpx.AsyncClient, *sent: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-async def test_a_client_that_would_rather_speak_http_2(http: httpx.AsyncClient, *, chunked: bool) -> None:
-    """Java's client asks for h2c with its first request, which keeps its body all the same."""
+async def test_request_with_h2c_upgrade_header_keeps_its_body(http: httpx.AsyncClient, *, chunked: bool) -> None:
+    """A request that offers an HTTP/2 upgrade, as Java's client does, is served normally over HTTP/1.1."""
     body = json.dumps({"iq_data": iq(14)}).encode()
     length = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(body)}"
     head = (
@@ -267,8 +273,8 @@ async def test_a_client_that_would_rather_speak_http_2(http: httpx.AsyncClient, 
     assert (await exchange(http, head[:90], head[90:] + sent[:50], sent[50:])).startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_old_and_curious_clients(http: httpx.AsyncClient) -> None:
-    """HTTP/1.0 needs no host; HEAD is GET without a body, also of a stream; the root leads to the documentation."""
+async def test_http_1_0_head_and_root_requests_are_supported(http: httpx.AsyncClient) -> None:
+    """HTTP/1.0 needs no Host header, HEAD works even on streams, and `/` redirects to the docs."""
     assert (await exchange(http, b"GET /health/live HTTP/1.0\r\n\r\n")).startswith(b"HTTP/1.1 200 OK")
     head, get = await http.head("/health/live"), await http.get("/health/live")
     assert (head.status_code, head.content) == (200, b"")
@@ -279,8 +285,8 @@ async def test_old_and_curious_clients(http: httpx.AsyncClient) -> None:
     assert (root.status_code, root.headers["location"]) == (307, "docs")
 
 
-async def test_reload(http: httpx.AsyncClient) -> None:
-    """A reload is answered by each worker; one that expects another version is refused."""
+async def test_reload_endpoint_reports_each_workers_reply(http: httpx.AsyncClient) -> None:
+    """A reload lists the workers' replies, and returns 409 if they do not serve the expected version."""
     done = await http.post("/model/reload")
     assert done.status_code == 200, done.text
     assert [worker["ok"] for worker in done.json()["workers"]] == [True]
@@ -289,8 +295,8 @@ async def test_reload(http: httpx.AsyncClient) -> None:
     assert (await http.post("/model/reload", content=b"[]")).status_code == 400
 
 
-async def test_the_specifications_client(http: httpx.AsyncClient) -> None:
-    """Its calls, with a model of one receiver, and a gateway that was given no option."""
+async def test_endpoints_of_the_original_specification_work_by_default(http: httpx.AsyncClient) -> None:
+    """A gateway with default options serves every call that the specification's example client makes."""
     for root in ("", "/api/v1/inference"):
         health = (await http.get(f"{root}/health")).raise_for_status().json()
         assert (health["status"], health["model_ready"]) == ("ok", True)
@@ -308,22 +314,22 @@ async def test_the_specifications_client(http: httpx.AsyncClient) -> None:
     assert info["model"]["version"] == versions[0]["version"] == performance[0]["version"] == fix["model_version"]
 
 
-async def test_a_batch_of_a_hundred_is_not_too_large(http: httpx.AsyncClient) -> None:
-    """As JSON it exceeds what workers take, so it travels as SigMF; the answer is the same."""
+async def test_json_batch_above_the_worker_size_limit_is_accepted(http: httpx.AsyncClient) -> None:
+    """The gateway converts an oversized JSON batch to SigMF, which gives the same positions."""
     samples = [iq(seed, n=1024 + seed % 2) for seed in range(100)]
     body = json.dumps({"iq_samples": samples, "session_id": "hundred", "cache_enabled": False})
     assert len(body) > 4 * 1024 * 1024
     answer = await http.post("/predict/batch", content=body, headers={"Content-Type": "application/json"})
     assert answer.status_code == 200, answer.text
     few = await http.post("/predict/batch", json={"iq_samples": samples[-3:]})
-    many, few = ([one["position"] for one in it.json()["predictions"]] for it in (answer, few))
+    many, few = ([prediction["position"] for prediction in it.json()["predictions"]] for it in (answer, few))
     assert (len(many), many[-3:], answer.json()["session_id"]) == (100, few, "hundred")
     assert few[0] != few[1]
 
 
 @pytest.mark.parametrize("depth", [254, 1000])
-async def test_deeply_nested_json(http: httpx.AsyncClient, depth: int) -> None:
-    """It is the request's fault wherever it stands: in a job, a batch, metadata or an uploaded file."""
+async def test_deeply_nested_json_returns_400(http: httpx.AsyncClient, depth: int) -> None:
+    """Excessive nesting is a client error in jobs, batches, metadata and uploaded files alike."""
     deep = "[" * depth + "]" * depth
     meta = json.dumps(metadata(deep="DEEP")).replace('"DEEP"', deep)
     as_json = {"headers": {"Content-Type": "application/json"}}
@@ -343,10 +349,10 @@ async def test_deeply_nested_json(http: httpx.AsyncClient, depth: int) -> None:
         assert answer.status_code == 400, (path, str(request)[:80], answer.text)
 
 
-async def test_a_deleted_exchange(
+async def test_gateway_recovers_from_a_deleted_events_exchange(
     amqp_url: str, redis_url: str, teller: Teller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The gateway is not ready while it hears nothing; then its streams have a gap, and go on."""
+    """The gateway is unready while the exchange is missing. Its streams then report a gap and resume."""
     monkeypatch.setattr("heimdall.amqp.subscriber.BINDING_CHECK_S", 0.05)
     monkeypatch.setattr("heimdall.gateway.events._RETRY_S", 0.05)
     gateway = Gateway(GatewayOptions(amqp_url, redis_url))
@@ -370,8 +376,8 @@ async def test_a_deleted_exchange(
         assert [(await anext(stream)).splitlines()[0] for _ in range(2)] == [b"event: gap", b"id: later/0"]
 
 
-async def test_metrics_and_health(http: httpx.AsyncClient) -> None:
-    """Requests are counted by route and status; it is live, ready and started."""
+async def test_gateway_serves_metrics_and_health_endpoints(http: httpx.AsyncClient) -> None:
+    """Requests are counted by route and status, and all three health probes succeed."""
     await http.get("/nothing")
     text = (await http.get("/metrics")).text
     assert 'heimdall_gateway_requests_total{route="none",status="404"}' in text
@@ -380,7 +386,7 @@ async def test_metrics_and_health(http: httpx.AsyncClient) -> None:
 
 
 async def frames(response: httpx.Response, count: int) -> list[dict[str, str]]:
-    """The next events of a stream."""
+    """Read and parse the next `count` server-sent events of a response."""
     found: list[dict[str, str]] = []
     fields: dict[str, str] = {}
     async for line in response.aiter_lines():
@@ -395,8 +401,8 @@ async def frames(response: httpx.Response, count: int) -> list[dict[str, str]]:
     return found
 
 
-async def test_events_go_on_after_the_last(http: httpx.AsyncClient) -> None:
-    """A stream tells its session's events as the worker told them; with the last id it goes on after that."""
+async def test_event_stream_resumes_after_last_event_id(http: httpx.AsyncClient) -> None:
+    """A stream relays one session's events, resumes after Last-Event-ID, and reports a gap for unknown ids."""
     session = uuid4().hex
     async with http.stream("GET", "/api/v1/events", params={"session_id": session}) as stream:
         answers = [
@@ -406,20 +412,20 @@ async def test_events_go_on_after_the_last(http: httpx.AsyncClient) -> None:
         await http.post(PREDICT, json={"iq_data": iq(8)}, params={"session_id": "another"})
         await http.post(PREDICT, json={"iq_data": iq(8, n=9)}, params={"session_id": session})
         reported = await frames(stream, 4)
-    assert [one["event"] for one in reported] == ["localization.complete"] * 3 + ["localization.failed"]
-    assert [json.loads(one["data"])["data"] for one in reported[:3]] == answers
+    assert [frame["event"] for frame in reported] == ["localization.complete"] * 3 + ["localization.failed"]
+    assert [json.loads(frame["data"])["data"] for frame in reported[:3]] == answers
     headers = {"Last-Event-ID": reported[1]["id"]}
     async with http.stream("GET", "/api/v1/events", params={"session_id": session}, headers=headers) as stream:
-        assert [one["id"] for one in await frames(stream, 2)] == [one["id"] for one in reported[2:]]
+        assert [frame["id"] for frame in await frames(stream, 2)] == [frame["id"] for frame in reported[2:]]
     headers = {"Last-Event-ID": "unknown/0"}
     async with http.stream("GET", "/api/v1/events", params={"session_id": session}, headers=headers) as stream:
         again = await frames(stream, 5)
-    assert [one["event"] for one in again[:1]] == ["gap"]
+    assert [frame["event"] for frame in again[:1]] == ["gap"]
     assert again[1:] == reported
 
 
-async def test_tokens_say_who_may_do_what(secured: RunningGateway) -> None:
-    """No token, a wrong one and one of a lesser role are refused; each role does what it may."""
+async def test_token_role_determines_the_allowed_endpoints(secured: RunningGateway) -> None:
+    """A missing or wrong token gets 401, and a token with an insufficient role gets 403."""
     async with secured.client() as nobody, secured.client(READER) as reader, secured.client(OPERATOR) as operator:
         refused = await nobody.post(PREDICT, json={})
         assert (refused.status_code, refused.headers["www-authenticate"]) == (401, "Bearer")
@@ -433,16 +439,16 @@ async def test_tokens_say_who_may_do_what(secured: RunningGateway) -> None:
         assert (await operator.post("/model/reload")).status_code == 200
 
 
-async def test_an_operator_whom_the_workers_do_not_know(secured: RunningGateway) -> None:
-    """A login that is on no worker's list is refused with their words."""
+async def test_reload_by_a_user_unknown_to_the_workers_is_forbidden(secured: RunningGateway) -> None:
+    """If the workers do not list the user as an operator, the gateway returns 403 with their message."""
     async with secured.client(STRANGER) as stranger:
         refused = await stranger.post("/model/reload")
     assert (refused.status_code, refused.json()["code"]) == (403, "forbidden")
     assert "may not command" in refused.json()["detail"]
 
 
-async def test_a_result_is_shown_to_who_submitted_it(secured: RunningGateway) -> None:
-    """Another login finds nothing under the id, hears nothing, and its own job under that id is a conflict."""
+async def test_results_are_hidden_from_other_users(secured: RunningGateway) -> None:
+    """Another user sees neither a job's result nor its events, and gets a conflict on reusing its id."""
     key = {"Idempotency-Key": uuid4().hex}
     where = f"{RESULTS}/{key['Idempotency-Key']}"
     async with (
@@ -455,32 +461,32 @@ async def test_a_result_is_shown_to_who_submitted_it(secured: RunningGateway) ->
     ):
         mine = await alice.post(PREDICT, json={"iq_data": iq(12)}, headers=key)
         assert mine.json()["publisher"] == "alice"
-        assert [one["id"] for one in await frames(alices, 1)] == [f"{key['Idempotency-Key']}/0"]
+        assert [frame["id"] for frame in await frames(alices, 1)] == [f"{key['Idempotency-Key']}/0"]
         assert (await bob.get(where)).status_code == 404
         assert (await bob.get(where)).json()["detail"] == (await bob.get(f"{RESULTS}/unknown")).json()["detail"]
         assert (await bob.post(PREDICT, json={"iq_data": iq(12)}, headers=key)).status_code == 409
         for allowed in (alice, reader, operator):
             assert (await allowed.get(where)).content == mine.content
         own = await bob.post(PREDICT, json={"iq_data": iq(13)})
-        conflict, fix = [json.loads(one["data"])["data"] for one in await frames(bobs, 2)]
+        conflict, fix = [json.loads(frame["data"])["data"] for frame in await frames(bobs, 2)]
         assert conflict["code"] == "job_id_conflict"
         assert fix == own.json()
 
 
 @pytest.mark.slow
-async def test_times_of_arrival(own_station: Station) -> None:
-    """The built-in model locates them at the query's height; to IQ of one receiver it names a body that works."""
+async def test_arrival_times_are_located_at_the_requested_height(own_station: Station) -> None:
+    """The built-in model locates arrival times. Its error for single-receiver IQ describes a valid body."""
     own_station.registry.register(BUILTIN)
     own_station.worker()
     network = (*EUROPE, (48.0, 2.0))
     receivers = [
         {
-            "id": one.id,
-            "geolocation": one.geolocation.model_dump(mode="json"),
+            "id": arrival.id,
+            "geolocation": arrival.geolocation.model_dump(mode="json"),
             "time_sigma_ns": 100,
-            "arrival_ns": 1_700_000_000 * 10**9 + round(one.delay_ns),
+            "arrival_ns": 1_700_000_000 * 10**9 + round(arrival.delay_ns),
         }
-        for one in timed(network, propagation="line_of_sight", height_m=1e4).arrivals
+        for arrival in timed(network, propagation="line_of_sight", height_m=1e4).arrivals
     ]
     gateway = Gateway(GatewayOptions(own_station.amqp_url, own_station.redis_url))
     transport = httpx.ASGITransport(make_app(gateway))

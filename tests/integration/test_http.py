@@ -1,4 +1,4 @@
-"""HTTP pages and control commands of a running worker."""
+"""Tests of the HTTP endpoints and control commands of a running worker."""
 
 import json
 
@@ -8,8 +8,8 @@ from tests.support.models import tone
 from tests.support.station import Publisher, Station, command
 
 
-async def test_pages_of_the_model(jobs: Publisher, shared_station: Station) -> None:
-    """Information, versions and performance show the served version and its statistics."""
+async def test_model_endpoints_describe_the_served_version(jobs: Publisher, shared_station: Station) -> None:
+    """The info, versions and performance endpoints show the served version and its statistics."""
     await jobs.locate(tone(1))
     worker = shared_station.workers[0]
     assert page(worker, "/model/info")["model"]["version"] == "1"
@@ -23,15 +23,15 @@ async def test_pages_of_the_model(jobs: Publisher, shared_station: Station) -> N
     assert figures["accuracy"] == 100.0
 
 
-async def test_health_of_a_ready_worker(shared_station: Station, jobs: Publisher) -> None:
-    """The pages for live, ready and startup report success."""
+async def test_ready_worker_passes_all_health_probes(shared_station: Station, jobs: Publisher) -> None:
+    """The liveness, readiness and startup endpoints all return 200."""
     for path in ("/health/live", "/health/ready", "/health/startup"):
         status, body = get(shared_station.workers[0], path)
         assert (status, json.loads(body)) == (200, {"status": "ok", "problems": []})
 
 
-async def test_counts_of_a_job(jobs: Publisher, shared_station: Station) -> None:
-    """A located job increments each related counter by one, under both families of names."""
+async def test_located_job_increments_each_counter_once(jobs: Publisher, shared_station: Station) -> None:
+    """A job is counted in both the `heimdall_*` metrics and their unprefixed counterparts."""
     worker = shared_station.workers[0]
     names = (
         "heimdall_deliveries_total",
@@ -52,16 +52,16 @@ async def test_the_metrics_name_the_worker(jobs: Publisher, shared_station: Stat
     assert value(shared_station.workers[0], "heimdall_worker_info", worker=answer.instance) == 1
 
 
-async def test_ping_and_info(jobs: Publisher) -> None:
-    """An allowed operator gets the worker's state and versions; repeating a command id gives the same reply."""
+async def test_ping_and_info_report_the_workers_state(jobs: Publisher) -> None:
+    """An authorised operator gets the worker's state from `ping` and its model versions from `info`."""
     ping = CommandReply.model_validate(await command(jobs, command="ping"))
     assert (ping.ok, ping.detail, ping.state) == (True, "pong", "serving")
     info = CommandReply.model_validate(await command(jobs, command="info"))
     assert [served.version for served in info.serving] == ["1"]
 
 
-async def test_a_command_with_more_than_it_may_say(jobs: Publisher) -> None:
-    """A reload that names a location is invalid."""
+async def test_command_with_an_unknown_field_is_rejected(jobs: Publisher) -> None:
+    """A reload command that specifies a model URL is invalid."""
     reply = await command(jobs, command="reload", source="http://example.invalid/model.onnx")
     assert reply["ok"] is False
     assert "not a valid command" in str(reply["detail"])

@@ -1,4 +1,4 @@
-"""Workers and operators with the logins and configuration of deploy/."""
+"""Tests of workers and operators with the restricted users and configuration in deploy/."""
 
 import asyncio
 import json
@@ -27,13 +27,13 @@ LIMIT = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_INSTANCE": "w"}
 
 
 def administrator(secured: Secured) -> str:
-    """URL of the administrator."""
+    """Return the administrator's AMQP URL."""
     return secured.amqp("heimdall")
 
 
 @contextmanager
 def worker_may_write(secured: Secured, pattern: str) -> Iterator[None]:
-    """Change the worker's permission to publish for a while."""
+    """Temporarily set the worker user's write permission to `pattern`."""
     permissions = json.loads(DEFINITIONS.read_text(encoding="utf-8"))["permissions"]
     own = next(permission for permission in permissions if permission["user"] == "worker")
     set_ = ("set_permissions", "-p", "/", "worker", own["configure"])
@@ -46,7 +46,7 @@ def worker_may_write(secured: Secured, pattern: str) -> Iterator[None]:
 
 @pytest.fixture
 def world(secured: Secured, registry_file: Path) -> Iterator[Station]:
-    """The worker's login, without a worker."""
+    """Set up a stack that uses the worker's credentials, without starting a worker."""
     with station(secured.amqp("worker"), secured.redis("worker"), f"sqlite:///{registry_file}") as it:
         it.settings |= LIMIT
         yield it
@@ -54,7 +54,7 @@ def world(secured: Secured, registry_file: Path) -> Iterator[Station]:
 
 @pytest.fixture
 async def channel(secured: Secured) -> AsyncIterator[AbstractChannel]:
-    """The administrator's channel; queues are emptied before and after."""
+    """Open an administrator's channel, and purge the queues after the test."""
     async with await aio_pika.connect(administrator(secured)) as connection:
         opened = await connection.channel(on_return_raises=True)
         yield opened
@@ -84,7 +84,7 @@ async def publish(channel: AbstractChannel, count: int, *, prefix: str) -> async
 async def test_a_worker_that_may_not_publish_takes_no_jobs(
     secured: Secured, world: Station, channel: AbstractChannel
 ) -> None:
-    """It checks its permission before it consumes: no delivery is counted, and all jobs are located afterwards."""
+    """A worker checks its write permission before consuming, so jobs stay queued until it is restored."""
     with worker_may_write(secured, r"^heimdall\.(events|dead)$"):
         replies = await publish(channel, JOBS, prefix="denied")
         worker = world.unready_worker()
@@ -106,8 +106,8 @@ def top(secured: Secured, *arguments: str) -> Result:
     return CliRunner().invoke(app, ["--once", "--interval", "0.2", "--url", secured.amqp("operator"), *arguments])
 
 
-def test_top_tells_what_may_not_be_seen_from_what_is_missing(secured: Secured, world: Station) -> None:
-    """If AMQP refuses the operator, the numbers of the job queue come from the management API."""
+def test_top_distinguishes_a_forbidden_queue_from_a_missing_one(secured: Secured, world: Station) -> None:
+    """If the operator may not inspect the job queue over AMQP, `top` uses the management API."""
     world.worker(HEIMDALL_CONTROL_USERS="operator")
     api = ("--management-url", secured.broker.management_url.replace("guest:guest", "operator:operator"))
 
@@ -121,8 +121,10 @@ def test_top_tells_what_may_not_be_seen_from_what_is_missing(secured: Secured, w
     assert "missing" in top(secured, *api, "--queue", "heimdall.nobody").output
 
 
-def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, tmp_path: Path) -> None:
-    """With the worker's own permissions, which declare nothing, every check but that of the name is made."""
+def test_doctor_passes_with_the_deployed_worker_credentials(
+    secured: Secured, registry_file: Path, tmp_path: Path
+) -> None:
+    """The worker's restricted permissions suffice for every check except the duplicate-name check."""
     diagnosis = doctor(
         environment={
             "HEIMDALL_AMQP_URL": secured.amqp("worker"),
@@ -140,8 +142,8 @@ def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, 
     assert "--operator-url" in diagnosis.of("note")["name: another worker of this name"]["cure"]
 
 
-def test_clients_with_the_logins_of_deploy(secured: Secured) -> None:
-    """The acquisition publishes and follows nothing; the operator's queues are none of a client's business."""
+def test_client_doctor_reflects_each_deployed_users_permissions(secured: Secured) -> None:
+    """`client` may follow events, `acquisition` may not, and `monitor` may not publish jobs."""
     where = ("--client", "--timeout", "1", "--url")
     diagnosis = doctor(*where, secured.amqp("acquisition"))
     assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]

@@ -24,14 +24,14 @@ MAY_DIFFER = {
 
 
 def comparable(value):
-    """A document without the members that may differ."""
+    """Return a document without the fields that may differ between local and queued results."""
     if isinstance(value, dict):
         return {name: comparable(inner) for name, inner in value.items() if name not in MAY_DIFFER}
     return [comparable(inner) for inner in value] if isinstance(value, list | tuple) else value
 
 
 def captures():
-    """Jobs with options: bytes, an array, clipped, a batch with a bad window (twice), too short, noise, stamps."""
+    """Yield (job, options) pairs that cover valid, clipped, batch, too short, noise-only and arrival-time input."""
     array = simulated(2, array=True)
     broken = np.tile(array.array(), 2)
     broken[1, -1] = np.nan
@@ -58,8 +58,8 @@ def captures():
         ),
     ],
 )
-async def test_results_and_problems_are_equal(shared_station, jobs, model, last):
-    """Every other member is equal to the last bit. Silence is the one error here that leaves no dead letter."""
+async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_station, jobs, model, last):
+    """Outcomes are identical apart from `MAY_DIFFER`. All errors but `no_common_signal` are dead-lettered."""
     shared_station.registry.register(model)
     await command(jobs, command="reload")
     locator, ended = Locator(model), []

@@ -1,4 +1,4 @@
-"""Locating: input formats, results, and where they are stored."""
+"""Tests of a real worker's input formats, results and result storage."""
 
 import gzip
 import json
@@ -18,7 +18,7 @@ from tests.support.station import Publisher, Station
 METRES = 1e-5  # degrees, about a metre
 
 
-async def test_a_recording_is_located_where_the_model_says(jobs: Publisher) -> None:
+async def test_recording_is_located_at_the_position_that_the_model_computes(jobs: Publisher) -> None:
     """The position of a SigMF Recording with two receivers agrees with the model's formula."""
     body = tone(3, channels=2)
     answer = await jobs.locate(body, sigmf=metadata(2))
@@ -34,7 +34,7 @@ async def test_a_recording_is_located_where_the_model_says(jobs: Publisher) -> N
     assert_rfc7946(result.geojson)
 
 
-async def test_reply_store_and_event_hold_the_same(jobs: Publisher, shared_station: Station) -> None:
+async def test_reply_stored_result_and_event_are_identical(jobs: Publisher, shared_station: Station) -> None:
     """The stored outcome and the reply have the same bytes, which are also the event's data."""
     answer = await jobs.locate(tone(4))
     job_id = answer.json["job_id"]
@@ -47,22 +47,22 @@ async def test_reply_store_and_event_hold_the_same(jobs: Publisher, shared_stati
     assert event.json["data"] == answer.json
 
 
-async def test_json_of_one_and_of_many_receivers(jobs: Publisher) -> None:
+async def test_json_body_may_hold_one_or_several_receivers(jobs: Publisher) -> None:
     """A JSON body may be [N][2] or [receiver][N][2], and gives the same result as SigMF."""
     body = tone(5, channels=2)
     pairs = np.frombuffer(body, "<f4").reshape(-1, 2, 2)
     receivers = metadata(2)["global"]["heimdall:receivers"]
     two = {"iq_data": pairs.swapaxes(0, 1).tolist(), "receivers": receivers, "session_id": "s", "sample_rate": 48000}
-    one = {"iq_data": pairs[:, 0].tolist()}
+    single = {"iq_data": pairs[:, 0].tolist()}
     by_sigmf = (await jobs.locate(body, sigmf=metadata(2))).json
     by_json = (await jobs.locate(json.dumps(two).encode(), content_type="application/json")).json
-    alone = await jobs.locate(json.dumps(one).encode(), content_type="application/json")
+    alone = await jobs.locate(json.dumps(single).encode(), content_type="application/json")
     assert by_json["position"] == pytest.approx(by_sigmf["position"], abs=METRES)
     assert by_json["session_id"] == "s"
     assert LocalizationResult.model_validate_json(alone.body).receivers_used[0].geolocation is None
 
 
-async def test_a_batch_job_answers_sample_by_sample(jobs: Publisher) -> None:
+async def test_batch_job_gets_a_result_for_each_sample(jobs: Publisher) -> None:
     """A batch job with one bad sample gets predictions and the error in order, and an event for each."""
     good = np.frombuffer(tone(6), "<f4").reshape(-1, 2).tolist()
     loud = (np.frombuffer(tone(6), "<f4").reshape(-1, 2) * 1e4).tolist()
@@ -81,7 +81,7 @@ async def test_a_batch_job_answers_sample_by_sample(jobs: Publisher) -> None:
     FailedEvent.model_validate_json(reported[1].body)
 
 
-async def test_a_batch_job_that_must_not_go_on_fails_whole(jobs: Publisher) -> None:
+async def test_batch_fails_as_a_whole_when_continue_on_error_is_false(jobs: Publisher) -> None:
     """With continue_on_error false, the first error is the reply to the whole job."""
     good = np.frombuffer(tone(6), "<f4").reshape(-1, 2).tolist()
     loud = (np.frombuffer(tone(6), "<f4").reshape(-1, 2) * 1e4).tolist()
@@ -91,7 +91,7 @@ async def test_a_batch_job_that_must_not_go_on_fails_whole(jobs: Publisher) -> N
     assert answer.code == "inference_failed"
 
 
-async def test_named_samples_of_a_recording(jobs: Publisher) -> None:
+async def test_each_window_of_a_recording_is_located_separately(jobs: Publisher) -> None:
     """Each part cut out by `heimdall:samples` is located as if it were a job."""
     body = tone(7, n=4096)
     ranges = [{"sample_start": 0, "sample_count": 1024}, {"sample_start": 2048, "sample_count": 1024}]
@@ -101,14 +101,14 @@ async def test_named_samples_of_a_recording(jobs: Publisher) -> None:
         assert prediction["position"]["latitude"] == pytest.approx(expected_position(part, 1)[0], abs=METRES)
 
 
-async def test_a_hundred_samples_flow_through_several_runs(jobs: Publisher) -> None:
+async def test_batch_of_100_samples_gets_one_complete_reply(jobs: Publisher) -> None:
     """A batch job larger than a micro-batch gets one reply with all samples."""
     ranges = [{"sample_start": 320 * i, "sample_count": 1024} for i in range(100)]
     answer = await jobs.locate(tone(8, n=99 * 320 + 1024), sigmf=metadata(1, **{"heimdall:samples": ranges}))
     assert len(BatchResult.model_validate_json(answer.body).predictions) == 100
 
 
-async def test_confidences_are_as_requested(jobs: Publisher) -> None:
+async def test_ellipses_have_the_requested_confidence_levels(jobs: Publisher) -> None:
     """The header `confidence` selects the ellipses and their order."""
     answer = await jobs.locate(tone(9), headers={"confidence": [0.9, 0.5]})
     assert [ellipse["confidence"] for ellipse in answer.json["ellipses"]] == [0.9, 0.5]
@@ -117,13 +117,13 @@ async def test_confidences_are_as_requested(jobs: Publisher) -> None:
     assert kinds == ["ellipse-90", "ellipse-50", "fix"]
 
 
-async def test_flags_say_what_a_fix_is_worth(jobs: Publisher) -> None:
-    """One receiver of four is few; samples at full scale are clipped; a year-old capture is stale."""
+async def test_result_is_flagged_for_few_receivers_clipping_and_age(jobs: Publisher) -> None:
+    """An old, full-scale recording from a single receiver gets all three quality flags."""
     answer = await jobs.locate(tone(10, amplitude=3.0))
     assert set(answer.json["flags"]) == {"few_receivers", "clipped", "stale"}
 
 
-async def test_more_receivers_than_the_model_takes(jobs: Publisher) -> None:
+async def test_weakest_receiver_is_ignored_when_there_are_too_many(jobs: Publisher) -> None:
     """The strongest four of five are used, and the reply names the ignored one with the reason."""
     body = np.frombuffer(tone(11, channels=5), "<c8").reshape(-1, 5) * np.array([1, 1, 0.01, 1, 1])
     answer = await jobs.locate(body.astype("<c8").tobytes(), sigmf=metadata(5))
@@ -143,7 +143,7 @@ async def test_identical_input_is_computed_once(jobs: Publisher) -> None:
     assert first["receivers_used"] == second["receivers_used"]
 
 
-async def test_a_repeat_is_answered_with_the_stored_bytes(jobs: Publisher) -> None:
+async def test_duplicate_job_is_answered_with_the_stored_result(jobs: Publisher) -> None:
     """A job with the same id and body is not computed again: the reply has the same bytes as the first."""
     job_id = "repeat-1"
     first = await jobs.locate(tone(13), job_id=job_id)
@@ -156,7 +156,7 @@ async def test_a_repeat_is_answered_with_the_stored_bytes(jobs: Publisher) -> No
 async def test_a_compressed_body_is_located_like_the_plain_one(
     jobs: Publisher, encoding: str, compress: Callable[[bytes], bytes]
 ) -> None:
-    """The position is the same, and the plain body with the same id counts as a repeat."""
+    """Compression does not change the position, and an uncompressed copy counts as a duplicate job."""
     plain = await jobs.locate(tone(41))
     packed = await jobs.locate(
         compress(tone(41)), job_id=f"packed-{encoding}", properties={"content_encoding": encoding}
@@ -175,7 +175,7 @@ async def test_a_compressed_body_is_located_like_the_plain_one(
     ],
     ids=["unknown", "not compressed", "bomb"],
 )
-async def test_an_encoding_that_is_refused(jobs: Publisher, encoding: str, body: bytes, code: str) -> None:
+async def test_invalid_content_encoding_is_rejected(jobs: Publisher, encoding: str, body: bytes, code: str) -> None:
     """An unknown encoding, an invalid body and a decompression bomb each get an error that names the encoding."""
     answer = await jobs.locate(body, properties={"content_encoding": encoding})
     assert answer.code == code

@@ -39,7 +39,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture(scope="module")
 def tracking_uri(registry_file: Path, tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A registry in a file, copied, as creating its tables takes seconds."""
+    """Return the URI of a copy of the SQLite registry, since creating a new one takes seconds."""
     return f"sqlite:///{shutil.copy(registry_file, tmp_path_factory.mktemp('registry'))}"
 
 
@@ -53,13 +53,13 @@ def nobody() -> Iterator[str]:
 
 @pytest.fixture
 def name() -> str:
-    """Name of a registered model for one test."""
+    """Return a model name that is unique to this test."""
     return f"heimdall-{uuid4().hex}"
 
 
 @pytest.fixture
 def run(tracking_uri: str, name: str, nobody: str) -> Run:
-    """Run `heimdall model …` with the registry, and without a broker."""
+    """Return a function that runs `heimdall model` against the test registry, without a broker."""
     environment = {"HEIMDALL_MLFLOW_TRACKING_URI": tracking_uri, "HEIMDALL_MODEL_NAME": name, "COLUMNS": "200"}
     environment["HEIMDALL_AMQP_URL"] = f"amqp://{nobody}/"
 
@@ -86,7 +86,7 @@ def bad(tmp_path: Path) -> Path:
     return folder / "model.onnx"
 
 
-def test_the_demo_model_passes(run: Run) -> None:
+def test_check_passes_for_the_demo_model(run: Run) -> None:
     """The report lists every check, and ends with the verdict."""
     ran = run("check", DEMO)
     assert (ran.exit_code, ran.stderr) == (0, ""), ran.output
@@ -95,7 +95,7 @@ def test_the_demo_model_passes(run: Run) -> None:
     assert file_digest(DEMO)[:19] in ran.stdout
 
 
-def test_a_model_that_fails_ends_with_one(run: Run, bad: Path) -> None:
+def test_check_exits_with_code_1_for_a_faulty_model(run: Run, bad: Path) -> None:
     """The output has the failed check and the remedy, and the exit code is 1."""
     ran = run("check", bad)
     assert ran.exit_code == 1
@@ -104,8 +104,8 @@ def test_a_model_that_fails_ends_with_one(run: Run, bad: Path) -> None:
     assert "cannot serve" in ran.stdout
 
 
-def test_a_report_for_programs(run: Run, bad: Path, model: Path) -> None:
-    """Standard output is one JSON object, with the same exit codes."""
+def test_check_prints_a_json_report(run: Run, bad: Path, model: Path) -> None:
+    """`--json` prints one JSON object and does not change the exit code."""
     failed, passed = run("check", bad, "--json"), run("check", model, "--json", "--max-batch", 2)
     assert (failed.exit_code, passed.exit_code) == (1, 0)
     assert json.loads(failed.stdout)["passed"] is False
@@ -114,7 +114,7 @@ def test_a_report_for_programs(run: Run, bad: Path, model: Path) -> None:
     assert {check["status"] for check in document["checks"]} == {"ok"}
 
 
-def test_a_contract_beside_wins(run: Run, model: Path, tmp_path: Path) -> None:
+def test_contract_option_overrides_the_embedded_contract(run: Run, model: Path, tmp_path: Path) -> None:
     """The contract given with `--contract` is checked instead of the one in the model."""
     other = tmp_path / "contract.json"
     other.write_text(json.dumps(contract()))
@@ -124,7 +124,7 @@ def test_a_contract_beside_wins(run: Run, model: Path, tmp_path: Path) -> None:
     assert "there are no golden vectors" in ran.stdout
 
 
-def test_a_version_is_registered_and_serves(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+def test_registered_version_can_be_loaded_by_a_worker(run: Run, model: Path, tracking_uri: str, name: str) -> None:
     """Digest, metrics and alias are set, and a worker loads the version."""
     ran = run("register", model, "--alias", "production", "--metric", "accuracy_m=2536.5", "--metric", "loss=1e-3")
     assert ran.exit_code == 0, ran.output
@@ -138,8 +138,8 @@ def test_a_version_is_registered_and_serves(run: Run, model: Path, tracking_uri:
         assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
-def test_a_mistyped_registry_is_noticed(run: Run, model: Path, name: str, tmp_path: Path) -> None:
-    """Reading names the file that does not exist; only `register` creates it, and says so."""
+def test_missing_registry_file_is_reported(run: Run, model: Path, name: str, tmp_path: Path) -> None:
+    """`check` names the missing registry file. Only `register` creates it, and prints that it did."""
     file = tmp_path / "new" / "mlflow.db"
     there = ("--tracking-uri", f"sqlite:///{file}")
     ran = run("check", f"models:/{name}@production", *there)
@@ -150,7 +150,7 @@ def test_a_mistyped_registry_is_noticed(run: Run, model: Path, name: str, tmp_pa
     assert reported not in run("register", model, "--no-check", *there).stdout
 
 
-def test_a_registered_contract_is_the_one_given(
+def test_register_stores_the_given_contract_file(
     run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str
 ) -> None:
     """The contract file is stored next to the model, and a check of the version reads it."""
@@ -164,14 +164,14 @@ def test_a_registered_contract_is_the_one_given(
 
 
 @pytest.mark.parametrize("alias", ["production", "canary", "shadow"])
-def test_each_part_is_explained(run: Run, model: Path, name: str, alias: str) -> None:
-    """The output says what the version will do, and that workers must be told to reload."""
+def test_register_reports_the_alias_that_it_set(run: Run, model: Path, name: str, alias: str) -> None:
+    """The output names the alias, and the version can then be checked through that alias."""
     ran = run("register", model, "--alias", alias, "--no-check")
     assert f"The alias {alias} points to it" in ran.stdout
     assert run("check", f"models:/{name}@{alias}").exit_code == 0
 
 
-def test_a_version_without_part_changes_nothing(run: Run, model: Path, name: str) -> None:
+def test_register_without_an_alias_leaves_aliases_unchanged(run: Run, model: Path, name: str) -> None:
     """No alias is set or changed; the version can be checked by its number."""
     assert run("register", model, "--alias", "production").exit_code == 0
     ran = run("register", model)
@@ -181,8 +181,8 @@ def test_a_version_without_part_changes_nothing(run: Run, model: Path, name: str
     assert "not found" in run("check", f"models:/{name}@unassigned").stderr
 
 
-def test_the_next_command_names_the_model(run: Run, model: Path, name: str) -> None:
-    """Otherwise it would promote another model's version of that number."""
+def test_suggested_promote_command_includes_a_non_default_model_name(run: Run, model: Path, name: str) -> None:
+    """Without `--name`, the suggested command would promote a version of the default model."""
     assert f"`heimdall ctl promote 1 --name {name}`" in run("register", model, "--no-check").stdout
     assert "`heimdall ctl promote 2`" in run("register", model, "--no-check", "--name", "heimdall").stdout
 
@@ -197,14 +197,16 @@ def test_the_next_command_names_the_model(run: Run, model: Path, name: str) -> N
         ("--tracking-uri", "databricks-uc", "Unity Catalog"),
     ],
 )
-def test_what_workers_refuse_is_refused(run: Run, model: Path, option: str, value: str, message: str) -> None:
-    """MLflow would take such a name, and a host without `http://` for a folder."""
+def test_register_rejects_names_and_uris_that_workers_cannot_use(
+    run: Run, model: Path, option: str, value: str, message: str
+) -> None:
+    """MLflow itself would accept an invalid name, and would treat a host without `http://` as a folder."""
     ran = run("register", model, "--no-check", option, value)
     assert (ran.exit_code, message in ran.stderr) == (2, True)
 
 
-def test_a_reader_that_has_enough() -> None:
-    """A closed pipe, as by `head`, is no wrong input."""
+def test_closed_output_pipe_prints_no_error() -> None:
+    """A pipe closed by its reader, as `head` does, is not reported as invalid input."""
     reader, writer = os.pipe()
     os.close(reader)
     command = [sys.executable, "-m", "heimdall.cli", "model", "init", DEMO]
@@ -213,7 +215,7 @@ def test_a_reader_that_has_enough() -> None:
     assert (ran.returncode, ran.stderr) == (1, b"")
 
 
-def test_what_fails_is_not_registered(run: Run, bad: Path, name: str) -> None:
+def test_model_that_fails_its_checks_is_not_registered(run: Run, bad: Path, name: str) -> None:
     """The report gives the reason; `--no-check` registers the version anyway."""
     ran = run("register", bad, "--alias", "production")
     assert ran.exit_code == 1
@@ -223,7 +225,7 @@ def test_what_fails_is_not_registered(run: Run, bad: Path, name: str) -> None:
     assert run("check", f"models:/{name}@shadow").exit_code == 1
 
 
-def test_a_damaged_version_is_found(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+def test_check_detects_a_modified_model_file(run: Run, model: Path, tracking_uri: str, name: str) -> None:
     """The file is compared with the digest in the registry."""
     run("register", model, "--alias", "production")
     source = Path(Registry(tracking_uri, name).find(alias="production").source.removeprefix("file://"))
@@ -235,7 +237,7 @@ def test_a_damaged_version_is_found(run: Run, model: Path, tracking_uri: str, na
     assert re.search(r"fail +digest +the file has sha256:", ran.stdout)
 
 
-def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path: Path, monkeypatch) -> None:
+def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_path: Path, monkeypatch) -> None:
     """Downloaded files are deleted."""
     run("register", model, "--alias", "production", "--no-check")
     scratch = tmp_path / "scratch"
@@ -292,7 +294,9 @@ def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path:
         ("migrate --tracking-uri http://NOBODY", "mlflow db upgrade"),
     ],
 )
-def test_wrong_input_is_one_line_and_exit_code_two(run: Run, model: Path, nobody: str, line: str, message: str) -> None:
+def test_invalid_input_prints_one_line_and_exits_with_code_2(
+    run: Run, model: Path, nobody: str, line: str, message: str
+) -> None:
     """The message names the fault, and nothing was done."""
     files = {"LIST": model.with_name("list.json"), "WORDS": model.with_name("words.json")}
     files["LIST"].write_text("[]")
@@ -305,8 +309,8 @@ def test_wrong_input_is_one_line_and_exit_code_two(run: Run, model: Path, nobody
     assert len(ran.stderr.strip().splitlines()) == 1, ran.stderr
 
 
-def test_a_draft_asks_and_the_check_reminds(run: Run, model: Path, tmp_path: Path) -> None:
-    """From graph to valid contract: draft, check, fill in, check."""
+def test_draft_contract_passes_check_once_it_is_filled_in(run: Run, model: Path, tmp_path: Path) -> None:
+    """`init` and `check` list the missing fields of a draft, which is valid once they are filled in."""
     bare = tmp_path / "bare.onnx"
     stripped = onnx.load(model)
     del stripped.metadata_props[:]
@@ -330,7 +334,7 @@ def test_a_draft_asks_and_the_check_reminds(run: Run, model: Path, tmp_path: Pat
     assert ran.exit_code == 0, ran.output
 
 
-def test_a_draft_goes_to_standard_output(run: Run) -> None:
+def test_init_prints_the_draft_contract_to_stdout(run: Run) -> None:
     """Standard output is pure JSON and can be redirected; messages go to standard error."""
     ran = run("init", DEMO)
     assert ran.exit_code == 0
@@ -339,7 +343,7 @@ def test_a_draft_goes_to_standard_output(run: Run) -> None:
     assert "The model already contains a contract" in ran.stderr
 
 
-def test_a_draft_is_replaced_only_by_force(run: Run, model: Path, tmp_path: Path) -> None:
+def test_init_overwrites_a_contract_only_with_force(run: Run, model: Path, tmp_path: Path) -> None:
     """A second draft does not overwrite an edited contract."""
     out = tmp_path / "contract.json"
     out.write_text("mine")
@@ -349,8 +353,8 @@ def test_a_draft_is_replaced_only_by_force(run: Run, model: Path, tmp_path: Path
     assert json.loads(out.read_text())["version"] == "1"
 
 
-def test_no_model_is_no_draft(run: Run, tmp_path: Path) -> None:
-    """The message names the file."""
+def test_init_rejects_a_file_that_is_not_onnx(run: Run, tmp_path: Path) -> None:
+    """`init` exits with code 2 and says that the file is not an ONNX model."""
     (tmp_path / "x.onnx").write_text("no model")
     ran = run("init", tmp_path / "x.onnx")
     assert ran.exit_code == 2
@@ -368,7 +372,7 @@ def with_weights_beside(model: Path, directory: Path) -> Path:
 
 
 @pytest.mark.parametrize("options", [(), ("--embed",)])
-def test_weights_are_put_inside(run, model, tmp_path, tracking_uri, name, options):
+def test_register_embeds_external_weights(run, model, tmp_path, tracking_uri, name, options):
     """`register` stores a single file that a worker can load, with the digest that `check` has shown."""
     outside = with_weights_beside(model, tmp_path / "outside")
     checked = json.loads(run("check", outside, "--json", "--max-batch", 2).stdout)
@@ -381,8 +385,10 @@ def test_weights_are_put_inside(run, model, tmp_path, tracking_uri, name, option
         assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
-def test_a_version_that_mlflow_registered(run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str) -> None:
-    """As `mlflow.onnx.log_model` leaves it: weights beside the model, metrics in the run, and no digest."""
+def test_version_registered_directly_in_mlflow_can_be_imported(
+    run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str
+) -> None:
+    """`register` imports a version from `mlflow.onnx.log_model`, which has external weights and no digest."""
     outside = with_weights_beside(model, tmp_path / "outside")
     (outside.parent / "MLmodel").write_text("flavors: {}\n")
     registry = Registry(tracking_uri, name)
@@ -397,7 +403,10 @@ def test_a_version_that_mlflow_registered(run: Run, model: Path, tmp_path: Path,
     ran = run("check", f"models:/{name}/1", "--max-batch", 2)
     assert (ran.exit_code, "has its weights in other files: a worker refuses it" in ran.stdout) == (1, True)
     client.delete_model_version_tag(name, "1", "heimdall.digest")
-    for source in (f"models:/{name}/1", f"models:/{name}/2"):  # The way back survives a second registration.
+    for source in (
+        f"models:/{name}/1",
+        f"models:/{name}/2",
+    ):  # The link to the training run survives a second registration.
         ran = run("register", source, "--no-check")
         assert ran.exit_code == 0, ran.output
     record = registry.find(version="2")
@@ -408,8 +417,8 @@ def test_a_version_that_mlflow_registered(run: Run, model: Path, tmp_path: Path,
         assert load_version(directory, record, LoadOptions(2)).label == "2"
 
 
-def test_weights_that_are_missing_or_lie_elsewhere_are_not_put_inside(run: Run, model: Path, tmp_path: Path) -> None:
-    """There is a message of one line, and nothing is registered."""
+def test_missing_or_out_of_folder_weights_are_not_embedded(run: Run, model: Path, tmp_path: Path) -> None:
+    """A weights file that is missing, or outside the model's folder, gives a one-line error."""
     outside = with_weights_beside(model, tmp_path / "outside")
     (tmp_path / "outside/outside.onnx.data").unlink()
     ran = run("register", outside, "--embed")
@@ -425,7 +434,7 @@ def test_weights_that_are_missing_or_lie_elsewhere_are_not_put_inside(run: Run, 
     assert (ran.exit_code, finding["check"], "cannot be embedded" in finding["found"]) == (1, "file", True)
 
 
-def test_golden_vectors_are_made_of_recordings(run: Run, tmp_path: Path) -> None:
+def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path) -> None:
     """The written contract is valid and covers the preprocessing, and vectors can be added later."""
     first, both = tmp_path / "1.json", tmp_path / "2.json"
     ran = run("golden", DEMO, SCENE, "-o", first)
@@ -443,7 +452,7 @@ def test_golden_vectors_are_made_of_recordings(run: Run, tmp_path: Path) -> None
     assert re.search(r"golden\[1\]: largest deviation is 0 % of the tolerance", ran.stdout)
 
 
-def test_what_training_gives_is_compared(run: Run, tmp_path: Path) -> None:
+def test_golden_command_compares_the_model_with_training_outputs(run: Run, tmp_path: Path) -> None:
     """The vector gets the outputs of the training code; if the model's outputs differ, the exit code is 1."""
     made = json.loads(run("golden", DEMO, SCENE).stdout)["golden"][0]["expected"]
     right, wrong = tmp_path / "right.json", tmp_path / "wrong.json"
@@ -460,8 +469,8 @@ def test_what_training_gives_is_compared(run: Run, tmp_path: Path) -> None:
     assert "are not among the contract's outputs" in run("golden", DEMO, SCENE, "--expected", wrong).stderr
 
 
-def test_a_golden_vector_is_as_long_as_is_wanted(run: Run, model: Path, tmp_path: Path) -> None:
-    """It has the beginning of the first sample of a recording; the rest of the file is ignored."""
+def test_golden_vector_is_cut_to_the_requested_length(run: Run, model: Path, tmp_path: Path) -> None:
+    """A golden vector holds at most `--samples` samples from the recording's first window."""
     meta = json.loads(SCENE.read_text())
     parts = [(100, 900), (0, 700)]
     meta["global"]["heimdall:samples"] = [{"sample_start": start, "sample_count": n} for start, n in parts]
@@ -477,8 +486,8 @@ def test_a_golden_vector_is_as_long_as_is_wanted(run: Run, model: Path, tmp_path
         assert not {"heimdall:samples", "core:sha512"} & set(vector["sigmf"]["global"])
 
 
-def test_production_is_replaced_with_a_way_back(run: Run, model: Path, tracking_uri: str, name: str) -> None:
-    """Without workers, the proof on this machine decides."""
+def test_replacing_production_records_the_previous_version(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+    """With no workers running, local validation suffices, and the old version is recorded for rollback."""
     for _ in range(2):
         ran = run("register", model, "--alias", "production", "--max-batch", 2)
         assert ran.exit_code == 0, ran.output
@@ -487,8 +496,10 @@ def test_production_is_replaced_with_a_way_back(run: Run, model: Path, tracking_
     assert "production is version 2, was 1" in ran.stdout
 
 
-def test_production_is_not_replaced_without_a_proof(run: Run, model: Path, tracking_uri: str, name: str) -> None:
-    """Not even with `--no-check`."""
+def test_production_is_not_replaced_by_a_model_that_fails_validation(
+    run: Run, model: Path, tracking_uri: str, name: str
+) -> None:
+    """Even with `--no-check`, a model that fails its golden vectors cannot replace production."""
     run("register", model, "--alias", "production", "--no-check")
     write(model.parent, Shape(position=(45.1, 7.6)), inside=proven())
     ran = run("register", model, "--alias", "production", "--no-check")
@@ -497,14 +508,14 @@ def test_production_is_not_replaced_without_a_proof(run: Run, model: Path, track
 
 
 def test_the_builtin_model_is_checked_and_registered(run: Run, tracking_uri: str, name: str) -> None:
-    """No check warns."""
+    """The built-in model passes every check without a warning."""
     ran = run("register", "builtin", "--alias", "production", "--max-batch", 2)
     assert re.search(r"can serve: \d+ ok\n", ran.stdout), ran.output
     assert Registry(tracking_uri, name).find(alias="production").digest == file_digest(BUILTIN)
 
 
-def test_a_variant_of_the_solver(run: Run, tmp_path: Path) -> None:
-    """It has the options in its contract, and can serve."""
+def test_solver_command_writes_a_model_with_the_given_options(run: Run, tmp_path: Path) -> None:
+    """The generated model has the solver options in its contract and passes `check`."""
     file = tmp_path / "new" / "dcf77.onnx"
     options = "--bands=5,400 --bands=-400,-5 --max-lag-ms 3 --max-offset-hz 2 --weighting phat --receivers 5"
     ran = run("solver", file, *options.split())
@@ -516,14 +527,19 @@ def test_a_variant_of_the_solver(run: Run, tmp_path: Path) -> None:
     assert ran.exit_code == 0, ran.output
 
 
-def test_the_extra_worker_is_enough() -> None:
-    """`init` and `check` import onnx."""
+def test_worker_extra_installs_the_dependencies_of_model_commands() -> None:
+    """The `worker` extra includes onnx, which `init` and `check` import."""
     extras = tomllib.loads((DEMO.parents[2] / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 
     def packages(extra: str) -> set[str]:
         needed = [Requirement(line) for line in extras[extra]]
-        return {one.name for one in needed}.union(
-            *(packages(e) for one in needed for e in one.extras & set(extras) if one.name == "heimdall-worker")
+        return {requirement.name for requirement in needed}.union(
+            *(
+                packages(e)
+                for requirement in needed
+                for e in requirement.extras & set(extras)
+                if requirement.name == "heimdall-worker"
+            )
         )
 
     assert packages("worker") >= {"onnx", "onnxruntime", "shapely"}
@@ -532,8 +548,8 @@ def test_the_extra_worker_is_enough() -> None:
 @pytest.mark.parametrize(
     "source", ["runs:/{run}/model", "runs:/{run}/model/outside.onnx", "runs:/{run}/net", "models:/{logged}"]
 )
-def test_a_logged_model_is_registered(run, model, tmp_path, tracking_uri, name, source):
-    """As MLflow 2 and MLflow 3 log it, with its weights beside it; the version gets its run's id and metrics."""
+def test_model_logged_to_an_mlflow_run_can_be_registered(run, model, tmp_path, tracking_uri, name, source):
+    """Models logged by MLflow 2 or 3 are registered with their run's id and metrics."""
     outside = with_weights_beside(model, tmp_path / "outside")
     registry = Registry(tracking_uri, name)
     client = registry._client()
@@ -553,8 +569,8 @@ def test_a_logged_model_is_registered(run, model, tmp_path, tracking_uri, name, 
         assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
-def test_every_command_takes_a_logged_model_with_weights_beside(run, model, tmp_path, tracking_uri, name):
-    """Each gives what it gives for the single file."""
+def test_all_commands_accept_a_logged_model_with_external_weights(run, model, tmp_path, tracking_uri, name):
+    """Each command prints the same output for the logged model as for a self-contained file."""
     client = Registry(tracking_uri, name)._client()
     run_id = client.create_run(client.create_experiment(name, (tmp_path / "artifacts").as_uri())).info.run_id
     client.log_artifacts(run_id, str(with_weights_beside(model, tmp_path / "outside").parent), "model")
@@ -571,15 +587,15 @@ def test_every_command_takes_a_logged_model_with_weights_beside(run, model, tmp_
 
 
 def test_a_version_from_a_file_has_no_training_run(run: Run, model: Path, tracking_uri: str, name: str) -> None:
-    """Neither has a copy of it."""
+    """Neither a version registered from a file nor a copy of that version has a training-run tag."""
     for source in (model, f"models:/{name}/1"):
         run("register", source, "--no-check")
     first, second = (Registry(tracking_uri, name).find(version=version).tags for version in "12")
     assert (set(first), set(second)) == ({"heimdall.digest"}, {"heimdall.digest", "heimdall.source"})
 
 
-def test_a_first_model_is_registered_only_once(run, model, tracking_uri, name, nobody):
-    """`--if-empty` leaves any version alone, also one without an alias; a silent registry is not an empty one."""
+def test_register_if_empty_skips_a_model_that_already_has_a_version(run, model, tracking_uri, name, nobody):
+    """`--if-empty` counts versions without an alias, and does not treat an unreachable registry as empty."""
     first = ["register", model, "--no-check", "--if-empty"]
     assert run(*first, "--tracking-uri", f"http://{nobody}").exit_code == 2
     assert "version 1 is registered" in run(*first).stdout
@@ -590,8 +606,8 @@ def test_a_first_model_is_registered_only_once(run, model, tracking_uri, name, n
 
 @pytest.mark.slow
 @pytest.mark.parametrize("alias", ["production", "canary"])
-def test_register_warns_of_refused_jobs_before_it_sets_the_alias(run, tmp_path, tracking_uri, name, alias):
-    """The alias is set all the same."""
+def test_register_warns_when_the_new_version_accepts_fewer_jobs(run, tmp_path, tracking_uri, name, alias):
+    """`register` warns about stricter input requirements first, and then sets the alias anyway."""
     run("register", write_model(tmp_path / "first.onnx"), "--no-check", "--alias", "production")
     ran = run("register", write_model(tmp_path / "strict.onnx", min_samples=1024), "--no-check", "--alias", alias)
     assert ran.exit_code == 0, ran.output
@@ -600,7 +616,7 @@ def test_register_warns_of_refused_jobs_before_it_sets_the_alias(run, tmp_path, 
 
 
 def test_list_shows_the_registry_without_a_broker(run, model, tracking_uri, name):
-    """It says that figures are missing. A reason cannot send control characters to the terminal."""
+    """`list` warns that live statistics are unavailable, and escapes control characters in failure reasons."""
     assert run("list").exit_code == 2
     registry = Registry(tracking_uri, name)
     registry.register(model, tags={"heimdall.training_run": "run-1"})

@@ -1,4 +1,4 @@
-"""`Locator` and the three clients answer the same inputs, options and mistakes alike, except for `DIFFERENCES`."""
+"""Tests that `Locator` and the three client classes behave the same, apart from listed differences."""
 
 import json
 from contextlib import closing
@@ -30,29 +30,29 @@ NOISE = replace(CAPTURE, samples=np.random.default_rng(0).normal(0, 0.1, (5, 819
 
 
 def table(name="sources.csv", receivers="receivers.csv"):
-    """The transmissions of a table."""
+    """Read the transmissions in a CSV file of arrival times."""
     return heimdall.read_arrivals(CORPUS / name, CORPUS / receivers, time_sigma_ns=30)
 
 
 def place(fix):
-    """A position to a kilometre."""
+    """Return the latitude and longitude of a fix, rounded to about a kilometre."""
     return round(fix.position.latitude, 2), round(fix.position.longitude, 2)
 
 
 def kind(answer):
-    """The code of a worker's error, the class of another error, or "fix"."""
+    """Return "fix" for a result, the reason or code for a worker error, or the class name for other errors."""
     if isinstance(answer, heimdall.LocalizationError):
         return answer.reason or answer.code
     return type(answer).__name__ if isinstance(answer, Exception) else "fix"
 
 
 def many(api, jobs, **options):
-    """The kind of each answer of `locate_many`."""
+    """Call `locate_many`, and classify each of its results with `kind`."""
     return list(map(kind, api.locate_many(jobs, **options)))
 
 
 def named(job_id):
-    """A transmission with its own id."""
+    """Return the test capture as a `Transmission` with the given job id."""
     return Transmission("scene", CAPTURE, job_id=job_id)
 
 
@@ -100,7 +100,7 @@ CASES = {
         "",
     ),
 }
-"""Each call, with what it gives."""
+"""API calls by name, each paired with its expected result."""
 
 DIFFERENCES = {
     # Released programs may rely on what `Locator` and `HeimdallClient` each do here.
@@ -113,12 +113,12 @@ DIFFERENCES = {
     "reused id": (CLIENTS, "raises job_id_conflict"),
     "id when resampled": (CLIENTS, ".resampled"),
 }
-"""The classes that give something else, and what they give. docs/python.md lists the same."""
+"""Known deviations from `CASES`, as (class names, result) pairs. They are also listed in docs/python.md."""
 
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory) -> Path:
-    """The built-in model, limited to the scene's sample rate."""
+    """Write a copy of the built-in model that accepts only the test scene's sample rate."""
     graph = onnx.load(BUILTIN)
     (stored,) = (entry for entry in graph.metadata_props if entry.key == METADATA_KEY)
     contract = json.loads(stored.value)
@@ -130,7 +130,7 @@ def model(tmp_path_factory) -> Path:
 
 @pytest.fixture(scope="module")
 def url(broker, redis_server, registry_file, model):
-    """Of a broker with a worker that serves the model."""
+    """Run a worker that serves the model, and yield its broker's URL."""
     with (
         fresh_vhost(broker) as amqp_url,
         fresh_database(redis_server) as redis_url,
@@ -143,7 +143,7 @@ def url(broker, redis_server, registry_file, model):
 
 @pytest.fixture(scope="module", params=["Locator", *CLIENTS])
 def subject(request, model, url):
-    """One of the classes, ready for use, and a function that waits for what its methods return."""
+    """Yield an instance of each API class, with a function that awaits its results if it is asynchronous."""
     if request.param == "Locator":
         yield heimdall.Locator(model), lambda returned: returned
     elif request.param == "BlockingClient":
@@ -157,8 +157,8 @@ def subject(request, model, url):
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_every_class_gives_the_same(subject, case):
-    """Or what `DIFFERENCES` lists for it."""
+def test_locator_and_clients_behave_the_same(subject, case):
+    """Each call gives the result listed in `CASES`, unless `DIFFERENCES` overrides it for the class."""
     instance, wait = subject
     api = SimpleNamespace(
         locate=lambda *jobs, **options: wait(instance.locate(*jobs, timeout=PATIENCE_S, **options)),

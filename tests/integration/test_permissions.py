@@ -1,4 +1,4 @@
-"""docs/permissions.md, row by row and user by user, on a real broker and a real Redis with the users of deploy/."""
+"""Check the tables in docs/permissions.md against real servers with the users defined in deploy/."""
 
 import base64
 import http.client
@@ -29,23 +29,23 @@ ACCESS_REFUSED, PRECONDITION_FAILED = 403, 406
 UNAUTHORIZED = 401
 REFUSED = {ACCESS_REFUSED, PRECONDITION_FAILED}
 IN_SCRIPT = ("The user executing the script can't run", "ACL failure in script")
-"""How Redis 7.0 and later ones refuse a command inside a script."""
+"""Error texts with which Redis 7.0 and later versions deny a command inside a script."""
 DIRECT_REPLY_TO = "amq.rabbitmq.reply-to"
 
 
 class Refused(Exception):
-    """The server says that this user may not."""
+    """Raised when the server denies the user an action."""
 
 
 class Cell(NamedTuple):
-    """Whether a user may do something."""
+    """One entry of the permission table: an action, a user, and whether the action is allowed."""
 
     action: str
     user: str
     may: bool
 
     def check(self, act: Callable[[], None]) -> None:
-        """Run the action, which must succeed or must be refused."""
+        """Run the action, and assert that it succeeds if allowed and is denied otherwise."""
         if self.may:
             act()
         else:
@@ -54,7 +54,7 @@ class Cell(NamedTuple):
 
 
 def table(heading: str, users: list[str]) -> list[Cell]:
-    """Every action in the table under a heading of the page, for every user."""
+    """Parse the permission table under `heading` into one `Cell` per action and user."""
     section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0].replace("`", "")
     _, *rows = re.findall(r"^\| (.+) \| (.+) \|$", section, re.MULTILINE)
     return [
@@ -71,7 +71,7 @@ Amqp = Callable[[BlockingChannel, str], object]
 
 
 def publish(exchange: str, key: str) -> Amqp:
-    """Publish and await the confirm."""
+    """Return an action that publishes a message and waits for the confirm."""
 
     def act(channel: BlockingChannel, user: str) -> None:
         channel.confirm_delivery()
@@ -81,14 +81,14 @@ def publish(exchange: str, key: str) -> Amqp:
 
 
 def publish_as_another(channel: BlockingChannel, user: str) -> None:
-    """State a user_id that is not one's own."""
+    """Publish a message with another user's `user_id`."""
     exchange = "heimdall.events" if user == "worker" else "heimdall.iq"
     channel.confirm_delivery()
     channel.basic_publish(exchange, "localization.complete", b"{}", pika.BasicProperties(user_id="heimdall"))
 
 
 def take(queue: str) -> Amqp:
-    """Take a message; the channel gives it back when it closes."""
+    """Return an action that fetches a message, which is requeued when the channel closes."""
     return lambda channel, _: channel.basic_get(queue)
 
 
@@ -100,7 +100,7 @@ def own_queue(channel: BlockingChannel, name: str = "") -> str:
 
 
 def follow(exchange: str, key: str) -> Amqp:
-    """Bind a queue of one's own to an exchange."""
+    """Return an action that binds an exclusive queue to an exchange."""
     return lambda channel, _: channel.queue_bind(own_queue(channel), exchange, key)
 
 
@@ -144,7 +144,7 @@ HTTP_ACTIONS = {
 
 @pytest.fixture(scope="module")
 def logins(secured: Secured) -> Iterator[dict[str, pika.BlockingConnection]]:
-    """One open connection per user of the table."""
+    """Open one connection for each user in the permission table."""
     users = {user for _, user, _ in AMQP_CELLS}
     opened = {user: pika.BlockingConnection(pika.URLParameters(secured.amqp(user))) for user in users}
     yield opened
@@ -154,7 +154,7 @@ def logins(secured: Secured) -> Iterator[dict[str, pika.BlockingConnection]]:
 
 @contextmanager
 def refusal() -> Iterator[None]:
-    """Turn RabbitMQ's refusal into `Refused`; whatever else goes wrong stays what it is."""
+    """Convert RabbitMQ's permission errors into `Refused`, and let other errors propagate."""
     try:
         yield
     except ChannelClosedByBroker as error:
@@ -164,7 +164,7 @@ def refusal() -> Iterator[None]:
 
 
 def ask(secured: Secured, user: str, method: str, path: str, body: object) -> int:
-    """Ask the HTTP API and return the status; a refusal raises `Refused`."""
+    """Call the management API and return the HTTP status, or raise `Refused` if access is denied."""
     where = urlsplit(secured.broker.management_url)
     login = base64.b64encode(f"{user}:{user}".encode()).decode()
     headers = {"authorization": f"Basic {login}", "content-type": "application/json"}
@@ -180,15 +180,15 @@ def ask(secured: Secured, user: str, method: str, path: str, body: object) -> in
 
 
 def name_of(cell: Cell) -> str:
-    """Name of a cell's test."""
+    """Return the pytest id for an entry of the permission table."""
     return f"{cell.user} {'may' if cell.may else 'may not'} {cell.action}".replace(" ", "-")
 
 
 @pytest.mark.parametrize("cell", AMQP_CELLS, ids=name_of)
-def test_rabbitmq_lets_a_user_do_what_the_table_says(
+def test_rabbitmq_permissions_match_the_documentation(
     secured: Secured, logins: dict[str, pika.BlockingConnection], cell: Cell
 ) -> None:
-    """Each cell of the table: the action succeeds, or the broker refuses it."""
+    """RabbitMQ allows or denies each action for each user as docs/permissions.md says."""
 
     def act() -> None:
         if cell.action in HTTP_ACTIONS:
@@ -202,8 +202,8 @@ def test_rabbitmq_lets_a_user_do_what_the_table_says(
     cell.check(act)
 
 
-def test_a_queue_that_nobody_reads_fills_no_broker(logins: dict[str, pika.BlockingConnection]) -> None:
-    """A client may keep events in a queue of its own, for ever and without a limit as far as it is asked."""
+def test_policy_limits_the_size_of_an_unread_client_queue(logins: dict[str, pika.BlockingConnection]) -> None:
+    """The deployed policy caps a client's event queue even if the client declares a far larger limit."""
     client, worker = logins["client"].channel(), logins["worker"].channel()
     queue, size = "heimdall.reply.client.forgotten", 8_000_000
     client.queue_declare(queue, durable=True, arguments={"x-max-length-bytes": 10**12})
@@ -219,18 +219,18 @@ def test_a_queue_that_nobody_reads_fills_no_broker(logins: dict[str, pika.Blocki
 
 
 def read_result(client: redis_client.Redis) -> object:
-    """As a client looks one up."""
+    """Read a stored result as a client does."""
     return client.get("heimdall:result:a")
 
 
 def count_suspect(client: redis_client.Redis) -> object:
-    """As the worker does, in one transaction."""
+    """Increment the attempt counter of a suspected poison message in a transaction, as the worker does."""
     with client.pipeline(transaction=True) as pipeline:
         return pipeline.incr("heimdall:suspect:a").expire("heimdall:suspect:a", 10).execute()
 
 
 def script(text: str, key: str, *arguments: object) -> Callable[[redis_client.Redis], object]:
-    """Run a script on one key, and raise what it could not do."""
+    """Return an action that runs a Lua script on one key and raises the first error in its reply."""
 
     def act(client: redis_client.Redis) -> None:
         answers = client.register_script(text)(keys=[key], args=arguments)
@@ -270,8 +270,8 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
 
 
 @pytest.mark.parametrize("cell", REDIS_CELLS, ids=name_of)
-def test_redis_lets_a_user_do_what_the_table_says(secured: Secured, cell: Cell) -> None:
-    """Each cell of the table: the action succeeds, or Redis refuses it."""
+def test_redis_permissions_match_the_documentation(secured: Secured, cell: Cell) -> None:
+    """Redis allows or denies each action for each user as docs/permissions.md says."""
     with redis_client.Redis.from_url(secured.redis("heimdall")) as administrator:
         administrator.set("heimdall:result:a", b"{}", ex=60)
 
@@ -289,7 +289,7 @@ def test_redis_lets_a_user_do_what_the_table_says(secured: Secured, cell: Cell) 
 
 @pytest.mark.parametrize("action", REDIS_ACTIONS)
 @pytest.mark.parametrize("user", [None, "default"])
-def test_redis_lets_nobody_in_without_a_login(secured: Secured, user: str | None, action: str) -> None:
+def test_redis_rejects_unauthenticated_clients(secured: Secured, user: str | None, action: str) -> None:
     """The user `default` has every permission, but is switched off."""
     with (
         redis_client.Redis.from_url(with_login(secured.store.url, user)) as client,
@@ -298,14 +298,14 @@ def test_redis_lets_nobody_in_without_a_login(secured: Secured, user: str | None
         REDIS_ACTIONS[action](client)
 
 
-def test_every_action_of_the_code_is_a_row_of_the_page() -> None:
-    """What the broker is asked is what the page tells, no more and no less."""
+def test_tested_actions_match_the_documented_actions() -> None:
+    """The tests cover exactly the actions that docs/permissions.md lists."""
     assert {action for action, _, _ in AMQP_CELLS} == ACTIONS.keys() | HTTP_ACTIONS.keys()
     assert {action for action, _, _ in REDIS_CELLS} == REDIS_ACTIONS.keys()
 
 
-def test_every_user_of_the_files_is_tried() -> None:
-    """Only the administrator is left out, and Redis's own users, which the tests of Sentinel and Cluster try."""
+def test_every_deployed_user_is_tested() -> None:
+    """Only the administrator and Redis's internal users, which have their own tests, are excluded."""
     deploy = Path(__file__).parents[2] / "deploy"
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))
     assert {user["name"] for user in definitions["users"]} - {"heimdall"} == {user for _, user, _ in AMQP_CELLS}
@@ -314,8 +314,8 @@ def test_every_user_of_the_files_is_tried() -> None:
 
 
 @pytest.mark.parametrize("login", ["worker:wrong", "nobody:nobody", "guest:guest"])
-def test_a_wrong_login_is_refused(secured: Secured, login: str) -> None:
-    """A wrong password, an unknown user, and RabbitMQ's well-known guest."""
+def test_invalid_credentials_are_rejected(secured: Secured, login: str) -> None:
+    """Both servers reject a wrong password, an unknown user and the `guest` account."""
     with pytest.raises(pika.exceptions.ProbableAuthenticationError):
         pika.BlockingConnection(pika.URLParameters(secured.amqp("worker").replace("worker:worker", login)))
     with (

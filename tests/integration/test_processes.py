@@ -1,4 +1,4 @@
-"""Several processes of one worker on real servers: they share the jobs, and look like one from outside."""
+"""Tests of a multi-process worker on real servers."""
 
 import asyncio
 import os
@@ -25,25 +25,25 @@ JOBS = 200
 
 
 def started(station: Station) -> ServiceProcess:
-    """Two processes that both take jobs; what they serve is kept, so that one that died is back at once."""
+    """Start a worker with two processes and a model cache, so that a dead process restarts quickly."""
     return station.patient_worker(argv=TWO, HEIMDALL_INSTANCE="pair", HEIMDALL_LOG_LEVEL="INFO")
 
 
 def serving(worker: ServiceProcess) -> list[psutil.Process]:
-    """Its processes that talk to the broker."""
+    """Return the worker's child processes that have an open TCP connection."""
     children = psutil.Process(worker.pid).children()
     return [child for child in children if any(c.raddr for c in child.net_connections(kind="tcp"))]
 
 
 def until_gone(processes: list[psutil.Process]) -> None:
-    """Wait for their end."""
+    """Wait until all the processes have exited."""
     _, alive = psutil.wait_procs(processes, timeout=PATIENCE_S)
     assert not [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
 
 
 @pytest.mark.slow
-async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station) -> None:
-    """Every job is answered, both took part, the sums hold all that was counted, and the drain ends with 0."""
+async def test_killing_one_process_under_load_loses_no_job(own_station: Station) -> None:
+    """All jobs are answered, counters do not go backwards, and the worker later shuts down cleanly."""
     worker = started(own_station)
     async with publisher(own_station.amqp_url) as jobs:
         sent = [await jobs.publish(tone(1 + number % 400)) for number in range(JOBS // 2)]
@@ -74,8 +74,8 @@ async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station
 
 
 @pytest.mark.slow
-async def test_they_share_the_jobs_and_end_with_their_parent(own_station: Station) -> None:
-    """Each answers some; killed, the parent leaves nobody behind, and the next start serves what was left."""
+async def test_child_processes_share_jobs_and_exit_with_their_parent(own_station: Station) -> None:
+    """Killing the parent leaves no orphans, and a restarted worker finishes the remaining jobs."""
     worker = started(own_station)
     async with publisher(own_station.amqp_url) as jobs:
         cpu = {process.pid: sum(process.cpu_times()[:2]) for process in serving(worker)}
@@ -93,14 +93,14 @@ async def test_they_share_the_jobs_and_end_with_their_parent(own_station: Statio
 
 @pytest.fixture
 def away() -> Iterator[ServiceProcess]:
-    """Two processes whose servers are all away, not started yet."""
+    """Prepare, but do not start, a two-process worker whose servers are all unreachable."""
     worker = without_servers().unready_worker(argv=TWO)
     yield worker
     worker.close()
 
 
-def test_health_without_servers(away: ServiceProcess) -> None:
-    """Alive, not ready, each process with its reasons."""
+def test_worker_without_servers_is_live_but_not_ready(away: ServiceProcess) -> None:
+    """The readiness endpoint lists the problems of each process separately."""
     away.start()
     away.wait_ready(PATIENCE_S, "/health/live")
     reasons = ("-1: no valid model", "-2: Redis does not")
@@ -111,8 +111,8 @@ def test_health_without_servers(away: ServiceProcess) -> None:
 
 @pytest.mark.parametrize("message", ["", '"process":"front"', "http.listening"])
 @pytest.mark.slow
-def test_sigterm_at_any_time_of_a_start(away: ServiceProcess, message: str) -> None:
-    """While it imports, forks, or its processes begin: it ends with 0, and leaves none."""
+def test_sigterm_during_startup_exits_cleanly(away: ServiceProcess, message: str) -> None:
+    """SIGTERM during import, forking or child startup gives exit code 0 and leaves no processes."""
     away.start()
     wait_until(lambda: _imports(away.pid) and message in away.log_text())
     children = psutil.Process(away.pid).children(recursive=True)
@@ -134,8 +134,8 @@ def _imports(pid: int) -> bool:
     ],
 )
 @pytest.mark.slow
-def test_what_cannot_be_started_is_refused(processes: str, message: str) -> None:
-    """With exit code 2 and one line that names the variable; no process is left."""
+def test_invalid_process_count_or_busy_port_exits_with_code_2(processes: str, message: str) -> None:
+    """The worker reports the startup error in one line, without a traceback."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         ours = {"HEIMDALL_HTTP_PORT": str(taken.getsockname()[1]), "HEIMDALL_LOG_LEVEL": "ERROR"}
         ours |= {"HEIMDALL_AMQP_URL": f"amqp://{NOBODY}/", "HEIMDALL_REDIS_URL": f"redis://{NOBODY}/0"}

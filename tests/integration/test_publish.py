@@ -47,7 +47,7 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
 
 @pytest.fixture
 def publish(amqp_url: str) -> Publish:
-    """Run `heimdall publish` without blocking the test's event loop."""
+    """Return a function that runs `heimdall publish` without blocking the test's event loop."""
 
     async def run(*arguments: object) -> Result:
         line = ["publish", *map(str, arguments)]
@@ -58,14 +58,14 @@ def publish(amqp_url: str) -> Publish:
 
 @pytest.fixture
 def drive(tmp_path: Path) -> Path:
-    """Write two seconds of two receivers, where each sample encodes its position."""
+    """Write a two-second, two-receiver recording whose sample values encode their index."""
     ramp = np.arange(20_000) / 20_000
     np.save(tmp_path / "drive.npy", np.stack([ramp, -ramp]).astype(np.complex64))
     return tmp_path / "drive.npy"
 
 
 def environment(url: str) -> dict[str, str]:
-    """Environment variables of a command."""
+    """Return the environment variables for running a CLI command against the broker at `url`."""
     return {"HEIMDALL_AMQP_URL": url, "COLUMNS": "200"}
 
 
@@ -83,12 +83,12 @@ def metadata(job: AbstractIncomingMessage) -> Any:
 
 
 def times(jobs: Iterable[AbstractIncomingMessage]) -> list[str]:
-    """Capture times of jobs."""
+    """Return the capture time of each job."""
     return [metadata(job)["captures"][0]["core:datetime"] for job in jobs]
 
 
 async def test_windows_are_cut_as_requested(publish: Publish, worker: FakeWorker, drive: Path) -> None:
-    """Length, hop, capture time and samples of each window are right; the first is sent as a question, none twice."""
+    """Each window is sent once with the right samples and timestamp. Only the first requests a reply."""
     options = ("--window-ms", 200, "--windows-per-s", 10, "--rate", "10k", "--time", "2026-01-01T00:00:00Z")
     ran = await publish(drive, *options, "--rx", "A=45,7", "--rx", "B=45,8", "--json")
     assert ran.exit_code == 0, ran.output
@@ -100,12 +100,14 @@ async def test_windows_are_cut_as_requested(publish: Publish, worker: FakeWorker
     assert np.array_equal(second[:, 0], np.load(drive)[0, 1000:3000])
     assert [bool(job.reply_to) for job in worker.jobs] == [True] + [False] * 18
     confirmed = [orjson.loads(line) for line in ran.stdout.splitlines()]
-    assert {one["job_id"] for one in confirmed} == {job.message_id for job in worker.jobs}
+    assert {confirmation["job_id"] for confirmation in confirmed} == {job.message_id for job in worker.jobs}
     assert "published: jobs=19 in" in ran.stderr
 
 
-async def test_the_rate_that_a_worker_asks_for(publish: Publish, worker: FakeWorker, drive: Path) -> None:
-    """After one refusal every window has the model's rate and its full length."""
+async def test_windows_are_resampled_to_the_rate_the_worker_requests(
+    publish: Publish, worker: FakeWorker, drive: Path
+) -> None:
+    """After the first window is rejected, all windows are sent at the model's rate and full duration."""
     worker.answer = lambda message: (
         result(message.message_id or "")
         if len(message.body) == 9600 * 16
@@ -123,7 +125,9 @@ async def test_the_rate_that_a_worker_asks_for(publish: Publish, worker: FakeWor
     assert np.allclose(middle.real, 0.5 + np.arange(9600) / 48e3 / 2, atol=1e-3)
 
 
-async def test_a_refusal_of_the_first_window_stops_the_rest(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+async def test_rejection_of_the_first_window_stops_publishing(
+    publish: Publish, worker: FakeWorker, drive: Path
+) -> None:
     """An error that concerns all windows is reported once, and does not fill the dead-letter queue."""
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.RECEIVER_MISMATCH)
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE)
@@ -133,8 +137,8 @@ async def test_a_refusal_of_the_first_window_stops_the_rest(publish: Publish, wo
     assert len(worker.jobs) == 1
 
 
-async def test_without_a_worker_the_queue_takes_all(publish: Publish, worker: FakeWorker, drive: Path) -> None:
-    """Without a reply, the windows are published at their own rate, with a message."""
+async def test_all_windows_are_queued_when_no_worker_replies(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+    """If no worker replies, the command says so and publishes the windows without resampling."""
     worker.answer = lambda _: None
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE, "--ask", 0.3)
     assert ran.exit_code == 0, ran.output
@@ -144,8 +148,8 @@ async def test_without_a_worker_the_queue_takes_all(publish: Publish, worker: Fa
 
 
 @pytest.mark.slow
-async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: FakeWorker, drive: Path) -> None:
-    """With a journal, a second run publishes the remaining windows; none is missing or has two ids."""
+async def test_killed_run_resumes_from_its_journal(amqp_url: str, worker: FakeWorker, drive: Path) -> None:
+    """A second run publishes the remaining windows, and every window ends up with exactly one job id."""
     options = (drive, "--window-ms", 20, "--rate", "10k", "--time", "2026-01-01T00:00:00Z", "--ask", 0)
     journal = ("--journal", drive.with_name("drive.journal"))
     first = started(amqp_url, *options, *journal, "--realtime")
@@ -163,7 +167,7 @@ async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: Fake
     assert len(worker.jobs) <= 100 + before
 
 
-async def test_a_folder_is_watched(amqp_url: str, worker: FakeWorker, tmp_path: Path) -> None:
+async def test_watch_publishes_new_files_in_a_folder(amqp_url: str, worker: FakeWorker, tmp_path: Path) -> None:
     """New files are published when complete, a broken one is skipped, and Ctrl-C exits cleanly."""
     watching = started(amqp_url, tmp_path, "--watch", "--rate", "10k", "--ask", 0)
     with (tmp_path / "slow.cf32").open("wb") as slow:
@@ -182,8 +186,8 @@ async def test_a_folder_is_watched(amqp_url: str, worker: FakeWorker, tmp_path: 
     assert [job.headers["session_id"] for job in worker.jobs] == ["slow", "late"]
 
 
-async def test_a_large_body_becomes_a_reference(publish: Publish, worker: FakeWorker, drive: Path) -> None:
-    """The message is empty, and the file has the size and digest of the claim."""
+async def test_large_body_is_sent_as_a_claim_check(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+    """The message body is empty, and the stored file matches the size and digest in the claim header."""
     store = drive.with_name("store")
     store.mkdir()
     ran = await publish(drive, "--rate", RATE, "--claims", f"file://{store}", "--claims-above", 1000, "--ask", 0)
@@ -196,7 +200,7 @@ async def test_a_large_body_becomes_a_reference(publish: Publish, worker: FakeWo
     assert claim["sha256"] == hashlib.sha256(stored).hexdigest()
 
 
-async def test_publish_returns_when_the_broker_has_it(amqp_url: str, worker: FakeWorker) -> None:
+async def test_publish_sends_a_persistent_job_without_reply_address(amqp_url: str, worker: FakeWorker) -> None:
     """The job is persistent, without reply address or deadline, and has the returned id."""
     async with HeimdallClient(amqp_url) as client:
         job_id = await client.publish(capture(), session_id="s1")
@@ -207,8 +211,8 @@ async def test_publish_returns_when_the_broker_has_it(amqp_url: str, worker: Fak
     assert job.delivery_mode == aio_pika.DeliveryMode.PERSISTENT
 
 
-async def test_many_arrays_in_order(amqp_url: str, worker: FakeWorker) -> None:
-    """Ids have the order of the captures, and each is returned when confirmed."""
+async def test_publish_many_returns_ids_in_input_order(amqp_url: str, worker: FakeWorker) -> None:
+    """The returned ids follow the order of the captures, and each is passed to the `confirmed` callback."""
     reported: list[str] = []
     whole = Capture(
         samples=np.arange(5000).astype(np.complex64), sample_rate=1000.0, capture_time="2026-01-01T00:00:00Z"
@@ -218,10 +222,10 @@ async def test_many_arrays_in_order(amqp_url: str, worker: FakeWorker) -> None:
     await until(lambda: len(worker.jobs) == 50)
     assert sorted(reported) == sorted(ids)
     by_id = {job.message_id: job for job in worker.jobs}
-    assert times(by_id[one] for one in ids) == sorted(times(worker.jobs))
+    assert times(by_id[job_id] for job_id in ids) == sorted(times(worker.jobs))
 
 
-async def test_no_more_than_so_many_are_outstanding(amqp_url: str, worker: FakeWorker) -> None:
+async def test_publish_many_limits_unconfirmed_jobs(amqp_url: str, worker: FakeWorker) -> None:
     """While the broker does not confirm, only a limited number of captures is read."""
     proxy, taken = Proxy(amqp_url), 0
 
@@ -240,7 +244,7 @@ async def test_no_more_than_so_many_are_outstanding(amqp_url: str, worker: FakeW
         assert len(await publishing) == 40
 
 
-async def test_a_cut_connection_loses_nothing(amqp_url: str, worker: FakeWorker) -> None:
+async def test_lost_connection_loses_no_jobs(amqp_url: str, worker: FakeWorker) -> None:
     """Every job arrives at least once under its returned id, despite lost connections."""
     proxy, reported = Proxy(amqp_url), itertools.count(1)
     async with proxy.running() as url, HeimdallClient(url) as client:
@@ -255,8 +259,8 @@ async def test_a_cut_connection_loses_nothing(amqp_url: str, worker: FakeWorker)
     assert proxy.connections == 3
 
 
-async def test_a_full_queue_is_waited_for(amqp_url: str) -> None:
-    """Refused jobs are published once there is room."""
+async def test_publish_many_waits_for_room_in_a_full_queue(amqp_url: str) -> None:
+    """Jobs that a full queue rejects are retried until there is room."""
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         queue = await declare_topology(channel, **{"x-max-length": 3, "x-overflow": "reject-publish"})
@@ -275,8 +279,8 @@ async def test_a_full_queue_is_waited_for(amqp_url: str) -> None:
         await until(lambda: set(got) >= set(ids))
 
 
-async def test_a_full_queue_is_waited_for_by_the_command(amqp_url: str, publish: Publish, drive: Path) -> None:
-    """This includes the first window, which is sent as a question."""
+async def test_publish_command_waits_for_room_in_a_full_queue(amqp_url: str, publish: Publish, drive: Path) -> None:
+    """The command retries all windows, including the first, which requests a reply."""
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         queue = await declare_topology(channel, **{"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -298,8 +302,8 @@ async def test_a_full_queue_is_waited_for_by_the_command(amqp_url: str, publish:
     assert len({job for job in got if job.startswith("drive")}) == 4
 
 
-async def test_patience_ends(amqp_url: str) -> None:
-    """A queue that stays full is a retriable error; a broker that stays down is unreachable."""
+async def test_publishing_fails_after_the_retry_timeout(amqp_url: str) -> None:
+    """A queue that stays full raises `PublishRefused`, and a hung broker raises `BrokerUnreachable`."""
     async with await aio_pika.connect(amqp_url) as connection:
         await declare_topology(await connection.channel(), **{"x-max-length": 1, "x-overflow": "reject-publish"})
         async with HeimdallClient(amqp_url) as client:
@@ -313,7 +317,7 @@ async def test_patience_ends(amqp_url: str) -> None:
             await client.publish(capture(), patience_s=1)
 
 
-async def test_patience_covers_the_start(
+async def test_publish_command_retries_the_initial_connection(
     amqp_url: str, worker: FakeWorker, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the broker is down at the start, the command waits, with a message."""
@@ -332,7 +336,7 @@ async def test_patience_covers_the_start(
     assert len(worker.jobs) == 1
 
 
-async def test_nothing_published_is_no_success(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+async def test_publishing_nothing_exits_with_an_error(publish: Publish, worker: FakeWorker, drive: Path) -> None:
     """A recording shorter than a window gives a message and an error code."""
     ran = await publish(drive, "--window-ms", 5000, "--rate", RATE)
     assert ran.exit_code == 1, ran.output
@@ -342,10 +346,10 @@ async def test_nothing_published_is_no_success(publish: Publish, worker: FakeWor
     assert worker.jobs == []
 
 
-async def test_a_folder_is_published_without_what_belongs_to_a_recording(
+async def test_folder_publish_skips_dataset_files_and_unknown_formats(
     publish: Publish, worker: FakeWorker, tmp_path: Path
 ) -> None:
-    """A dataset with another name is not a separate job, and a file in an unknown format is reported."""
+    """A file named by `core:dataset` is not published separately, and unrecognised files are reported."""
     info = {
         "core:datatype": "ci16_le",
         "core:sample_rate": 250_000,

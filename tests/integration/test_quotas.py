@@ -1,4 +1,4 @@
-"""One publisher sends more results than a real, small Redis can keep for an hour."""
+"""Test of per-publisher storage quotas, with one publisher flooding a small Redis."""
 
 from dataclasses import replace
 
@@ -18,8 +18,11 @@ HOUR_S = 3600
 
 
 @pytest.mark.slow
-async def test_a_flood_is_reported_refused_for_a_while_and_spares_others(own_station, start_redis):
-    """It first gets the free memory. A retry succeeds, and another publisher keeps the full lifetime."""
+async def test_flooding_publisher_is_throttled_without_affecting_others(own_station, start_redis):
+    """A flooding publisher may use the free memory, and then gets a retriable quota error.
+
+    A later retry succeeds, and another publisher's results keep their full lifetime.
+    """
     station = replace(own_station, redis_url=start_redis(maxmemory=str(MAX_MEMORY)).url)
     store, batch = station.redis, metadata()
     batch["global"]["heimdall:samples"] = [{"sample_start": 1024 * index, "sample_count": 1024} for index in range(32)]

@@ -1,4 +1,4 @@
-"""A worker and a gateway on Redis under Sentinel and on a Cluster, over TLS and with the shipped users."""
+"""Tests of worker and gateway on Redis Sentinel and Redis Cluster, with TLS and the deployed users."""
 
 import json
 from contextlib import ExitStack
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, needs_own_servers]
 
 @pytest.mark.parametrize("deployment", [redis_sentinel, redis_cluster])
 async def test_the_gateway_finds_results_after_a_primary_has_died(own_station, deployment):
-    """The primary that dies is the one with the result."""
+    """A result remains available after the Redis primary that stored it is killed."""
     parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
     with deployment(tls=True) as group, ExitStack() as exits:
         exits.enter_context(own_station.unready_worker(HEIMDALL_REDIS_URL=group.url("worker")))

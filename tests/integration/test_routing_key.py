@@ -1,4 +1,4 @@
-"""Every way to publish reaches a second model by its routing key, and the first model without one."""
+"""Tests that clients, commands and the gateway can select a model by routing key."""
 
 import json
 from uuid import uuid4
@@ -47,8 +47,8 @@ def run(station, *words):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("options", "model"), [({}, "heimdall"), ({"routing_key": KEY}, "vhf")])
-def test_a_client_locates_and_publishes_with_its_key(station, options, model):
-    """The blocking client passes it on to the asynchronous one."""
+def test_client_sends_jobs_to_the_model_of_its_routing_key(station, options, model):
+    """Both `locate` and `publish` use the routing key given to `BlockingClient`."""
     with heimdall.BlockingClient(station.amqp_url, **options) as client:
         assert client.locate(CAPTURE, timeout=PATIENCE_S).model.name == model
         job_id = client.publish(CAPTURE)
@@ -57,8 +57,8 @@ def test_a_client_locates_and_publishes_with_its_key(station, options, model):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("options", "model"), [((), "heimdall"), (("--routing-key", KEY), "vhf")])
-async def test_the_gateway_asks_and_describes_the_model_of_its_key(station, options, model):
-    """Whichever model's worker wrote to Redis last."""
+async def test_gateway_serves_the_model_of_its_routing_key(station, options, model):
+    """`/predict` and `/model/info` refer to the same model, whichever worker wrote to Redis last."""
     await until(lambda: len(station.redis.keys("heimdall:model:pages:*")) == 2)
     parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
     with running_gateway(station, *options) as gateway:
@@ -69,8 +69,8 @@ async def test_the_gateway_asks_and_describes_the_model_of_its_key(station, opti
 
 
 @pytest.mark.slow
-def test_locate_and_doctor_use_the_option(station, recording):
-    """A key without a queue is named in the error."""
+def test_locate_and_doctor_use_the_routing_key_option(station, recording):
+    """`--routing-key` selects the model, and the error for an unbound key names that key."""
     for options, model in [((), "heimdall"), (("--routing-key", KEY), "vhf")]:
         assert json.loads(run(station, "locate", recording, "--json", *options).stdout)["model"]["name"] == model
     unbound = run(station, "doctor", "--client", "--routing-key", "localize.uhf", "--timeout", 2)
@@ -83,7 +83,7 @@ def test_locate_and_doctor_use_the_option(station, recording):
 
 @pytest.mark.slow
 def test_one_journal_publishes_a_recording_to_both_models(station, recording, tmp_path):
-    """The second model neither misses it, nor repeats the first one's stored result."""
+    """Publishing to a second model is neither skipped by the journal nor answered with the first's result."""
     for options in [(), ("--routing-key", KEY)]:
         ran = run(station, "publish", recording, "--journal", tmp_path / "journal", "--ask", PATIENCE_S, *options)
         assert ran.exit_code == 0, ran.output
@@ -93,14 +93,14 @@ def test_one_journal_publishes_a_recording_to_both_models(station, recording, tm
 
 @pytest.mark.parametrize("client", [heimdall.HeimdallClient, heimdall.BlockingClient, LocalClient])
 @pytest.mark.parametrize("key", ["vhf", "", None, "localize.", "localize.a b", "localize." + "x" * 247])
-def test_a_key_that_no_worker_can_have_is_refused(client, key):
-    """Its jobs would wait in `heimdall.unrouted`."""
+def test_invalid_routing_key_is_rejected(client, key):
+    """Clients reject a key that no worker can bind, since its jobs would end up in `heimdall.unrouted`."""
     with pytest.raises(heimdall.CaptureError, match="routing key"):
         client("amqp://localhost/", routing_key=key)
 
 
-def test_the_local_client_records_its_key():
-    """A blocking client around it cannot change the key, and says so."""
+def test_local_client_records_its_routing_key():
+    """`LocalClient` records the key of each job, and a wrapping `BlockingClient` cannot override it."""
     local = LocalClient(routing_key=KEY)
     with heimdall.BlockingClient(local) as client:
         client.publish(CAPTURE)

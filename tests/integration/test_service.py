@@ -1,4 +1,4 @@
-"""A worker's service, as its operator and its publishers see it."""
+"""Tests of the worker service's readiness, shutdown and failure handling."""
 
 import asyncio
 import gc
@@ -30,7 +30,10 @@ SHORT_GRACE_S = service.RESERVE_S + 0.05
 
 @pytest.fixture
 def saving(monkeypatch):
-    """Holds jobs: storing outcomes sets `entered`, and waits for `may_begin` before, and for `may_end` afterwards."""
+    """Patch outcome storage so that a test can hold jobs in progress.
+
+    Each save sets the `entered` event, waits for `may_begin`, writes to Redis, and then waits for `may_end`.
+    """
     gate = SimpleNamespace(entered=asyncio.Event(), may_begin=asyncio.Event(), may_end=asyncio.Event())
     save = OutcomeStore.save
 
@@ -47,7 +50,7 @@ def saving(monkeypatch):
 
 @pytest.fixture
 def by_hand(monkeypatch, tmp_path):
-    """Takes the place of the registry and of the version monitor: the test makes versions serve, and fail."""
+    """Return controls that let a test activate and fail model versions without a registry."""
     swapper, monitor = Mock(wraps=service.build_swapper), Mock(wraps=service.VersionMonitor)
     monkeypatch.setattr(service, "build_swapper", swapper)
     monkeypatch.setattr(service, "VersionMonitor", monitor)
@@ -60,8 +63,8 @@ def by_hand(monkeypatch, tmp_path):
     )
 
 
-async def test_a_ready_worker_has_collected_its_garbage_and_shares_its_pages(own_station):
-    """No job waits for the full collection, and the gateway finds the model pages in Redis."""
+async def test_ready_worker_has_frozen_the_gc_and_published_its_model_info(own_station):
+    """The full garbage collection happens before any job, and the gateway's model data is in Redis."""
     gc.unfreeze()
     async with running_service(own_station) as worker:
         assert gc.get_freeze_count() > 0
@@ -73,8 +76,8 @@ async def test_a_ready_worker_has_collected_its_garbage_and_shares_its_pages(own
     assert worker.exit_code.result() == 0
 
 
-async def test_a_redis_without_info_and_the_key_of_the_pages_serves(own_station, start_redis):
-    """Hosted servers rename INFO, and older access lists lack the key: neither keeps a job from its answer."""
+async def test_worker_serves_jobs_with_a_restricted_redis(own_station, start_redis):
+    """Jobs are answered even if INFO is renamed and the ACL denies the model information key."""
     url = start_redis(**{"rename-command INFO": "hidden"}).url
     with Redis.from_url(url) as admin:
         admin.execute_command("ACL", "SETUSER", "w", "on", ">pw", "+@all", "~heimdall:result:*", "~heimdall:suspect:*")
@@ -85,8 +88,8 @@ async def test_a_redis_without_info_and_the_key_of_the_pages_serves(own_station,
         assert await worker.metric("heimdall_store_failures_total") == 0
 
 
-async def test_held_jobs_have_time_to_go_on_after_an_outage(own_station, start_redis, saving, monkeypatch):
-    """An hour without progress is a reason for a restart, but neither during nor just after an outage."""
+async def test_liveness_tolerates_jobs_stalled_by_a_redis_outage(own_station, start_redis, saving, monkeypatch):
+    """An hour without progress fails the liveness probe, except during and just after an outage."""
     store = start_redis()
     async with running_service(own_station, redis_url=store.url) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.publish(tone(1))
@@ -105,7 +108,7 @@ async def test_held_jobs_have_time_to_go_on_after_an_outage(own_station, start_r
 
 
 async def test_a_job_that_cannot_finish_in_the_grace_period_returns_to_the_queue(own_station, saving):
-    """The worker says so, and exits with 0."""
+    """The worker logs the unfinished batch and exits with code 0."""
     async with running_service(own_station, grace_s=SHORT_GRACE_S) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.publish(tone(1))
         await until(saving.entered.is_set)
@@ -116,8 +119,8 @@ async def test_a_job_that_cannot_finish_in_the_grace_period_returns_to_the_queue
 
 
 @pytest.mark.parametrize("error", [KeyError("a bug"), asyncio.CancelledError()])
-async def test_a_task_that_ends_by_itself_stops_the_worker(error, monkeypatch):
-    """Also if a library cancelled it: it is logged, the rest is closed, and the exit code is 1."""
+async def test_failed_background_task_stops_the_worker(error, monkeypatch):
+    """A task that raises or is unexpectedly cancelled is logged, and the worker exits with code 1."""
     monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(error))
     async with running_service(without_servers(), ready=False) as worker:
         assert await worker.exit_code == 1
@@ -125,8 +128,8 @@ async def test_a_task_that_ends_by_itself_stops_the_worker(error, monkeypatch):
     assert worker.logged("service.stopped")
 
 
-async def test_a_task_that_fails_during_the_drain_is_not_overlooked(own_station, saving, monkeypatch):
-    """The held job is answered, and the exit code is 1."""
+async def test_task_failure_during_the_drain_exits_with_code_1(own_station, saving, monkeypatch):
+    """The job in progress is still answered, but the exit code reports the failure."""
     failing = asyncio.Event()
     monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(KeyError("a bug"), failing))
     async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
@@ -146,8 +149,8 @@ async def _fail(error, when=None):
     raise error
 
 
-async def test_a_canary_that_fails_after_production_leaves_no_model(by_hand):
-    """The registry is away, so production stays in place. It gets no jobs, and dashboards show that none serves."""
+async def test_worker_is_unready_when_production_and_canary_both_fail(by_hand):
+    """Without a registry, the failed production version stays listed, but `model_loaded` drops to 0."""
     async with running_service(without_servers(), ready=False) as worker:
         assert await worker.metric("model_loaded") == 0
         by_hand.serve(by_hand.production, by_hand.canary, 50.0)
@@ -160,16 +163,16 @@ async def test_a_canary_that_fails_after_production_leaves_no_model(by_hand):
         assert await worker.metric("model_loaded") == 0
 
 
-async def test_a_canary_that_is_promoted_does_not_retire(by_hand):
-    """Only the version that it replaces does."""
+async def test_promoted_canary_is_not_retired(by_hand):
+    """A promotion retires only the previous production version."""
     async with running_service(without_servers(), ready=False) as worker:
         by_hand.serve(by_hand.production, by_hand.canary, 50.0)
         by_hand.serve(replace(by_hand.canary))
     assert [line["version"] for line in worker.logged("model.retired")] == ["7"]
 
 
-async def test_a_part_that_fails_to_close_does_not_keep_the_others_open(monkeypatch):
-    """The intake is cancelled early and closed last, after the HTTP server."""
+async def test_shutdown_continues_when_one_component_fails_to_close(monkeypatch):
+    """If cancelling the job intake raises, the HTTP server and the intake are still closed."""
     closed = Mock()
     monkeypatch.setattr(Intake, "cancel", AsyncMock(side_effect=RuntimeError("cannot cancel")))
     monkeypatch.setattr(Intake, "close", closed)

@@ -1,4 +1,4 @@
-"""Several URLs of a broker: each program uses the next when one fails, and shows no password."""
+"""Tests of failover between several broker URLs."""
 
 import asyncio
 import gc
@@ -31,22 +31,22 @@ SECRET = "c4nary-password"
 
 
 def capture(seed):
-    """A recording for the test model."""
+    """Return a capture that the test model accepts."""
     return heimdall.Capture(
         samples=tone(seed), sample_rate=SAMPLE_RATE, receivers=[heimdall.receiver("a", latitude=45, longitude=7.5)]
     )
 
 
 def behind(dead, url):
-    """The URL after that of a dead node."""
+    """Return a whitespace-separated URL list that has a dead node first and `url` second."""
     port = int(dead.rpartition(":")[2])
     return f"{URL(url).with_host('127.0.0.1').with_port(port).with_password(SECRET)}\n {url}"
 
 
 @pytest.mark.parametrize("line", ["doctor --client", "doctor", "ctl info", "dead list", "top --once"])
 @pytest.mark.slow
-async def test_commands_pass_a_dead_node(shared_station, line):
-    """Each ends well; the doctor names the dead one."""
+async def test_commands_fail_over_from_a_dead_node(shared_station, line):
+    """Each command succeeds without printing the password, and `doctor` also reports the dead node."""
     env = {
         "HEIMDALL_AMQP_URL": behind(NOBODY, shared_station.amqp_url),
         "HEIMDALL_REDIS_URL": shared_station.redis_url,
@@ -58,8 +58,8 @@ async def test_commands_pass_a_dead_node(shared_station, line):
     assert (f"node {NOBODY}" in ran.output) == line.startswith("doctor")
 
 
-async def test_the_gateway_passes_a_dead_node(shared_station, broker, tmp_path):
-    """A token's login replaces that of every URL."""
+async def test_gateway_fails_over_from_a_dead_node(shared_station, broker, tmp_path):
+    """The gateway uses a token's broker credentials for every URL in the list."""
     tokens = write_tokens(broker, shared_station, tmp_path)
     parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
     urls = behind(NOBODY, shared_station.amqp_url)
@@ -69,8 +69,8 @@ async def test_the_gateway_passes_a_dead_node(shared_station, broker, tmp_path):
         assert SECRET not in gateway.process.log_text()
 
 
-async def test_workers_are_heard_although_the_broker_nacks_the_command(shared_station, jobs):
-    """It does so while a dead node's control queue is bound, and likewise for a queue that takes nothing."""
+async def test_worker_replies_arrive_even_if_the_broker_nacks_the_command(shared_station, jobs):
+    """A dead node's control queue makes the broker nack commands. A full queue simulates that here."""
     queue = await jobs.channel.declare_queue(
         exclusive=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"}
     )
@@ -92,8 +92,11 @@ async def test_a_dead_node_causes_no_runtime_warning(shared_station):
     assert [str(warning.message) for warning in caught if warning.category is RuntimeWarning] == []
 
 
-async def test_the_doctor_reads_the_members_from_the_management_api(shared_station, broker):
-    """One member is enough for a single broker. For several URLs, it says if it cannot see the members."""
+async def test_doctor_reads_quorum_members_from_the_management_api(shared_station, broker):
+    """One queue replica is fine for a single broker, but not when several URLs are configured.
+
+    With several URLs and no management API, the doctor notes that it cannot check the replicas.
+    """
 
     async def states(amqp_url, management_url):
         return [finding.state async for finding in examine_members(amqp_url, "heimdall.inference", management_url)]
@@ -105,8 +108,8 @@ async def test_the_doctor_reads_the_members_from_the_management_api(shared_stati
     assert State.WELL not in await states(several, broker.management_url)
 
 
-async def test_the_client_passes_a_silent_node(shared_station):
-    """A node that accepts the connection and says nothing gets only its share of the time."""
+async def test_client_fails_over_from_an_unresponsive_node(shared_station):
+    """A node that accepts connections but never responds uses only part of the connect timeout."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         urls = behind(f":{silent.getsockname()[1]}", shared_station.amqp_url)
         async with heimdall.HeimdallClient(urls, connect_timeout=6) as client:
@@ -114,7 +117,7 @@ async def test_the_client_passes_a_silent_node(shared_station):
 
 
 async def test_errors_name_every_node_and_no_password(own_station):
-    """Of the client and of the worker, if no node can be used."""
+    """If all nodes fail, client and worker report each node's error and omit the password."""
     live = URL(own_station.amqp_url).with_password(SECRET)
     urls = behind(NOBODY, str(live))
     with pytest.raises(heimdall.BrokerUnreachable, match=f"{NOBODY}: .*refused the login") as raised:
@@ -128,8 +131,8 @@ async def test_errors_name_every_node_and_no_password(own_station):
 
 
 @pytest.mark.parametrize("joint", [",amqp://", ";amqp://", "/,amqp://", "/ ", " http://"])
-def test_urls_that_are_joined_wrongly_are_refused(joint):
-    """The second password would be shown as a part of the first URL's path."""
+def test_url_list_with_a_wrong_separator_is_rejected(joint):
+    """If such a list were accepted, the second password would be printed as part of the first URL's path."""
     urls = f"amqp://u:p@a{joint}u:{SECRET}@b"
     with pytest.raises(heimdall.CaptureError) as of_client:
         nodes_of(urls)
@@ -139,22 +142,22 @@ def test_urls_that_are_joined_wrongly_are_refused(joint):
 
 
 def test_a_space_within_a_url_does_not_split_it():
-    """As in a password, or in the name of a certificate's file."""
+    """A space in a password or certificate path is not treated as a URL separator."""
     (url,) = nodes_of("amqps://u:two words@a/?cafile=/my files/ca.crt").urls
     assert (url.password, url.query["cafile"]) == ("two words", "/my files/ca.crt")
 
 
 @pytest.mark.parametrize("second", ["amqp://v:p@b/", "amqp://u:p@b/other"])
-def test_the_urls_of_a_client_share_user_and_virtual_host(second):
-    """Otherwise a job that is sent again would not be the same job."""
+def test_client_urls_must_share_user_and_virtual_host(second):
+    """A job retried on another node must keep its user and virtual host to count as the same job."""
     with pytest.raises(heimdall.CaptureError, match="same user and virtual host"):
         heimdall.HeimdallClient(f"amqp://u:p@a {second}")
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(not may_configure(), reason=OWN_SERVERS)
-async def test_worker_and_client_outlive_their_node(redis_url, registry_file):
-    """Their node of three is killed while jobs are under way. Every job is answered, and events come again."""
+async def test_worker_and_client_survive_the_loss_of_their_broker_node(redis_url, registry_file):
+    """When one of three nodes is killed under load, every job is answered and events resume."""
     with cluster.running() as brokers:
         own, other, _ = brokers.members
         station = Station(other.url, redis_url, f"sqlite:///{registry_file}")
@@ -173,8 +176,8 @@ async def test_worker_and_client_outlive_their_node(redis_url, registry_file):
             assert not asking.done()
             own.kill()
             results, job_ids = await asking, await sending
-            assert [one for one in results if isinstance(one, Exception)] == []
-            await until(lambda: all(station.redis.mget([f"heimdall:result:{one}" for one in job_ids])))
+            assert [result for result in results if isinstance(result, Exception)] == []
+            await until(lambda: all(station.redis.mget([f"heimdall:result:{job_id}" for job_id in job_ids])))
             await until(lambda: event.done() or _ask_again(client), "an event")
             assert (event.result().data.session_id, len(worker.logged("broker.connected"))) == ("after", 2)
 

@@ -1,4 +1,4 @@
-"""A day's work with the logins that deploy/ ships, each doing its own part: jobs, a bad one, a promotion, a replay."""
+"""End-to-end test of jobs, a promotion and a replay with the restricted users defined in deploy/."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ LIMIT = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_CONTROL_USERS": "operat
 
 
 def run(app: typer.Typer, *arguments: str) -> dict[str, Any]:
-    """A command's JSON."""
+    """Run a command with `--json`, and return its parsed output."""
     done = CliRunner().invoke(app, [*arguments, "--json"])
     assert done.exit_code == 0, done.output[-2000:]
     return dict(json.loads(done.stdout))
@@ -32,8 +32,10 @@ def run(app: typer.Typer, *arguments: str) -> dict[str, Any]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-async def test_each_login_does_its_part(secured: Secured, registry_file: Path, tmp_path: Path) -> None:
-    """A client's thousand jobs are located but for one; an operator promotes the fix; a replay locates that one too."""
+async def test_deployed_users_can_publish_promote_and_replay(
+    secured: Secured, registry_file: Path, tmp_path: Path
+) -> None:
+    """One of a client's jobs fails, an operator promotes a corrected model, and a replay then locates it."""
     tracking_uri = copied_registry(registry_file, tmp_path)
     with station(secured.amqp("worker"), secured.redis("worker"), tracking_uri) as world:
         world.worker(**LIMIT)

@@ -1,4 +1,4 @@
-"""Errors and log lines of a worker at its start."""
+"""Tests of the worker's startup errors and log output."""
 
 import json
 import os
@@ -47,7 +47,7 @@ def events(done: subprocess.CompletedProcess[str]) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stderr.splitlines()]
 
 
-def test_each_setting_that_does_not_fit_has_its_line() -> None:
+def test_each_invalid_setting_is_reported_on_its_own_line() -> None:
     """All errors are reported at once."""
     done = started(MLFLOW_TRACKING_URI="", REDIS_URL="redis://127.0.0.1/0?foo=bar", MAX_BATCH_SIZE="0")
     assert done.returncode == 2
@@ -57,8 +57,8 @@ def test_each_setting_that_does_not_fit_has_its_line() -> None:
     assert "Value error" not in done.stderr
 
 
-def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
-    """The first is a warning, because other programs may use the prefix; the second ends the worker with code 2."""
+def test_misspelt_variable_warns_and_busy_port_is_fatal(taken: str) -> None:
+    """An unknown variable only warns, as other programs may use the prefix. A busy port exits with code 2."""
     done = started(PREFETCH="256", HTTP_PORT=taken)
     warning, _kernels, refusal = events(done)
     assert (warning["event"], warning["level"]) == ("settings.unknown", "warning")
@@ -68,8 +68,8 @@ def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_variable_without_effect(taken: str) -> None:
-    """The warning names it, and the setting that overrules it."""
+def test_ineffective_setting_logs_a_warning(taken: str) -> None:
+    """The warning names the ignored variable and the setting that overrides it."""
     warning, kernels, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
     assert kernels["event"] == "kernels.chosen"
     assert (warning["event"], warning["level"]) == ("settings.ignored", "warning")
@@ -77,16 +77,16 @@ def test_a_variable_without_effect(taken: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "a..b"])
-async def test_an_http_address_that_cannot_be_listened_on(host: str) -> None:
-    """One of another machine, or an invalid one."""
+async def test_unbindable_http_address_is_rejected(host: str) -> None:
+    """A non-local or malformed HEIMDALL_HTTP_HOST raises `SettingRefused`."""
     with pytest.raises(SettingRefused, match=f"HEIMDALL_HTTP_HOST '{host}'"):
         async with running_service(without_servers(), ready=False, http_host=host):
             pass
 
 
 @pytest.mark.slow
-def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> None:
-    """This includes Python's warnings about coroutines that the library leaves behind."""
+def test_log_stays_json_while_broker_authentication_fails(broker: BrokerServer) -> None:
+    """Even Python's warnings about the AMQP library's abandoned coroutines are logged as JSON."""
     url = urlsplit(broker.url)
     wrong = urlunsplit(url._replace(netloc=f"nobody:wrong@{url.hostname}:{url.port or 5672}"))
     worker = Station(wrong, f"redis://{NOBODY}/0", f"http://{NOBODY}").unready_worker(HEIMDALL_LOG_LEVEL="INFO")
@@ -101,7 +101,7 @@ def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> No
     assert any("ACCESS_REFUSED" in line.get("error", "") for line in output)
 
 
-async def test_a_vhost_that_is_missing_is_named(broker: BrokerServer) -> None:
+async def test_missing_virtual_host_is_named_in_the_log(broker: BrokerServer) -> None:
     """The message is RabbitMQ's, not the library's exception for an unexpected frame."""
     url = urlunsplit(urlsplit(broker.url)._replace(path="/nowhere"))
     async with running_service(without_servers(), ready=False, amqp_url=url) as worker:
@@ -111,8 +111,8 @@ async def test_a_vhost_that_is_missing_is_named(broker: BrokerServer) -> None:
 
 
 @pytest.mark.slow
-def test_a_user_id_without_a_home(own_station: Station) -> None:
-    """Containers may run with an arbitrary user id: worker and commands read the registry."""
+def test_worker_runs_as_a_user_without_a_home_directory(own_station: Station) -> None:
+    """Worker and commands can read the registry under an arbitrary user id, as containers may assign."""
     someone = ["unshare", "--user", "--map-user=12345", "--map-group=12345", "env", "-u", "HOME"]
     if subprocess.run([*someone, "true"], check=False, capture_output=True).returncode:
         pytest.skip("no user namespaces here")

@@ -1,4 +1,4 @@
-"""TLS to RabbitMQ and Redis, with certificates made here: what works, and what is refused before a login is sent."""
+"""Tests of working and misconfigured TLS connections to RabbitMQ and Redis."""
 
 import asyncio
 import json
@@ -36,7 +36,7 @@ EXPECTED = {
 
 
 def urls(secured: Secured, case: str) -> tuple[str, str]:
-    """URLs of the broker and of Redis for one way to get it wrong."""
+    """Return the broker and Redis URLs for the named TLS misconfiguration."""
     match case:
         case "wrong CA":
             return secured.amqps("worker", ca=secured.other_ca), secured.rediss("worker", ca=secured.other_ca)
@@ -52,20 +52,20 @@ def urls(secured: Secured, case: str) -> tuple[str, str]:
 
 @pytest.fixture(scope="module")
 def tracking_uri(registry_file: Path) -> str:
-    """A registry that serves, so that nothing else keeps a worker from being ready."""
+    """Return the URI of a working registry, so that only TLS can keep a worker from being ready."""
     return f"sqlite:///{registry_file}"
 
 
 @pytest.fixture(scope="module")
 def secure_station(secured: Secured, tracking_uri: str) -> Iterator[Station]:
-    """A ready worker on TLS, under the permissions of `worker`."""
+    """Run a worker that connects over TLS as the restricted `worker` user."""
     with station(secured.amqps("worker"), secured.rediss("worker"), tracking_uri) as it:
         it.worker(HEIMDALL_DECLARE_TOPOLOGY="false", HEIMDALL_CONTROL_USERS="operator")
         yield it
 
 
-async def test_a_job_goes_through_on_tls_with_least_privilege(secured: Secured, secure_station: Station) -> None:
-    """`client` publishes and is answered, and finds the result in Redis, with no more rights than the table."""
+async def test_job_is_located_over_tls_with_least_privilege(secured: Secured, secure_station: Station) -> None:
+    """The restricted `client` user can publish a job, receive the reply and read the result from Redis."""
     connection = await aio_pika.connect(secured.amqps("client"))
     async with connection:
         channel = await connection.channel(on_return_raises=True)
@@ -86,10 +86,8 @@ async def test_a_job_goes_through_on_tls_with_least_privilege(secured: Secured, 
         assert json.loads(store.get("heimdall:result:secure-1"))["position"] == json.loads(reply)["position"]
 
 
-async def test_a_broken_job_reaches_the_dead_letters_under_the_worker_s_permissions(
-    secured: Secured, secure_station: Station
-) -> None:
-    """Dead letter and event are published by `worker`, read by `operator`."""
+async def test_restricted_worker_can_dead_letter_an_invalid_job(secured: Secured, secure_station: Station) -> None:
+    """The `worker` user publishes the dead letter, and the `operator` user can read it."""
     async with await aio_pika.connect(secured.amqps("acquisition")) as connection:
         channel = await connection.channel(on_return_raises=True)
         exchange = await channel.get_exchange("heimdall.iq", ensure=False)
@@ -101,16 +99,16 @@ async def test_a_broken_job_reaches_the_dead_letters_under_the_worker_s_permissi
     assert letter.headers["heimdall-code"] == "malformed_envelope"
 
 
-async def test_an_operator_commands_workers_on_tls(secured: Secured, secure_station: Station) -> None:
-    """Worker and operator meet on the control exchange under their own permissions."""
+async def test_operator_can_command_workers_over_tls(secured: Secured, secure_station: Station) -> None:
+    """The restricted `operator` and `worker` users can both use the control exchange."""
     async with open_fleet(secured.amqps("operator")) as fleet:
         answers = await fleet.roll_call()
     assert [answer.ok for answer in answers.values()] == [True]
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_a_worker_that_cannot_trust_a_server_says_why(secured: Secured, tracking_uri: str, case: str) -> None:
-    """In its log and its health check, without a password. It is alive, and has never been ready."""
+async def test_worker_reports_the_cause_of_a_tls_failure(secured: Secured, tracking_uri: str, case: str) -> None:
+    """The log and readiness probe give the cause without the password, and the worker stays live."""
     world = Station(*urls(secured, case), tracking_uri)
     async with running_service(world, ready=False, redis_timeout_s=2, declare_topology=False) as worker:
         for server, event in (("RabbitMQ", "broker.unavailable"), ("Redis", "store.down")):
@@ -127,8 +125,8 @@ async def test_a_worker_that_cannot_trust_a_server_says_why(secured: Secured, tr
     ("case", "text"),
     [("wrong CA", "certificate verify failed"), ("wrong host name", "not valid for"), ("plaintext server", "SSL")],
 )
-async def test_a_client_refuses_what_it_cannot_trust(secured: Secured, case: str, text: str) -> None:
-    """`heimdall locate` and the Python client end with the reason, and without the password."""
+async def test_client_reports_the_cause_of_a_tls_failure(secured: Secured, case: str, text: str) -> None:
+    """The client's error gives the cause and the host, but not the password."""
     url = urls(secured, case)[0].replace("worker:worker", "client:client")
     with pytest.raises(BrokerUnreachable, match=text) as caught:
         async with asyncio.timeout(PATIENCE_S), HeimdallClient(url, connect_timeout=0.5):
@@ -138,12 +136,12 @@ async def test_a_client_refuses_what_it_cannot_trust(secured: Secured, case: str
 
 
 async def _first(queue: AbstractQueue) -> AbstractIncomingMessage:
-    """The first message of a queue, once it comes."""
+    """Wait for a message in the queue, and return it."""
     return await until(lambda: queue.get(fail=False, no_ack=True))
 
 
-async def test_a_silent_redis_can_be_left(secured: Secured) -> None:
-    """Closing TLS needs an answer. A worker that stops does not insist on it."""
+async def test_tls_connection_to_a_hung_redis_can_be_closed(secured: Secured) -> None:
+    """Closing the store does not block on the TLS shutdown reply of a hung server."""
     store = StoreConnection(
         connect(secured.rediss("worker"), 0.5),
         hold=1.0,

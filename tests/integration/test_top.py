@@ -27,13 +27,13 @@ def top(station: Station, *arguments: str, code: int = 0) -> str:
 
 
 async def busy(jobs: Publisher) -> None:
-    """Publish jobs one after the other, every fourth a bad one."""
+    """Publish jobs continuously, making every fourth job invalid."""
     for number in range(1_000_000):
         await jobs.locate(tone(number)[: -3 if number % 4 == 3 else None])
 
 
 async def viewed(station: Station, jobs: Publisher, *arguments: str) -> dict[str, Any]:
-    """The view of a busy worker."""
+    """Return the JSON output of `heimdall top` while jobs are being published."""
     load = asyncio.create_task(busy(jobs))
     try:
         return json.loads(await asyncio.to_thread(top, station, "--json", *arguments))
@@ -41,8 +41,10 @@ async def viewed(station: Station, jobs: Publisher, *arguments: str) -> dict[str
         load.cancel()
 
 
-async def test_a_worker_at_work(shared_station: Station, jobs: Publisher, broker: BrokerServer) -> None:
-    """Rates, p95 and version come from its metrics; depth, consumers and rates of the queue from the management API."""
+async def test_top_shows_the_rates_of_a_busy_worker(
+    shared_station: Station, jobs: Publisher, broker: BrokerServer
+) -> None:
+    """Worker statistics come from the metrics endpoint, and queue statistics from the management API."""
     url = shared_station.workers[0].http_url
     async with asyncio.timeout(120):  # The management API learns of a new queue some seconds later.
         while True:
@@ -63,7 +65,7 @@ async def test_a_worker_at_work(shared_station: Station, jobs: Publisher, broker
     assert view["problems"] == []
 
 
-def test_without_metrics_and_management(shared_station: Station) -> None:
+def test_top_works_without_metrics_and_management_api(shared_station: Station) -> None:
     """AMQP alone gives depth, consumers, states and versions, and the output says how to see more."""
     text = top(shared_station)
     assert "production 1" in text
@@ -73,7 +75,7 @@ def test_without_metrics_and_management(shared_station: Station) -> None:
     assert row == ["heimdall.inference", "0", "-", "1", "-", "-"]
 
 
-def test_what_cannot_be_asked_is_reported(shared_station: Station) -> None:
+def test_top_reports_an_unreachable_worker_and_a_missing_queue(shared_station: Station) -> None:
     """A wrong worker URL or a missing queue is reported, the rest is shown, and the exit code is 1."""
     text = top(shared_station, "--worker", f"http://{NOBODY}", "--queue", "heimdall.other", code=1)
     assert f"http://{NOBODY}" in text
@@ -81,17 +83,17 @@ def test_what_cannot_be_asked_is_reported(shared_station: Station) -> None:
     assert "production 1" in text
 
 
-async def test_nobody_there(amqp_url: str) -> None:
+async def test_top_reports_an_empty_virtual_host(amqp_url: str) -> None:
     """The view shows that the virtual host has no workers and queues."""
     text = await asyncio.to_thread(top, Station(amqp_url, "", ""), code=1)
     assert "no worker answers" in text
     assert text.count("missing") == 4
 
 
-async def test_a_deleted_exchange_is_a_problem(
+async def test_top_reports_a_deleted_exchange(
     own_station: Station, broker: BrokerServer, vhost: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also while no worker has noticed it."""
+    """`top` detects a deleted exchange before any worker has noticed it."""
     monkeypatch.setattr("worker.amqp.session.TOPOLOGY_CHECK_S", 3600)
     async with running_service(own_station):
         await asyncio.to_thread(top, own_station)
@@ -99,8 +101,8 @@ async def test_a_deleted_exchange_is_a_problem(
         assert "heimdall.iq is missing" in await asyncio.to_thread(top, own_station, code=1)
 
 
-def test_a_password_beyond_ascii(shared_station: Station, broker: BrokerServer) -> None:
-    """RabbitMQ's HTTP API takes it in UTF-8."""
+def test_top_accepts_a_non_ascii_password(shared_station: Station, broker: BrokerServer) -> None:
+    """The password is sent to RabbitMQ's management API as UTF-8."""
     user = f"top-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "più€", "tags": "monitoring"})
     management(broker, "PUT", f"/permissions{URL(shared_station.amqp_url).path}/{user}", EVERYTHING)
@@ -117,7 +119,7 @@ def test_a_password_beyond_ascii(shared_station: Station, broker: BrokerServer) 
         pytest.param(f"amqp://guest:secret@{NOBODY}/", 3, "no connection", id="nobody"),
     ],
 )
-def test_a_wrong_broker(url: str, code: int, message: str) -> None:
+def test_top_reports_an_invalid_or_unreachable_broker(url: str, code: int, message: str) -> None:
     """There is one line on standard error, without the password."""
     text = top(Station(url, "", ""), code=code)
     assert message in text

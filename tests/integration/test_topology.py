@@ -1,4 +1,4 @@
-"""Exchanges that other programs declare, and that operators delete."""
+"""Tests of how workers and subscribers handle exchanges that are deleted or declared differently."""
 
 import asyncio
 from contextlib import aclosing
@@ -37,7 +37,7 @@ async def channel(amqp_url):
 
 
 @pytest.mark.parametrize(("kind", "durable"), [(ExchangeType.TOPIC, False), (ExchangeType.FANOUT, True)])
-async def test_an_exchange_declared_otherwise_is_used(own_station, channel, kind, durable):
+async def test_existing_exchange_with_different_arguments_is_used(own_station, channel, kind, durable):
     """Events use the existing exchange, and the log says how it differs."""
     await channel.declare_exchange(EXCHANGE, kind, durable=durable)
     async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
@@ -48,8 +48,8 @@ async def test_an_exchange_declared_otherwise_is_used(own_station, channel, kind
     assert "inequivalent arg" in line["error"]
 
 
-async def test_another_program_may_declare_the_events_later(own_station, channel):
-    """With the right setting, the worker declares them as not durable, as that program will."""
+async def test_worker_can_declare_the_events_exchange_as_non_durable(own_station, channel):
+    """With `events_durable=False`, another program can later declare the same transient exchange."""
     async with running_service(own_station, events_durable=False):
         await channel.declare_exchange(EXCHANGE, ExchangeType.TOPIC, durable=False)
         with pytest.raises(ChannelPreconditionFailed):
@@ -57,7 +57,7 @@ async def test_another_program_may_declare_the_events_later(own_station, channel
 
 
 async def test_a_worker_declares_deleted_exchanges_again(own_station, channel, broker, vhost):
-    """With their bindings: jobs and commands arrive again, in the same session."""
+    """The worker restores the exchanges and their bindings without reconnecting."""
     async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
         for name in ("heimdall.iq", "heimdall.control"):
             await channel.exchange_delete(name)
@@ -76,7 +76,10 @@ async def test_a_worker_declares_deleted_exchanges_again(own_station, channel, b
 
 @pytest.mark.slow
 async def test_a_binding_that_raced_with_the_deletion_is_repaired(own_station, channel, monkeypatch):
-    """RabbitMQ 4.2 lists such a binding, but routes nothing through it. Checking without a pause provokes the race."""
+    """RabbitMQ 4.2 routes nothing through a binding that was created while its exchange was being deleted.
+
+    The test provokes this race by checking the topology continuously.
+    """
     monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0)
 
     async def is_routed():
@@ -90,7 +93,7 @@ async def test_a_binding_that_raced_with_the_deletion_is_repaired(own_station, c
 
 
 async def test_a_worker_that_may_not_declare_reports_a_deleted_exchange(own_station, channel):
-    """It is not ready until the exchange is back, but keeps taking what is queued."""
+    """The worker is unready until the exchange is restored, but keeps consuming queued jobs."""
     async with await aio_pika.connect(own_station.amqp_url) as connection:
         await Topology("heimdall.inference", "localize", 2**20, 2**20, declare=True).establish(connection.channel, 15)
     async with running_service(own_station, declare_topology=False) as worker:
@@ -102,8 +105,8 @@ async def test_a_worker_that_may_not_declare_reports_a_deleted_exchange(own_stat
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_a_follower_binds_again_and_reports_the_gap(amqp_url, teller, channel, at_once):
-    """Whether or not it ever finds the exchange missing."""
+async def test_subscriber_rebinds_and_reports_a_gap_after_exchange_deletion(amqp_url, teller, channel, at_once):
+    """The gap is reported even if the exchange is recreated before the subscriber sees it missing."""
     seen = []
 
     async def follow():
@@ -130,11 +133,13 @@ async def test_a_follower_binds_again_and_reports_the_gap(amqp_url, teller, chan
     assert seen.count("gap") == 1
 
 
-async def test_a_backlog_that_nobody_reads_notices_too(amqp_url, teller, channel, broker, vhost):
-    """Silence, and events after silence, are no loss; a deleted exchange is."""
+async def test_unread_backlog_detects_a_deleted_exchange(amqp_url, teller, channel, broker, vhost):
+    """A backlog reports lost events when the exchange is deleted, but not after a merely idle period."""
 
     def queues():
-        return len({one["destination"] for one in management(broker, "GET", f"/bindings/{vhost}") if one["source"]})
+        return len(
+            {binding["destination"] for binding in management(broker, "GET", f"/bindings/{vhost}") if binding["source"]}
+        )
 
     async def after_an_event(condition):
         await teller.locate("job")

@@ -1,4 +1,4 @@
-"""Traces of a real worker at an OTLP/HTTP collector."""
+"""Tests of the traces that a real worker exports to an OTLP/HTTP collector."""
 
 import gzip
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ STAGES = {"read", "features", "inference", "geometry", "store", "reply"}
 
 
 class Collector:
-    """A collector that keeps what it receives."""
+    """An OTLP/HTTP collector that stores the spans it receives in memory."""
 
     def __init__(self) -> None:
         self.spans: list[Any] = []
@@ -43,13 +43,13 @@ class Collector:
         self.url = f"http://127.0.0.1:{self.server.server_port}"
 
     def take(self, request: ExportTraceServiceRequest) -> None:
-        """Keep the spans and their resource."""
+        """Store the spans and resource attributes of an export request."""
         for group in request.resource_spans:
             self.resources.append({a.key: a.value.string_value for a in group.resource.attributes})
             self.spans += [span for scope in group.scope_spans for span in scope.spans]
 
     def named(self, *names: str) -> list[Any]:
-        """Group spans by name."""
+        """Return the spans that have one of the given names."""
         return [span for span in self.spans if span.name in names]
 
 
@@ -65,7 +65,7 @@ def collector() -> Iterator[Collector]:
     it.server.server_close()
 
 
-async def test_traces_of_a_batch(own_station: Station, collector: Collector) -> None:
+async def test_worker_exports_job_batch_and_stage_spans(own_station: Station, collector: Collector) -> None:
     """Jobs continue their publisher's trace, the batch links to each of them, and each stage has a child span."""
     worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=collector.url, HEIMDALL_INSTANCE="traced")
     async with publisher(own_station.amqp_url) as jobs:
@@ -82,7 +82,7 @@ async def test_traces_of_a_batch(own_station: Station, collector: Collector) -> 
 
 
 def check_jobs(collector: Collector) -> None:
-    """Each job has one span with its outcome, in the publisher's trace if there is one."""
+    """Assert that each job has one span with its outcome, within the publisher's trace if there is one."""
     spans = {attributes(span)["messaging.message.id"]: span for span in collector.named("job")}
     assert set(spans) == {f"traced-{n}" for n in range(JOBS)} | {"failing"}
     failing = spans.pop("failing")
@@ -99,7 +99,7 @@ def check_jobs(collector: Collector) -> None:
 
 
 def check_batches(collector: Collector) -> None:
-    """There is one link to every job, and the stages are children of their batch, within its time."""
+    """Assert that batch spans link to each job once, and enclose the spans of their stages."""
     batches = {span.span_id: span for span in collector.named("micro-batch")}
     linked = [link.span_id for batch in batches.values() for link in batch.links]
     assert sorted(linked) == sorted(span.span_id for span in collector.named("job"))
@@ -113,12 +113,12 @@ def check_batches(collector: Collector) -> None:
 
 
 def attributes(span: Any) -> dict[str, Any]:
-    """Attributes of a span, as text."""
+    """Return the attributes of a span as a dict."""
     return {a.key: a.value.string_value or a.value.int_value for a in span.attributes}
 
 
 @pytest.mark.slow
-async def test_a_collector_that_is_away_harms_nobody(own_station: Station) -> None:
+async def test_unreachable_collector_does_not_affect_the_worker(own_station: Station) -> None:
     """Jobs are located, and the worker exits in time, without a collector."""
     worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=f"http://{NOBODY}", OTEL_EXPORTER_OTLP_TIMEOUT="1")
     async with publisher(own_station.amqp_url) as jobs:

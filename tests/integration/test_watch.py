@@ -1,4 +1,4 @@
-"""The commands that watch folders, as processes: what arrives is handled once, also after a restart."""
+"""Tests that the `--watch` commands process each new file exactly once, even across restarts."""
 
 import asyncio
 import json
@@ -21,13 +21,16 @@ pytestmark = pytest.mark.slow
 
 
 def started(amqp_url, *arguments):
-    """Start a command whose output is read."""
+    """Start a CLI command as a subprocess with its standard output piped."""
     line, variables = [sys.executable, "-m", "heimdall.cli", *map(str, arguments)], os.environ | environment(amqp_url)
     return subprocess.Popen(line, env=variables, stdout=subprocess.PIPE, text=True)
 
 
 async def publish_until(amqp_url, arguments, *steps):
-    """Watch while each step writes files and awaits a total of jobs; returns the confirmed jobs."""
+    """Run `publish --watch` through a series of steps, and return the confirmed jobs.
+
+    Each step pairs a function that writes files with the total number of jobs to wait for afterwards.
+    """
     async with fake_worker(amqp_url) as worker:
         with started(amqp_url, "publish", "--watch", "--json", "--ask", 0, *arguments) as process:
             try:
@@ -44,13 +47,13 @@ async def publish_until(amqp_url, arguments, *steps):
     return confirmed
 
 
-async def test_groups_are_published_once(amqp_url, tmp_path):
-    """After the restart, a late file of the first group makes no job; the next group does."""
+async def test_each_group_of_simultaneous_recordings_is_published_once(amqp_url, tmp_path):
+    """After a restart, a late file of an already published group is skipped, and a new group is published."""
 
     def record(names, second):
         return lambda: [sigmf(tmp_path, f"{name}_{second}", second * 10**9 + 123) for name in names]
 
-    receivers = [f"--rx={one.id}={one.geolocation.latitude},7" for one in STATIONS]
+    receivers = [f"--rx={station.id}={station.geolocation.latitude},7" for station in STATIONS]
     arguments = [tmp_path, "--together", "--wait", 3, "--journal", tmp_path / "journal", *receivers]
     (first,) = await publish_until(amqp_url, arguments, (record(NAMES[:3], 0), 1))
     record(NAMES[3:], 0)()
@@ -59,15 +62,15 @@ async def test_groups_are_published_once(amqp_url, tmp_path):
 
 
 async def test_a_channel_of_digital_rf_is_published_as_it_grows(amqp_url, tmp_path):
-    """Windows reach across its files."""
+    """Windows span the boundaries between Digital RF files, and none is skipped or repeated."""
     steps = [(lambda second=second: write(tmp_path, second), total) for second, total in [(0, 2), (1, 5), (2, 2)]]
     arguments = [tmp_path, "--window-ms", 400, "--journal", tmp_path / "journal"]
     jobs = [*await publish_until(amqp_url, arguments, *steps[:2]), *await publish_until(amqp_url, arguments, steps[2])]
     assert sorted(round(job["start_s"] / 0.4) for job in jobs) == list(range(7))
 
 
-def test_a_folder_is_located_in_this_process(tmp_path):
-    """The table is the folder's; after a restart, only the new group gives a fix."""
+def test_local_watch_locates_only_new_recordings_after_a_restart(tmp_path):
+    """`locate --local --watch` uses the folder's receivers.csv and skips the groups in its journal."""
     command = ["locate", "--local", "--json", "--time-sigma", "100ns"]
     for scene in ("tables", "no_gps"):
         (truth,) = write_scene(scene, tmp_path)

@@ -1,4 +1,4 @@
-"""One scene through every way in and into every output: the same fix and doubts, or a refusal that the table lists."""
+"""Tests that every input type and output format gives the same fix and warnings for one scene."""
 
 import asyncio
 import csv
@@ -37,7 +37,11 @@ TABLE = "iq/receivers.csv"
 FILES = [f"iq/{name}.sigmf-meta" for name in wandering.SITES_M]
 RECORDINGS, STAMPS = f"--receivers {TABLE} {' '.join(FILES)}", f"--receivers {TABLE} --arrivals"
 WITHIN_M = 15
-"""The ellipse has 25 m. A clock that is read at the wrong time gives 300 m, and a lost frame thousands of km."""
+"""Maximum position error in metres.
+
+For comparison, the error ellipse is 25 m, a clock calibration evaluated at the wrong time causes 300 m of error, and a
+lost coordinate frame causes thousands of kilometres.
+"""
 
 LOCATE = {
     "files": RECORDINGS,
@@ -69,7 +73,7 @@ DISTANCES = {
 
 @pytest.fixture(scope="module", params=["degrees", pytest.param("metres", marks=pytest.mark.slow)])
 def scene(request, tmp_path_factory):
-    """The scene's folder, and the truth in its receivers' coordinates."""
+    """Write the test scene, and return its folder and its ground truth in the receivers' coordinates."""
     folder, in_metres = tmp_path_factory.mktemp(request.param), request.param == "metres"
     wandering.write(folder, in_metres=in_metres)
     truth = wandering.TRUTH_M if in_metres else wandering.degrees(wandering.TRUTH_M)
@@ -78,7 +82,10 @@ def scene(request, tmp_path_factory):
 
 @pytest.fixture
 async def run(scene, shared_station, jobs, monkeypatch):
-    """Runs a command in the scene's folder, beside a worker with the built-in model. A watch ends after one look."""
+    """Return a function that runs a CLI command in the scene's folder.
+
+    A worker serves the built-in model, and `--watch` stops after one scan.
+    """
     if not hasattr(shared_station, "has_builtin"):
         shared_station.has_builtin = shared_station.registry.register(BUILTIN)
         await command(jobs, command="reload")
@@ -97,21 +104,21 @@ async def run(scene, shared_station, jobs, monkeypatch):
 
 
 def press_ctrl_c(_):
-    """Stands in for the pause between two looks."""
+    """Raise `KeyboardInterrupt` in place of the sleep between two folder scans."""
     raise KeyboardInterrupt
 
 
 def asking(output, scene):
-    """The options for an output, with a mark at the truth."""
+    """Return the CLI options that select an output format and put a marker at the true position."""
     return f"--mark {scene.mark} {'--map page.html' if output == '--map' else output}"
 
 
 def check_output(output, ran, scene):
-    """The first fix lies at the mark, in the receivers' coordinates, and says which receiver it doubts."""
+    """Assert that the first fix is at the marker, uses the right frame and warns of the faulty receiver."""
     assert ran.exit_code in {0, 1}, ran.output  # Windows without the burst have no fix.
     text = html.unescape(Path("page.html").read_text() if output == "--map" else ran.stdout)
     if output == "--csv":
-        row = next(one for one in csv.DictReader(io.StringIO(text)) if not one["error"])
+        row = next(line for line in csv.DictReader(io.StringIO(text)) if not line["error"])
         distance_m, is_local = float(row["distance_to_Van_m"]), bool(row.get("x_m"))
         assert row["time"].startswith(NOON[:19])
     else:
@@ -124,7 +131,10 @@ def check_output(output, ran, scene):
 
 
 def pairs(ways):
-    """Each way with each output. The quick tier has every way with JSON, and the first way with every output."""
+    """Return a pytest parameter for each combination of input type and output format.
+
+    All are marked slow, except those with JSON output or the first input type.
+    """
     return [
         pytest.param(way, output, marks=[] if output == "--json" or not index else [pytest.mark.slow])
         for index, way in enumerate(ways)
@@ -134,8 +144,8 @@ def pairs(ways):
 
 @pytest.mark.parametrize("where", ["--local", "--timeout=120"])
 @pytest.mark.parametrize(("way", "output"), pairs(LOCATE))
-async def test_locate(run, scene, way, where, output):
-    """Here and through the queue."""
+async def test_locate_gives_the_same_fix_for_every_input_and_output_type(run, scene, way, where, output):
+    """Every combination works both locally and through the queue."""
     ran = await run(f"locate {where} {asking(output, scene)} {LOCATE[way]}")
     if way == "uplinks" and scene.in_metres:
         assert (ran.exit_code, "JSON has places on Earth" in ran.stderr) == (2, True)
@@ -144,22 +154,24 @@ async def test_locate(run, scene, way, where, output):
 
 
 @pytest.mark.parametrize(("way", "output"), pairs(PUBLISH))
-async def test_publish_and_result(run, scene, way, output):
-    """Another program looks the outcome up, and knows nothing of the receivers' table."""
+async def test_result_command_shows_a_published_fix_in_every_format(run, scene, way, output):
+    """`heimdall result` shows the fix correctly without access to the receiver table."""
     job_id = json.loads((await run(f"publish --json --ask 0 {PUBLISH[way]}")).stdout.splitlines()[0])["job_id"]
     check_output(output, await run(f"result --wait 120 {asking(output, scene)} {job_id}"), scene)
 
 
 @pytest.mark.parametrize("output", [*OUTPUTS, "--tracks"])
-async def test_follow(run, scene, output, broker, shared_station):
-    """A follower too."""
+async def test_follow_shows_the_fix_in_every_format(run, scene, output, broker, shared_station):
+    """`heimdall follow` shows the same fix and warning as `heimdall locate`."""
     session = uuid4().hex
     bindings = f"/exchanges/{shared_station.amqp_url.rpartition('/')[2]}/{EXCHANGE}/bindings/source"
     bound = partial(asyncio.to_thread, management, broker, "GET", bindings)
-    before = {one["destination"] for one in await bound()}
+    before = {binding["destination"] for binding in await bound()}
 
     async def is_bound():
-        return sum(one["destination"] not in before for one in await bound()) >= 4  # Two queues, two kinds of event.
+        return (
+            sum(binding["destination"] not in before for binding in await bound()) >= 4
+        )  # Two queues, two kinds of event.
 
     following = asyncio.create_task(run(f"follow --count 1 --timeout 120 --session {session} {asking(output, scene)}"))
     await until(is_bound, "the follower")
@@ -168,8 +180,8 @@ async def test_follow(run, scene, output, broker, shared_station):
     check_output(output, await following, scene)
 
 
-async def test_one_session_for_several_sources_is_warned_of(run, scene):
-    """Followers would draw one track through all of them."""
+async def test_sharing_one_session_between_several_sources_warns(run, scene):
+    """`--session` causes a warning because subscribers would join all the sources into one track."""
     header, *rows = Path("stamps.csv").read_text().splitlines()
     Path("two.csv").write_text("\n".join([header, *rows, *(row.replace("van", "bus") for row in rows)]))
     for options, is_said in (("--session hall", True), ("", False), ("--session hall --local", False)):
@@ -179,12 +191,12 @@ async def test_one_session_for_several_sources_is_warned_of(run, scene):
 
 
 def loaded():
-    """As the quickstart's client reads its files."""
+    """Load the scene's files in the same way as the quickstart example."""
     return heimdall.load_together(FILES, heimdall.ReadOptions(receivers=heimdall.read_receivers(TABLE)))
 
 
 def capture():
-    """From an array, with the path of the table."""
+    """Build the scene's `Capture` from an array and the path of the receiver table."""
     samples = np.array([np.fromfile(name.replace("meta", "data"), "<c8") for name in FILES])
     return heimdall.Capture(
         samples=samples, sample_rate=wandering.RATE, center_frequency=433e6, capture_time=NOON, receivers=TABLE
@@ -202,14 +214,14 @@ GIVEN = {
 
 
 def check_result(result, scene):
-    """A result in Python, its row, its feature and its page."""
+    """Check the position and warnings of a result, including its table row, GeoJSON and HTML report."""
     row = result.row()
     if scene.in_metres:
         assert math.dist((row["x_m"], row["y_m"]), scene.truth) < WITHIN_M
     else:
         assert math.dist((row["latitude"], row["longitude"]), scene.truth) * 111e3 < WITHIN_M
     assert row["time"].startswith(NOON[:19])
-    assert [one.code for one in result.warnings] == ["inconsistent", "receiver_left_out"]
+    assert [warning.code for warning in result.warnings] == ["inconsistent", "receiver_left_out"]
     assert wandering.DOUBT in result.__geo_interface__["properties"]["warnings"]
     result.write_map("page.html", marks={"Van": scene.truth})
     check_output("--map", SimpleNamespace(exit_code=0, output=""), scene)
@@ -217,23 +229,23 @@ def check_result(result, scene):
 
 @pytest.mark.usefixtures("run")
 @pytest.mark.parametrize("given", GIVEN)
-async def test_python(scene, given, shared_station):
-    """Every function that locates takes every kind of input."""
+async def test_python_api_accepts_every_input_type(scene, given, shared_station):
+    """The local functions and the client give the expected fix for each type of input object."""
     job, locator = GIVEN[given](), heimdall.Locator()
     results = [heimdall.locate(job), locator.request(job), *locator.locate_many([job])]
     async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
         results += [await client.locate(job, timeout=120), *await client.locate_many([job], timeout=120)]
-    for one in results:
-        check_result(one, scene)
-        assert one.row()["source"] == ("van" if given in {"Transmission", "Arrivals"} else None)
+    for result in results:
+        check_result(result, scene)
+        assert result.row()["source"] == ("van" if given in {"Transmission", "Arrivals"} else None)
     if given not in {"Transmission", "Arrivals"}:
         check_result(*heimdall.locate_all(job), scene)
 
 
 @pytest.mark.usefixtures("run")
 @pytest.mark.slow
-async def test_files_in_python_and_at_the_gateway(scene, shared_station):
-    """A parameter for files is refused beside a body that would ignore it."""
+async def test_files_give_the_same_fix_in_python_and_at_the_gateway(scene, shared_station):
+    """The gateway locates uploaded files, and rejects file-only parameters on a JSON request."""
     check_result(heimdall.locate(FILES, receivers=TABLE), scene)
     check_result(*heimdall.locate_all(FILES, receivers=TABLE), scene)
     files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
@@ -249,7 +261,10 @@ async def test_files_in_python_and_at_the_gateway(scene, shared_station):
 
 @pytest.fixture
 async def truths(shared_station):
-    """Gives the latitude and longitude that each job has stated since the last call; None for a job without."""
+    """Yield a function that returns the ground truth of each job published since its last call.
+
+    Each entry is [latitude, longitude], "null" for a null header, or None if the header is absent.
+    """
     async with await aio_pika.connect(shared_station.amqp_url) as connection:
         copies = await (await connection.channel()).declare_queue(exclusive=True)
         await copies.bind("heimdall.iq", "localize")
@@ -266,15 +281,15 @@ async def truths(shared_station):
 
 
 def check_truths(stated, scene):
-    """Every job has the truth on Earth, where a frame of local metres lies at 0° N 0° E."""
+    """Assert that every job carries the true position in degrees, with local frames anchored at 0° N 0° E."""
     frame = frame_of(heimdall.read_receivers(TABLE))
     assert stated
     assert stated == [pytest.approx(frame.degrees(*scene.truth) if frame else scene.truth)] * len(stated)
 
 
-@pytest.mark.parametrize("way", [*(one for one in LOCATE if one != "uplinks"), *PUBLISH])
-async def test_the_truth_reaches_the_workers(run, scene, way, truths):
-    """With each job of each way; a search for all transmitters refuses it."""
+@pytest.mark.parametrize("way", [*(way for way in LOCATE if way != "uplinks"), *PUBLISH])
+async def test_ground_truth_is_sent_with_every_input_type(run, scene, way, truths):
+    """`--truth` is attached to every job, but cannot be combined with `--all`."""
     line = f"publish {PUBLISH[way]}" if way in PUBLISH else f"locate --timeout=120 {LOCATE[way]}"
     ran = await run(f"{line} --truth {scene.mark.removeprefix('Van=')}")
     if way.endswith("all"):
@@ -285,15 +300,15 @@ async def test_the_truth_reaches_the_workers(run, scene, way, truths):
 
 @pytest.mark.parametrize("line", [f"locate {RECORDINGS}", f"locate {STAMPS} stamps.csv", f"publish {RECORDINGS}"])
 @pytest.mark.parametrize("truth", ["Torino", "45.1", "99999999,99999999", "45,1,7,6", "nan,7"])
-async def test_a_truth_that_is_no_place_is_refused_once(run, line, truth, truths):
-    """Nothing is sent."""
+async def test_invalid_ground_truth_is_reported_once(run, line, truth, truths):
+    """An invalid `--truth` gives a single error, and no job is published."""
     ran = await run(f"{line} --truth {truth}")
     assert (ran.exit_code, ran.stderr.count("--truth"), await truths()) == (2, 1, []), ran.output
 
 
 @pytest.mark.usefixtures("run")
-async def test_the_truth_in_python(scene, shared_station, truths):
-    """The answer is the same as without it."""
+async def test_python_client_sends_ground_truth(scene, shared_station, truths):
+    """The `truth` option is sent with the job and does not change the result."""
     async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
         for job in (make() for make in GIVEN.values()):
             plain = await client.locate(job, timeout=120, cache_enabled=False)
@@ -309,8 +324,10 @@ async def test_the_truth_in_python(scene, shared_station, truths):
 
 @pytest.mark.usefixtures("run")
 @pytest.mark.slow
-async def test_the_truth_at_the_gateway(scene, shared_station, broker, truths, tmp_path):
-    """It is sent for a caller with a token."""
+async def test_gateway_forwards_ground_truth_from_authenticated_callers(
+    scene, shared_station, broker, truths, tmp_path
+):
+    """The `truth` query parameter is validated and forwarded if the caller has a token."""
     files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
     files.append(("receivers", ("r.csv", Path(TABLE).read_bytes())))
     with running_gateway(shared_station, "--tokens", str(write_tokens(broker, shared_station, tmp_path))) as gateway:
@@ -323,8 +340,8 @@ async def test_the_truth_at_the_gateway(scene, shared_station, broker, truths, t
     assert (refused.status_code, "query/truth" in refused.text) == (400, True)
 
 
-async def test_a_caller_without_a_token_states_no_truth(shared_station, truths):
-    """It borrows the gateway's login, so the parameter is refused, and annotations are made void."""
+async def test_anonymous_gateway_caller_cannot_supply_ground_truth(shared_station, truths):
+    """Anonymous callers share the gateway's broker user, so `truth` is rejected and annotations are ignored."""
     parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
     with running_gateway(shared_station) as gateway:
         async with gateway.client() as http:
@@ -334,30 +351,30 @@ async def test_a_caller_without_a_token_states_no_truth(shared_station, truths):
 
 
 def elsewhere(scene):
-    """A small circle 2 km from the truth, in the receivers' coordinates."""
+    """Return a 500 m search circle centred 2 km from the true position, in the receivers' coordinates."""
     place_m = np.add(wandering.TRUTH_M, (2000, 0))
     return *map(float, place_m if scene.in_metres else wandering.degrees(place_m)), 500
 
 
 def check_circle(fix):
-    """The fix has used that circle, in the right frame, and contradicts it."""
-    (detail,) = (one["detail"] for one in fix["warnings"] if one["code"] == "outside_within")
+    """Assert that the fix warns of lying about 1,500 m outside the search circle."""
+    (detail,) = (warning["detail"] for warning in fix["warnings"] if warning["code"] == "outside_within")
     assert float(re.search(r"lies ([\d,.]+) m", detail)[1].replace(",", "")) == pytest.approx(1500, abs=40)
 
 
 @pytest.mark.parametrize("where", ["--local", "--timeout=120"])
-@pytest.mark.parametrize("way", [one for one in LOCATE if one != "uplinks"])
+@pytest.mark.parametrize("way", [way for way in LOCATE if way != "uplinks"])
 @pytest.mark.slow
-async def test_locate_within(run, scene, way, where):
-    """Also after the same input without it, whose outputs the worker has cached and whose outcomes it has stored."""
+async def test_locate_applies_the_search_area_to_every_input_type(run, scene, way, where):
+    """`--within` takes effect even if the worker has cached a result for the same input without it."""
     await run(f"locate {where} --json {LOCATE[way]}")
     ran = await run(f"locate {where} --json --within {','.join(map(str, elsewhere(scene)))} {LOCATE[way]}")
-    check_circle(next(one for one in map(json.loads, ran.stdout.splitlines()) if "position" in one))
+    check_circle(next(outcome for outcome in map(json.loads, ran.stdout.splitlines()) if "position" in outcome))
 
 
 @pytest.mark.parametrize("way", PUBLISH)
-async def test_publish_within(run, scene, way):
-    """The stored outcome has it."""
+async def test_publish_applies_the_search_area_to_every_input_type(run, scene, way):
+    """The stored result of a published job reflects its `--within` circle."""
     ran = await run(f"publish --json --within {','.join(map(str, elsewhere(scene)))} {PUBLISH[way]}")
     job_id = json.loads(ran.stdout.splitlines()[0])["job_id"]
     check_circle(json.loads((await run(f"result --wait 120 --json {job_id}")).stdout))
@@ -365,8 +382,8 @@ async def test_publish_within(run, scene, way):
 
 @pytest.mark.usefixtures("run")
 @pytest.mark.slow
-async def test_within_in_python_and_at_the_gateway(scene, shared_station):
-    """It is part of a job's input: neither the cache nor a stored outcome answers for another circle."""
+async def test_search_area_applies_in_python_and_at_the_gateway(scene, shared_station):
+    """`within` is part of a job's input, so results for a different circle are never reused."""
     within = elsewhere(scene)
     async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
         for job in (make() for make in GIVEN.values()):
@@ -390,27 +407,27 @@ async def test_within_in_python_and_at_the_gateway(scene, shared_station):
 
 
 @pytest.mark.parametrize("line", [f"locate --local {STAMPS} stamps.csv", f"publish {RECORDINGS}"])
-async def test_a_circle_that_is_none_is_refused_once(run, line):
-    """Before anything is located."""
+async def test_invalid_search_area_is_reported_once(run, line):
+    """An invalid `--within` gives a single error before anything is located."""
     ran = await run(f"{line} --within 7,5m")
     assert (ran.exit_code, ran.stdout, ran.stderr.count("--within")) == (2, "", 1)
 
 
 def options_of(name):
-    """A command's options by their first names."""
-    return {one.opts[0]: one for one in typer.main.get_command(app).load(name).params}
+    """Return a command's options, keyed by their primary name."""
+    return {param.opts[0]: param for param in typer.main.get_command(app).load(name).params}
 
 
-def test_the_table_names_only_options_that_exist():
-    """A misspelt one would never be refused."""
+def test_compatibility_rules_name_only_existing_options():
+    """A rule with a misspelt option would never take effect."""
     for rule in RULES:
         known = {option for name in rule.commands.split() for option in options_of(name)}
         assert set(f"{rule.options} {rule.needs} {rule.not_with}".split()) <= known
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.options)
-def test_an_option_without_effect_is_named(rule, tmp_path, monkeypatch):
-    """It is refused before anything is read, or warned of if that is harmless."""
+def test_option_without_effect_is_reported(rule, tmp_path, monkeypatch):
+    """An inapplicable option is rejected before any file is read, or causes a warning if it is harmless."""
     monkeypatch.chdir(tmp_path)
     for name in rule.commands.split():
         options = options_of(name)
@@ -420,17 +437,17 @@ def test_an_option_without_effect_is_named(rule, tmp_path, monkeypatch):
             return [option] if options[option].is_flag else [option, "2" if option == "--bits" else "1"]
 
         for option in set(rule.options.split()) & options.keys():
-            beside = [word for one in rule.not_with.split()[:1] for word in typed(one)]
+            beside = [word for conflicting in rule.not_with.split()[:1] for word in typed(conflicting)]
             stopping = ["--json", "--csv"] if "--csv" in options else []
             ran = CliRunner().invoke(app, [name, *needed.get(name, []), *typed(option), *beside, *stopping])
             said = f"{option} has no effect" if rule.is_harmless else f"heimdall: {option} does not apply"
             assert (ran.exit_code, said in ran.stderr) == (2, True), ran.output
 
 
-def test_every_option_for_stamps_has_an_effect_or_is_in_the_table():
-    """A new option of `locate` must be tried with `--arrivals`, and then be added here or there."""
-    in_table = {one for rule in RULES if "--arrivals" in rule.not_with for one in rule.options.split()}
-    in_table |= {one for rule in RULES if rule.needs in {"--all", "--watch"} for one in rule.options.split()}
+def test_every_locate_option_works_with_arrivals_or_has_a_rule():
+    """A new `locate` option must be tried with `--arrivals`, and then be added to this test or to `RULES`."""
+    in_table = {option for rule in RULES if "--arrivals" in rule.not_with for option in rule.options.split()}
+    in_table |= {option for rule in RULES if rule.needs in {"--all", "--watch"} for option in rule.options.split()}
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
     effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id --within"

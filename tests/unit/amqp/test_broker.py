@@ -1,4 +1,4 @@
-"""The loop that keeps a session open, with sessions that fail at chosen moments."""
+"""Tests of the reconnect loop, using fake sessions that fail at chosen moments."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from worker.amqp.flow import Flow
 
 
 class Session:
-    """A session whose consumer waits for the broker's reply, then until the flow closes."""
+    """A fake session whose consumer waits for a broker reply, and then until consumption is stopped."""
 
     delivered = settled = held = 0
     refused = undeliverable = False
@@ -31,7 +31,7 @@ class Session:
         """Do nothing."""
 
     def lose(self, _reason):
-        """Note the loss."""
+        """Mark the session as lost."""
         self.lost.set()
 
     async def close(self):

@@ -12,8 +12,8 @@ MADE_BY_RABBITMQ = {
 
 
 @pytest.mark.parametrize("address", MADE_BY_RABBITMQ.values(), ids=MADE_BY_RABBITMQ)
-def test_the_node_of_an_address(address):
-    """The node's name is part of the process id."""
+def test_node_name_is_decoded_from_a_direct_reply_address(address):
+    """The address encodes an Erlang process id, which contains the node name."""
     assert (node_of(address) or "").startswith("reply@")
 
 
@@ -32,13 +32,13 @@ def test_the_node_of_an_address(address):
         direct_address("reply@1").replace("AAAA", "", 1),
     ],
 )
-def test_addresses_that_no_broker_makes(address):
-    """Brokers close the connection that replies to such an address."""
+def test_malformed_direct_reply_address_has_no_node(address):
+    """Malformed addresses must be detected, because replying to one makes RabbitMQ close the connection."""
     assert node_of(address) is None
 
 
-async def test_an_unreachable_node_costs_only_its_own_replies():
-    """Other messages of the batch are published; a node that was reached is not tried again."""
+async def test_only_replies_to_an_unreachable_node_are_dropped():
+    """The rest of the batch is kept, and a reachable node is probed only once."""
     tried = []
 
     class Connection:

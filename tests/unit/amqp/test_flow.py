@@ -3,8 +3,8 @@ import asyncio
 from worker.amqp.flow import Flow
 
 
-def test_flow_is_open_while_no_reason_stands_against_it():
-    """Each reason holds until it is cleared; several are listed in order."""
+def test_flow_is_open_only_when_all_stop_reasons_are_cleared():
+    """Each stop reason stays active until it is cleared, and active reasons are listed in sorted order."""
     flow = Flow()
     assert flow.open
     flow.stop("store")
@@ -19,8 +19,8 @@ def test_flow_is_open_while_no_reason_stands_against_it():
     assert flow.reasons == ()
 
 
-async def test_waiters_are_woken_by_what_they_wait_for():
-    """Tasks wait for open or for closed; changes of other reasons do not wake them."""
+async def test_waiters_wake_only_when_the_flow_reaches_their_state():
+    """A waiting task is not woken by a change of stop reasons that leaves the flow closed."""
     flow = Flow()
     closed = asyncio.create_task(flow.wait(open_=False))
     await asyncio.sleep(0)
@@ -37,16 +37,16 @@ async def test_waiters_are_woken_by_what_they_wait_for():
     await asyncio.wait_for(open_, 5)
 
 
-async def test_what_stands_already_is_not_waited_for():
-    """Waiting for the current state returns at once."""
+async def test_waiting_for_the_current_state_returns_immediately():
+    """`wait` does not block if the flow is already open or closed as requested."""
     flow = Flow()
     await asyncio.wait_for(flow.wait(open_=True), 5)
     flow.stop("paused")
     await asyncio.wait_for(flow.wait(open_=False), 5)
 
 
-async def test_every_waiter_is_woken_and_forgotten():
-    """Several tasks may wait; a cancelled one leaves nothing behind."""
+async def test_all_waiters_are_woken_and_then_removed():
+    """Several tasks can wait at once, and neither finished nor cancelled waiters are leaked."""
     flow = Flow()
     flow.stop("model")
     waiters = [asyncio.create_task(flow.wait(open_=True)) for _ in range(3)]

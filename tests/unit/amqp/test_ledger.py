@@ -16,14 +16,14 @@ class Channel(RuleBasedStateMachine):
 
     @rule(gap=st.integers(1, 3))
     def deliver(self, gap):
-        """Deliver a message; tags only grow."""
+        """Deliver a message with a higher tag than all previous ones."""
         self.last += gap
         self.ledger.deliver(self.last)
         self.open.append(self.last)
 
     @rule(data=st.data())
     def finish(self, data):
-        """Finish any tags, open or not, in any order."""
+        """Finish an arbitrary set of tags, and check that exactly the outstanding ones are acknowledged."""
         tags = data.draw(st.sets(st.integers(1, max(self.last, 1))))
         expected = {tag for tag in self.open if tag in tags}
         covered = []
@@ -38,7 +38,7 @@ class Channel(RuleBasedStateMachine):
     @precondition(lambda self: self.last)
     @rule(data=st.data())
     def drop(self, data):
-        """Settle a tag in another way."""
+        """Remove a tag from the ledger without acknowledging it."""
         tag = data.draw(st.integers(1, self.last))
         was_open = tag in self.open
         assert self.ledger.drop(tag) is was_open
@@ -48,7 +48,7 @@ class Channel(RuleBasedStateMachine):
 
     @invariant()
     def every_tag_is_settled_once(self):
-        """Nothing is settled twice, and the ledger knows the number of open tags."""
+        """Check that no tag is settled twice, and that the ledger holds exactly the outstanding tags."""
         assert len(set(self.settled)) == len(self.settled)
         assert len(self.ledger) == len(self.open)
         assert [tag for tag in range(1, self.last + 1) if tag in self.ledger] == self.open
@@ -57,8 +57,8 @@ class Channel(RuleBasedStateMachine):
 TestChannel = Channel.TestCase
 
 
-def test_a_whole_batch_is_one_acknowledgement():
-    """Tags without a gap before them need one frame."""
+def test_contiguous_tags_are_acknowledged_in_one_frame():
+    """A finished batch with no earlier outstanding tag needs a single ack with `multiple` set."""
     ledger = AckLedger()
     for tag in range(1, 9):
         ledger.deliver(tag)
@@ -66,8 +66,8 @@ def test_a_whole_batch_is_one_acknowledgement():
     assert ledger.finish({8}) == []
 
 
-def test_an_open_tag_is_not_covered():
-    """Tags after an open one are acknowledged one by one."""
+def test_multiple_ack_never_covers_an_unfinished_tag():
+    """Tags that follow an unfinished tag are acknowledged individually."""
     ledger = AckLedger()
     for tag in range(1, 7):
         ledger.deliver(tag)

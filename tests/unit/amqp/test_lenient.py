@@ -24,15 +24,15 @@ def header_frame(**properties):
     return pamqp.frame.marshal(pamqp.header.ContentHeader(0, 1, pamqp.commands.Basic.Properties(**properties)), 1)
 
 
-def test_a_sound_frame_is_read():
+def test_valid_utf8_properties_are_decoded_unchanged():
     """Text in any alphabet is decoded unchanged."""
     _, _, header = pamqp.frame.unmarshal(header_frame(message_id="jób", headers={"session_id": "東"}))
     assert (header.properties.message_id, header.properties.headers) == ("jób", {"session_id": "東"})
 
 
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "reply_to", "content_type", "user_id"])
-def test_a_property_that_is_no_text_does_not_close_the_connection(name):
-    """Otherwise one message would close the connection at each delivery, with all jobs in progress."""
+def test_invalid_utf8_property_does_not_close_the_connection(name):
+    """A decoding error would close the connection on every redelivery, interrupting all jobs in progress."""
     frame = header_frame(**{name: "abc"}).replace(b"\x03abc", b"\x03\xff\xfe\xfd")
     _, _, header = pamqp.frame.unmarshal(frame)
     value = getattr(header.properties, name)

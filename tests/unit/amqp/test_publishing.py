@@ -1,4 +1,4 @@
-"""Publishing to a real broker: many messages in one write, each with its own result."""
+"""Tests of batched publishing with per-message confirms on a real broker."""
 
 import asyncio
 from uuid import uuid4
@@ -15,14 +15,14 @@ ACCEPTED, DROPPED, REFUSED = Confirm
 
 @pytest.fixture
 async def connection(broker):
-    """A connection with its own stream."""
+    """Open a `StreamConnection` to the broker."""
     async with await aio_pika.connect(broker.url, connection_class=StreamConnection) as opened:
         yield opened
 
 
 @pytest.fixture
 async def channel(connection):
-    """A second channel, for the queues."""
+    """Open a separate channel for declaring and reading queues."""
     return await connection.channel()
 
 
@@ -57,8 +57,8 @@ async def test_messages_arrive_in_order_with_their_properties(channel, way):
     assert {message.content_type for message in messages} == {"application/json"}
 
 
-async def test_what_no_queue_takes_is_distinguished(channel, way):
-    """A returned message does not affect the others, nor later batches."""
+async def test_unroutable_message_is_reported_as_dropped(channel, way):
+    """A returned message affects neither the rest of its batch nor later batches."""
     queue = await channel.declare_queue(exclusive=True)
     nobody = to(f"nobody-{uuid4().hex}")
     assert await way.publish([to(queue.name, b"1"), nobody, to(queue.name, b"2"), nobody]) == [
@@ -71,7 +71,7 @@ async def test_what_no_queue_takes_is_distinguished(channel, way):
     assert await bodies(queue, 3) == [b"1", b"2", b"3"]
 
 
-async def test_what_a_full_queue_refuses_is_distinguished(channel, way):
+async def test_message_rejected_by_a_full_queue_is_reported_as_refused(channel, way):
     """A queue that rejects publishes refuses only the messages beyond its length."""
     full = {"x-max-length": 2, "x-overflow": "reject-publish"}
     queue = await channel.declare_queue(exclusive=True, arguments=full)
@@ -81,7 +81,7 @@ async def test_what_a_full_queue_refuses_is_distinguished(channel, way):
     assert await way.publish([to(queue.name)]) == [ACCEPTED]
 
 
-async def test_many_batches_at_once_keep_their_confirms_apart(channel, way):
+async def test_concurrent_batches_each_get_their_own_confirms(channel, way):
     """Each batch gets the confirms of its own messages during concurrent publishing."""
     queue = await channel.declare_queue(exclusive=True)
     nobody = f"nobody-{uuid4().hex}"
@@ -90,7 +90,7 @@ async def test_many_batches_at_once_keep_their_confirms_apart(channel, way):
     assert answers == [[ACCEPTED if (b + n) % 3 else DROPPED for n in range(20)] for b in range(10)]
 
 
-async def test_a_channel_that_closes_ends_the_wait(way):
+async def test_closed_channel_fails_the_pending_publish(way):
     """Publishing to a missing exchange closes the channel, and the waiting task gets an error."""
     lost = Publication(f"none-{uuid4().hex}", "x", b"x", "application/json")
     with pytest.raises(aiormq.exceptions.AMQPError):
@@ -99,7 +99,7 @@ async def test_a_channel_that_closes_ends_the_wait(way):
         await asyncio.wait_for(way.publish([lost]), 10)
 
 
-async def test_a_connection_that_is_lost_ends_the_wait(connection, channel, way):
+async def test_lost_connection_fails_the_pending_publish(connection, channel, way):
     """The waiting task gets an error, because its confirm cannot arrive any more."""
     queue = await channel.declare_queue(exclusive=True)
     waiting = asyncio.create_task(way.publish([to(queue.name)]))
@@ -112,7 +112,7 @@ async def test_a_connection_that_is_lost_ends_the_wait(connection, channel, way)
 @pytest.mark.parametrize(
     "spoilt", [{"correlation_id": "x" * 256}, {"headers": {"x": "y" * 140_000}}, {"headers": {"x": 2**64}}]
 )
-async def test_what_cannot_be_framed_fails_alone(channel, way, spoilt):
+async def test_unencodable_message_does_not_affect_its_batch(channel, way, spoilt):
     """The other messages of the batch are published, and later confirms are matched correctly."""
     queue = await channel.declare_queue(exclusive=True)
     batch = [to(queue.name, b"1"), to(queue.name, b"2", **spoilt), to(queue.name, b"3")]
@@ -122,8 +122,8 @@ async def test_what_cannot_be_framed_fails_alone(channel, way, spoilt):
     assert await bodies(queue, 3) == [b"1", b"3", b"next"]
 
 
-async def test_headers_are_shed_in_their_order_until_the_rest_fits(strict_amqp_url):
-    """The limit is the negotiated frame size; if everything fits, no header is removed."""
+async def test_optional_headers_are_dropped_in_order_until_the_frame_fits(strict_amqp_url):
+    """Headers are removed only if the message would exceed the negotiated frame size."""
     async with await aio_pika.connect(strict_amqp_url, connection_class=StreamConnection) as connection:
         own, queues = await connection.channel(), await connection.channel()
         way = Publisher(connection, await own.get_underlay_channel())
@@ -142,7 +142,7 @@ async def test_headers_are_shed_in_their_order_until_the_rest_fits(strict_amqp_u
         ]
 
 
-async def test_a_wait_that_was_given_up_disturbs_no_other(channel, way):
+async def test_cancelled_publish_does_not_affect_later_ones(channel, way):
     """Confirms without a waiting task are ignored."""
     queue = await channel.declare_queue(exclusive=True)
     given_up = asyncio.create_task(way.publish([to(queue.name)]))
@@ -152,7 +152,7 @@ async def test_a_wait_that_was_given_up_disturbs_no_other(channel, way):
     assert len(await bodies(queue, 2)) == 2
 
 
-async def test_nothing_is_left_behind(channel, way):
+async def test_publisher_keeps_no_state_after_a_batch(channel, way):
     """Confirms and returned messages are deleted when a batch is done."""
     queue = await channel.declare_queue(exclusive=True)
     await way.publish([to(queue.name), to(f"nobody-{uuid4().hex}"), to(queue.name)])
@@ -161,6 +161,6 @@ async def test_nothing_is_left_behind(channel, way):
     assert not way._returned
 
 
-async def test_no_messages_need_no_broker(way):
-    """An empty batch is done at once."""
+async def test_empty_batch_returns_immediately(way):
+    """Publishing no messages returns an empty list."""
     assert await way.publish([]) == []

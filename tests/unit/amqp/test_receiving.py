@@ -1,4 +1,4 @@
-"""Parsing of delivery frames: like the library, but tolerant of invalid text."""
+"""Tests of the delivery frame parser, which matches pamqp but tolerates invalid UTF-8."""
 
 import struct
 from datetime import UTC, datetime
@@ -39,8 +39,8 @@ def read(header, method=DELIVER):
 
 
 @given(properties)
-def test_properties_are_read_as_the_library_reads_them(values):
-    """Tested for any combination of properties."""
+def test_parsed_properties_match_pamqp(values):
+    """`read_properties` agrees with pamqp for any combination of properties."""
     header = payload(**values)
     theirs = pamqp.header.ContentHeader()
     theirs.unmarshal(header)
@@ -48,23 +48,23 @@ def test_properties_are_read_as_the_library_reads_them(values):
 
 
 @given(properties, st.integers(1, 200))
-def test_a_header_that_is_cut_short_is_an_error(values, cut):
-    """Truncation anywhere is an error if data is lost."""
+def test_truncated_content_header_raises_an_error(values, cut):
+    """A content header that is cut off anywhere within its properties is rejected."""
     header = payload(**values)
     if cut < len(header) - 12:
         with pytest.raises((ValueError, LookupError, struct.error)):
             read_properties(header[:-cut])
 
 
-def test_flags_of_properties_unknown_to_the_protocol_are_skipped():
-    """The lowest bit of a word of flags announces another word."""
+def test_extra_property_flag_words_are_skipped():
+    """If the lowest bit of a flags word announces another word, the parser skips that word."""
     sound = payload(message_id="job-1")
     (flags,) = struct.unpack_from(">H", sound, 12)
     longer = sound[:12] + struct.pack(">HH", flags | 1, 0) + sound[14:]
     assert read_properties(longer) == {"message_id": "job-1"}
 
 
-def test_a_delivery_is_read():
+def test_delivery_frames_are_parsed_into_a_message():
     """Tag, routing key and properties are parsed."""
     message = read(payload(message_id="job-1", content_type="application/json", headers={"session_id": "東"}))
     assert (message.delivery_tag, message.redelivered, message.routing_key) == (7, True, "localize.north")
@@ -73,15 +73,15 @@ def test_a_delivery_is_read():
 
 
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "reply_to", "content_type", "user_id"])
-def test_a_property_that_is_no_text_is_read_leniently(name):
+def test_invalid_utf8_in_a_property_is_replaced(name):
     """Each invalid byte becomes `?`, so that the text still fits a short string."""
     header = payload(**{name: "abc"}).replace(b"\x03abc", b"\x03\xff\xfe\xfd")
     assert getattr(read(header), name) == "???"
 
 
 @pytest.mark.parametrize(("method", "header"), [(b"\0\x3c\0\x3c\x04ctag", payload()), (None, payload()[:13])])
-def test_a_delivery_that_is_cut_short_ends_the_connection(method, header):
-    """Either the method or the content header is truncated."""
+def test_truncated_delivery_raises_invalid_frame_error(method, header):
+    """A truncated method frame and a truncated content header are both rejected."""
     whole = pamqp.frame.marshal(DELIVER, 1)[7:-1]
     with pytest.raises(InvalidFrameError, match="delivery"):
         read_delivery_frames(method or whole, header, b"body")

@@ -1,4 +1,4 @@
-"""How carefully a new session starts, depending on how the previous ones ended."""
+"""Tests of the reconnect delay and prefetch limit that follow each kind of session failure."""
 
 from worker.amqp.broker import MAX_PAUSE_S, ReconnectPolicy, SessionEnd
 from worker.amqp.topology import DELIVERY_LIMIT
@@ -6,8 +6,8 @@ from worker.amqp.topology import DELIVERY_LIMIT
 PREFETCH = 128
 
 
-def test_a_session_that_did_its_work_makes_nobody_cautious():
-    """After a broker restart there is no pause, but there is one if the broker ends each session at once."""
+def test_reconnect_after_a_healthy_session_is_immediate():
+    """There is no delay after a long-lived session, but there is after a session that ended at once."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=990)) == 0
     assert caution.after(SessionEnd(600)) == 0
@@ -15,8 +15,8 @@ def test_a_session_that_did_its_work_makes_nobody_cautious():
     assert caution.one_by_one == 0
 
 
-def test_what_cannot_be_delivered_is_reached_one_by_one():
-    """The messages delivered with it are settled one by one, and the delivery limit is reached within seconds."""
+def test_undeliverable_message_switches_to_one_job_at_a_time():
+    """The worker isolates the undeliverable message, and reaches its delivery limit within seconds."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, undeliverable=True)) < 1
     assert caution.one_by_one == PREFETCH
@@ -24,15 +24,15 @@ def test_what_cannot_be_delivered_is_reached_one_by_one():
     assert caution.one_by_one == PREFETCH
 
 
-def test_a_limit_that_never_comes_is_not_run_against_for_ever():
+def test_reconnects_back_off_if_the_queue_has_no_delivery_limit():
     """For a queue without a delivery limit, the worker does not reconnect many times a second."""
     caution = ReconnectPolicy(PREFETCH)
     pauses = [caution.after(SessionEnd(0.1, undeliverable=True)) for _ in range(3 * DELIVERY_LIMIT)]
     assert pauses[-1] == MAX_PAUSE_S
 
 
-def test_sessions_that_settle_nothing_come_ever_more_rarely():
-    """This keeps good jobs below the delivery limit; a settled job ends the pauses."""
+def test_backoff_grows_while_sessions_settle_no_jobs():
+    """Growing delays keep valid jobs below the delivery limit, and a successful session resets them."""
     caution = ReconnectPolicy(PREFETCH)
     pauses = [caution.after(SessionEnd(1, delivered=1)) for _ in range(DELIVERY_LIMIT)]
     assert pauses == sorted(pauses)
@@ -43,7 +43,7 @@ def test_sessions_that_settle_nothing_come_ever_more_rarely():
     assert caution.one_by_one == 0
 
 
-def test_a_refused_publish_makes_cautious_though_jobs_were_settled():
+def test_rejected_publish_triggers_backoff_even_after_settled_jobs():
     """The next session takes one job at a time until one is settled."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, refused=True)) > 0.5

@@ -1,4 +1,4 @@
-"""Sessions with a real broker, and with one that fails half way."""
+"""Tests of AMQP sessions against a real broker and against peers that hang or disconnect."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -38,8 +38,8 @@ class SilentConnection:
         """End the connection."""
 
 
-async def test_a_silent_peer_does_not_hide_why_the_session_is_not_open(monkeypatch):
-    """The first connection cannot be closed in time, but the error is that of the second one."""
+async def test_cleanup_timeout_does_not_hide_the_connection_error(monkeypatch):
+    """If the second connection fails and closing the first times out, the original error is raised."""
     opened = iter([SilentConnection()])
 
     async def connect(url, name):
@@ -54,8 +54,8 @@ async def test_a_silent_peer_does_not_hide_why_the_session_is_not_open(monkeypat
         await open_session("amqp://broker/", topology, prefetch_count=1, confirm_timeout=1, name="w")
 
 
-async def test_a_silent_broker_is_named_as_such():
-    """The library's exceptions for it have no message."""
+async def test_heartbeat_and_confirm_timeouts_have_descriptive_messages():
+    """The session supplies its own message, because the AMQP library's timeout exceptions have none."""
     lost = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), 0.01)
     lost._on_lost(None, asyncio.CancelledError())
     assert lost.reason == "no heartbeat from the broker"
@@ -67,7 +67,7 @@ async def test_a_silent_broker_is_named_as_such():
 
 
 async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
-    """Its jobs arrive a moment later. A drain that saw nothing held would leave them to be delivered again."""
+    """A starting consumer is not idle, since a drain that ignored it would cause redeliveries."""
     requested = asyncio.Event()
 
     async def set_qos(**_):
@@ -95,8 +95,8 @@ async def opened(url: str) -> AsyncIterator[AmqpSession]:
         await it.close()
 
 
-async def test_a_pause_does_not_let_more_in_than_the_prefetch(broker):
-    """A restarted consumer has a new prefetch, so it starts only when all held messages are settled."""
+async def test_pausing_and_resuming_does_not_exceed_the_prefetch_limit(broker):
+    """A new consumer gets a fresh prefetch allowance, so it waits until all held messages are settled."""
     flow, got = Flow(), []
     async with opened(broker.url) as it, await aio_pika.connect(broker.url) as connection:
         channel = await connection.channel()
@@ -147,15 +147,15 @@ async def full_queue(url: str) -> AsyncIterator[aio_pika.abc.AbstractQueue]:
 
 @pytest.fixture
 def retried(monkeypatch):
-    """Records attempts on another channel, for which a session stays new however busy the machine is."""
+    """Return a spy on publish retries, and extend the retry period so that slow machines stay within it."""
     attempts = AsyncMock(wraps=publishing._accepts)
     monkeypatch.setattr(publishing, "PATIENCE_S", 60.0)
     monkeypatch.setattr(publishing, "_accepts", attempts)
     return attempts
 
 
-async def test_what_a_new_session_is_refused_is_published_on_another_channel(broker, retried):
-    """A channel opened during an election of RabbitMQ 3.10 refuses everything; the message arrives unchanged."""
+async def test_new_session_retries_a_nacked_publish_on_another_channel(broker, retried):
+    """On RabbitMQ 3.10, a channel opened during a leader election nacks everything, so a retry is needed."""
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         letter = Publication("", queue.name, b"x", "application/json", persistent=True, headers={"code": "expired"})
         publishing = asyncio.ensure_future(it.publish([letter]))
@@ -168,7 +168,7 @@ async def test_what_a_new_session_is_refused_is_published_on_another_channel(bro
 
 
 async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, retried):
-    """Also on another channel, a message is published without the optional headers that do not fit."""
+    """A retry on another channel also drops the optional headers that do not fit in a frame."""
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         headers = {"code": "expired", "diagnosis": "d" * 131_072}
         letter = Publication("", queue.name, b"x", "application/json", headers=headers, sheds=("diagnosis",))
@@ -180,8 +180,8 @@ async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, re
         assert not it.lost.is_set()
 
 
-async def test_a_full_queue_delays_only_a_new_session(broker, monkeypatch):
-    """Later, nothing is tried again, and others' messages are accepted all the same."""
+async def test_nacked_publish_is_retried_only_while_the_session_is_new(broker, monkeypatch):
+    """After the initial retry period, a nack is final and does not affect other messages."""
     monkeypatch.setattr(publishing, "PATIENCE_S", 0.5)
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         reply = Publication("", queue.name, b"reply", "application/json")
@@ -191,8 +191,8 @@ async def test_a_full_queue_delays_only_a_new_session(broker, monkeypatch):
         assert not it.lost.is_set()
 
 
-async def test_jobs_are_taken_one_by_one_until_enough_were_settled(broker):
-    """Released jobs do not count; after enough settled ones the full prefetch is used."""
+async def test_prefetch_stays_at_one_until_enough_jobs_are_settled(broker):
+    """The full prefetch is restored after enough acknowledgements. Requeued jobs do not count."""
     flow, got = Flow(), []
     async with opened(broker.url) as it, await aio_pika.connect(broker.url) as connection:
         channel = await connection.channel()
@@ -215,7 +215,7 @@ async def test_jobs_are_taken_one_by_one_until_enough_were_settled(broker):
         consuming.cancel()
 
 
-async def test_a_right_that_is_missing_is_found_before_anything_is_consumed(broker):
+async def test_publish_routes_are_checked_before_consuming(broker):
     """The session does not open if it cannot publish; the check itself publishes nothing."""
     queue = f"test-{uuid4()}"
     topology = Topology(
@@ -234,8 +234,8 @@ async def test_a_right_that_is_missing_is_found_before_anything_is_consumed(brok
         assert declared.message_count == 0
 
 
-async def test_a_broker_that_dies_right_after_a_reply_is_unavailable():
-    """Its last frame and the end of the stream arrive together. Any other exception would end the worker."""
+async def test_disconnect_right_after_the_handshake_raises_unavailable():
+    """EOF together with the last frame must raise `Unavailable`, as other errors would stop the worker."""
     start = commands.Connection.Start(mechanisms="PLAIN", locales="en_US")
     start.server_properties = {"capabilities": {"publisher_confirms": True}}
     greeting = (start, commands.Connection.Tune(0, 131072, 10), commands.Connection.OpenOk())

@@ -1,4 +1,4 @@
-"""The stream takes some methods of one channel; nothing is lost or reordered, however the data is split."""
+"""Tests of the frame reader, which intercepts selected AMQP methods on one channel and forwards the rest."""
 
 import itertools
 import struct
@@ -21,10 +21,10 @@ HEARTBEAT = pamqp.frame.marshal(pamqp.heartbeat.Heartbeat(), 0)
 
 
 class Clock:
-    """The part of an event loop that the reader uses, with constant time."""
+    """A stand-in for the event loop whose clock never advances."""
 
     def time(self):
-        """Return a constant, seconds."""
+        """Return a constant time in seconds."""
         return 0.0
 
     def get_debug(self):
@@ -51,13 +51,13 @@ def delivery(tag, body, cut, channel=OURS, **properties):
 
 
 def payloads(frames):
-    """The payloads that a reader returns for a method: its own, that of its content header, and the body."""
+    """Return the method payload, header payload and body that a reader should extract from these frames."""
     method, header, *bodies = [piece[7:-1] for piece in frames]
     return method, header, b"".join(bodies)
 
 
 def read(stream, cuts=(), clock=None, methods=(DELIVER,)):
-    """What a reader takes from the stream, and what it passes on, if the data arrives in pieces."""
+    """Feed a stream to a reader, split at `cuts`, and return the intercepted and the forwarded data."""
     taken, reader = [], FrameReader(clock or Clock())
     reader.intercept(OURS, methods, lambda *parts: taken.append(parts))
     edges = [0, *sorted(cut % (len(stream) + 1) for cut in cuts), len(stream)]
@@ -68,7 +68,7 @@ def read(stream, cuts=(), clock=None, methods=(DELIVER,)):
 
 @st.composite
 def conversations(draw):
-    """Generate deliveries on our channel with other frames in between, mixed with frames of other channels."""
+    """Generate a stream of deliveries on the intercepted channel, interleaved with unrelated frames."""
     ours, expected = [], []
     for tag in range(draw(st.integers(0, 4))):
         body = draw(st.binary(max_size=40))
@@ -93,8 +93,8 @@ def conversations(draw):
 
 
 @given(conversations(), st.lists(st.integers(0, 2000), max_size=8))
-def test_deliveries_are_taken_and_all_else_passes(conversation, cuts):
-    """Tested with the data split anywhere."""
+def test_deliveries_are_intercepted_and_other_frames_forwarded(conversation, cuts):
+    """No frame is lost or reordered, wherever the stream is split."""
     stream, expected = conversation
     taken, passed = read(b"".join(piece for _, piece in stream), cuts)
     assert taken == expected
@@ -102,7 +102,7 @@ def test_deliveries_are_taken_and_all_else_passes(conversation, cuts):
 
 
 @given(st.lists(st.integers(0, 2000), max_size=8))
-def test_confirms_and_returns_are_taken(cuts):
+def test_confirms_and_returns_are_intercepted(cuts):
     """Confirms have no content; a return has the returned message."""
     returned = content(pamqp.commands.Basic.Return(312, "NO_ROUTE", "", "q"), b"body", 3, message_id="m-1")
     ack, nack = frame(pamqp.commands.Basic.Ack(7, True)), frame(pamqp.commands.Basic.Nack(8))
@@ -112,28 +112,28 @@ def test_confirms_and_returns_are_taken(cuts):
     assert passed == b"".join(others)
 
 
-def test_before_it_is_told_of_a_channel_everything_passes():
-    """This includes the library's handshake, and deliveries on its own channels."""
+def test_all_frames_are_forwarded_before_interception_starts():
+    """Until `intercept` is called, the handshake and all deliveries go to the AMQP library."""
     reader = FrameReader(Clock())
     stream = b"".join([frame(pamqp.commands.Connection.Start(), 0), *delivery(1, b"x", 1)])
     reader.feed_data(stream)
     assert reader._buffer == stream
 
 
-def test_a_broker_of_another_protocol_is_left_to_the_library():
-    """It replies with its own protocol header, and closes."""
+def test_protocol_mismatch_reply_is_forwarded():
+    """The header that a broker sends for an unsupported protocol version reaches the AMQP library."""
     assert read(b"AMQP\x00\x01\x00\x00") == ([], b"AMQP\x00\x01\x00\x00")
 
 
-def test_content_of_a_method_that_was_not_requested_passes():
-    """A returned message on the same channel has header and body, too, and belongs to the library."""
+def test_content_of_a_non_intercepted_method_is_forwarded():
+    """If only deliveries are intercepted, a returned message is forwarded with its header and body."""
     returned = content(pamqp.commands.Basic.Return(312, "NO_ROUTE", "", "q"), b"body", 9)
     assert read(b"".join(returned)) == ([], b"".join(returned))
 
 
 @given(st.lists(st.integers(0, 2000), max_size=8))
-def test_a_sign_of_life_stands_between_frames(cuts):
-    """Heartbeats keep the library from a timeout while all traffic is ours, and never split another frame."""
+def test_synthetic_heartbeats_are_inserted_only_between_frames(cuts):
+    """Injected heartbeats stop the AMQP library from timing out, and never split another frame."""
     theirs = delivery(9, b"theirs", 3, OTHER)
     stream = b"".join([*theirs, *delivery(1, b"ours", 2), *theirs, *delivery(2, b"", 1)])
     seconds = itertools.count(10, 10)
@@ -175,16 +175,16 @@ def test_a_sign_of_life_stands_between_frames(cuts):
         "header cut short",
     ],
 )
-def test_what_is_no_sequence_of_frames_ends_the_connection(stream):
-    """The exception closes the transport."""
+def test_malformed_frame_sequence_raises_invalid_frame_error(stream):
+    """A corrupt or misordered frame raises `InvalidFrameError`, which closes the connection."""
     with pytest.raises(InvalidFrameError):
         read(stream)
 
 
 @pytest.mark.parametrize("tag", [1, 2**40])
-def test_what_settles_is_framed_as_the_library_would(tag):
-    """Single and multiple acknowledgements, and releases."""
-    one, all_up_to_it = (pamqp.commands.Basic.Ack(tag, multiple) for multiple in (False, True))
-    assert ack_frame(OURS, tag, False) == frame(one)
+def test_ack_and_nack_frames_match_pamqp(tag):
+    """Single acks, multiple acks and requeueing nacks are encoded exactly as pamqp encodes them."""
+    single, all_up_to_it = (pamqp.commands.Basic.Ack(tag, multiple) for multiple in (False, True))
+    assert ack_frame(OURS, tag, False) == frame(single)
     assert ack_frame(OURS, tag, True) == frame(all_up_to_it)
     assert requeue_frame(OURS, tag) == frame(pamqp.commands.Basic.Nack(tag, False, True))

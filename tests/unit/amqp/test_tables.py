@@ -15,8 +15,8 @@ from worker.amqp.tables import MAX_DEPTH, read_table
 FAILURES = (ValueError, TypeError, LookupError, ArithmeticError, OSError, RecursionError, struct.error)
 
 
-def one(value):
-    """Parse a table with this value under `k`."""
+def parse_value(value):
+    """Wrap an encoded value in a one-entry field table, parse the table and return the decoded value."""
     table = field_tables.table([(b"k", value)])
     consumed, entries = read_table(table + b"more")
     assert consumed == len(table)
@@ -49,24 +49,24 @@ def one(value):
         (b"F" + field_tables.table([(b"a", b"V")]), {"a": None}),
     ],
 )
-def test_every_type_is_read(value, expected):
-    """Tests every type in the table of the module's docstring, with the end of its value."""
-    assert one(value) == expected
+def test_every_field_type_is_decoded(value, expected):
+    """Each AMQP field type decodes to the expected value and consumes the right number of bytes."""
+    assert parse_value(value) == expected
 
 
-def test_later_entries_win():
+def test_last_value_of_a_duplicate_key_wins():
     """If a key occurs twice, the last value counts."""
     assert read_table(field_tables.table([(b"k", b"b\x01"), (b"k", b"b\x02")]))[1] == {"k": 2}
 
 
-def test_nesting_ends_somewhere():
-    """The maximum depth is accepted, one more is refused; no valid header is that deep."""
+def test_nesting_depth_is_limited():
+    """Values nested to `MAX_DEPTH` are accepted, and one more level is rejected."""
     value = b"V"
     for _ in range(MAX_DEPTH):
         value = field_tables.array([value])
-    assert one(value)
+    assert parse_value(value)
     with pytest.raises(ValueError, match="nested more than"):
-        one(field_tables.array([value]))
+        parse_value(field_tables.array([value]))
 
 
 @pytest.mark.parametrize(
@@ -84,8 +84,8 @@ def test_nesting_ends_somewhere():
         b"\x00\x00\x00\x0b\x01kT" + b"\xff" * 8,
     ],
 )
-def test_what_does_not_add_up_is_refused(table):
-    """Wrong lengths, unknown types, keys that are not text, and invalid timestamps."""
+def test_malformed_table_is_rejected(table):
+    """Wrong lengths, unknown types, non-UTF-8 keys and invalid timestamps raise an error."""
     with pytest.raises(FAILURES):
         read_table(table)
 
@@ -97,14 +97,14 @@ def test_what_does_not_add_up_is_refused(table):
         max_leaves=9,
     )
 )
-def test_what_the_library_writes_is_read_as_the_library_reads_it(value):
-    """Entries and end position agree with the library."""
+def test_decoded_table_matches_pamqp(value):
+    """For any table that pamqp encodes, the entries and the consumed length agree with pamqp."""
     table = pamqp.encode.field_table({"k": value, "l": value})
     consumed, entries = read_table(table)
     assert (consumed, repr(entries)) == (len(table), repr(pamqp.decode.field_table(table)[1]))
 
 
-def test_any_bytes_are_read_or_refused():
+def test_fuzzed_tables_raise_only_expected_errors():
     """Unusual, mutated and random values raise only the documented error."""
     for seed in range(2000):
         rng = Random(seed)

@@ -23,25 +23,25 @@ def version(tmp_path_factory):
 
 
 def job_of(message):
-    """The identity of a job, with its digest."""
+    """Return the identity of the job in a message, which includes its input digest."""
     return refuse(delivered(message), Expired("")).identity
 
 
 def json_job(version, headers, **members):
-    """What is known of an admitted JSON job."""
+    """Admit a JSON job with these headers and body fields, and return its spec."""
     body = json.dumps({"iq_data": [[0.1, 0.2]] * 256} | {name: v for name, v in members.items() if v is not None})
     return admitted(version, Message(body=body.encode(), content_type="application/json", headers=headers))[0].spec
 
 
-def test_a_refused_job_has_the_digest_of_the_admitted_one(version):
-    """Otherwise a repeat that comes after its deadline would conflict with its own stored result."""
+def test_input_digest_is_the_same_for_rejected_and_admitted_jobs(version):
+    """If the digests differed, a duplicate that arrives late would conflict with its own stored result."""
     plain = sigmf_message()
     packed = sigmf_message(body=gzip.compress(plain.body), content_encoding="gzip")
     assert job_of(packed) == job_of(plain) == admitted(version, packed)[0].identity
 
 
-def test_cache_keys_are_made_where_both_sides_want_them(version):
-    """The job may forbid the cache, and so may the worker; each sample of a batch job has its own key."""
+def test_cache_keys_are_computed_only_if_job_and_worker_allow_caching(version):
+    """Either side can disable the cache. Each sample of a batch job gets its own key."""
 
     def keys(*, caching=True, **message):
         return list(admitted(version, sigmf_message(1, **message), caching=caching)[0].front_keys)
@@ -55,14 +55,14 @@ def test_cache_keys_are_made_where_both_sides_want_them(version):
 
 
 def test_the_input_digest_names_its_algorithm():
-    """It has the format of results."""
+    """An input digest is `blake3:` followed by 64 hexadecimal digits."""
     digest = job_of(Message()).input_digest
     assert digest.startswith("blake3:")
     assert len(digest) == len("blake3:") + 64
 
 
-def test_publisher_type_metadata_and_body_tell_inputs_apart():
-    """A change in any of the four gives another digest."""
+def test_digest_covers_publisher_content_type_metadata_and_body():
+    """Changing the publisher, content type, metadata or body changes the input digest."""
     messages = [
         Message(),
         Message(user_id="alice"),
@@ -79,11 +79,11 @@ def test_publisher_type_metadata_and_body_tell_inputs_apart():
 
 @given(st.text("ab", max_size=3), st.text("ab", max_size=3), st.text("ab", max_size=3), st.text("ab", max_size=3))
 @example("a", TYPE + "b", "a" + TYPE, "b")
-def test_parts_do_not_run_into_each_other(user, sigmf, other_user, other_sigmf):
-    """Moving bytes from one part to the next changes the digest."""
-    one = job_of(Message(user_id=user or None, headers={"sigmf": sigmf})).input_digest
+def test_digest_respects_field_boundaries(user, sigmf, other_user, other_sigmf):
+    """Moving bytes from one hashed field to the next changes the digest."""
+    digest = job_of(Message(user_id=user or None, headers={"sigmf": sigmf})).input_digest
     other = job_of(Message(user_id=other_user or None, headers={"sigmf": other_sigmf})).input_digest
-    assert (one == other) == ((user, sigmf) == (other_user, other_sigmf))
+    assert (digest == other) == ((user, sigmf) == (other_user, other_sigmf))
 
 
 def test_the_same_input_delivered_again_has_the_same_digest():
@@ -95,7 +95,7 @@ def test_the_same_input_delivered_again_has_the_same_digest():
     assert first.input_digest == again.input_digest
 
 
-def test_metadata_as_bytes_are_the_same_metadata():
+def test_metadata_as_bytes_or_text_gives_the_same_digest():
     """Some clients send text as byte arrays."""
     assert (
         job_of(Message(headers={"sigmf": "é"})).input_digest
@@ -104,7 +104,7 @@ def test_metadata_as_bytes_are_the_same_metadata():
 
 
 @pytest.mark.parametrize(("header", "body", "expected"), [("h", "b", "h"), (None, "b", "b"), (None, None, None)])
-def test_the_session_is_the_headers_else_the_bodys(version, header, body, expected):
+def test_session_header_overrides_the_json_body(version, header, body, expected):
     """A JSON body may name the session; the header takes precedence."""
     assert json_job(version, {"session_id": header} if header else {}, session_id=body).session_id == expected
 
@@ -113,12 +113,12 @@ def test_the_session_is_the_headers_else_the_bodys(version, header, body, expect
     ("header", "body", "expected"),
     [(True, None, True), (False, None, False), (True, False, False), (False, True, True)],
 )
-def test_the_body_has_the_last_word_on_the_cache(version, header, body, expected):
-    """Headers apply to both kinds of body; a JSON body can override them."""
+def test_cache_flag_in_the_json_body_overrides_the_header(version, header, body, expected):
+    """`cache_enabled` is taken from the JSON body if present, and otherwise from the header."""
     assert json_job(version, {"cache_enabled": header}, cache_enabled=body).cache_enabled is expected
 
 
-def test_the_capture_time_is_the_captures_else_the_headers(version):
+def test_sigmf_capture_time_overrides_the_header(version):
     """core:datetime takes precedence over the header."""
     headers = {"capture_time": "2020-01-01T00:00:00Z"}
     assert json_job(version, headers).capture_time == "2020-01-01T00:00:00Z"
@@ -126,7 +126,7 @@ def test_the_capture_time_is_the_captures_else_the_headers(version):
     assert admitted(version, sigmf_message(headers=headers))[0].spec.capture_time.startswith("2026")
 
 
-def test_content_types_tell_results_from_problems():
+def test_results_and_errors_have_different_content_types():
     """Problem details have their own media type."""
     assert Outcome(b"", None).content_type == "application/json"
     assert Outcome(b"", "expired").content_type == "application/problem+json"

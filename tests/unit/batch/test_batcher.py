@@ -9,7 +9,7 @@ PATIENCE_S = 60.0
 
 
 class Stage:
-    """Batches that end on request, with a record of which ran at the same time."""
+    """A fake pipeline that finishes batches on request and records how many ran concurrently."""
 
     def __init__(self, *, hold=False):
         self.batches = []
@@ -24,7 +24,7 @@ class Stage:
         self._hold = hold
 
     async def run_batch(self, batch, slot):
-        """Run a batch like the pipeline."""
+        """Record a batch, and hold it or raise an error if the test has asked for that."""
         self.batches.append(batch)
         self.leaves.append(slot.leave_features)
         self.flight_exits.append(slot.leave_flight)
@@ -42,7 +42,7 @@ class Stage:
             self._changed.set()
 
     def let_go(self, batches=1):
-        """Let batches end."""
+        """Allow the given number of held batches to finish."""
         for _ in range(batches):
             self._gates.release()
 
@@ -62,7 +62,7 @@ async def settle():
 
 @asynccontextmanager
 async def running(stage, policy, *, max_in_flight=2):
-    """A batcher with a fake stage; items that start with `!` are suspects."""
+    """Run a batcher on a fake pipeline. Items that start with `!` are suspected poison messages."""
     batcher = MicroBatcher(
         replace(policy, max_in_flight=max_in_flight),
         stage.run_batch,
@@ -82,8 +82,8 @@ async def running(stage, policy, *, max_in_flight=2):
 FOREVER = BatchPolicy(max_batch_size=4, max_wait=3600.0, eager=False)
 
 
-async def test_a_full_batch_goes_at_once():
-    """Four of four items do not wait; the fifth does."""
+async def test_full_batch_starts_immediately():
+    """With a batch size of four, the first four items start at once and the fifth waits."""
     stage = Stage()
     async with running(stage, FOREVER) as batcher:
         for arrival in "abcde":
@@ -94,7 +94,7 @@ async def test_a_full_batch_goes_at_once():
         assert batcher.waiting == 1
 
 
-async def test_an_incomplete_batch_goes_after_max_wait():
+async def test_partial_batch_starts_after_max_wait():
     """The batch starts when its first item has waited long enough."""
     stage = Stage()
     async with running(stage, BatchPolicy(4, 0.05, eager=False)) as batcher:
@@ -106,7 +106,7 @@ async def test_an_incomplete_batch_goes_after_max_wait():
         assert stage.batches == [["a", "b"]]
 
 
-async def test_an_eager_batcher_makes_a_lone_arrival_wait_for_nothing():
+async def test_eager_batcher_starts_a_single_item_immediately():
     """If the stage is free, a single item starts at once."""
     stage = Stage()
     async with running(stage, BatchPolicy(4, 3600.0, eager=True)) as batcher:
@@ -115,8 +115,8 @@ async def test_an_eager_batcher_makes_a_lone_arrival_wait_for_nothing():
         assert stage.batches == [["a"]]
 
 
-async def test_arrivals_gather_while_the_stage_is_busy():
-    """Under load batches fill up: items that arrived while the stage was busy go together."""
+async def test_items_accumulate_while_the_feature_stage_is_busy():
+    """Items that arrive while the stage is busy form the next batch."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -131,8 +131,8 @@ async def test_arrivals_gather_while_the_stage_is_busy():
         assert stage.beside == [0, 1]
 
 
-async def test_a_batch_frees_the_stage_for_itself_alone():
-    """Leaving the stage twice, or after the end, does not free it for a third batch."""
+async def test_batch_releases_the_feature_stage_only_once():
+    """A repeated release by one batch does not free the stage while another batch occupies it."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=4) as batcher:
         for arrival in "abc":
@@ -149,7 +149,7 @@ async def test_a_batch_frees_the_stage_for_itself_alone():
         await stage.until(lambda: len(stage.batches) == 3)
 
 
-async def test_a_batch_that_never_says_so_frees_the_stage_by_its_end():
+async def test_finished_batch_releases_the_feature_stage_implicitly():
     """A batch that ends early does not block the stage."""
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
@@ -158,7 +158,7 @@ async def test_a_batch_that_never_says_so_frees_the_stage_by_its_end():
         await stage.until(lambda: len(stage.batches) == 2)
 
 
-async def test_no_more_batches_run_than_may():
+async def test_concurrent_batches_are_limited_to_max_in_flight():
     """A free stage does not start a third batch if two are allowed."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=2) as batcher:
@@ -176,8 +176,8 @@ async def test_no_more_batches_run_than_may():
         await stage.until(lambda: len(stage.batches) == 3)
 
 
-async def test_a_suspect_runs_alone_with_nothing_beside():
-    """A suspect waits for running batches, and nothing starts until it has ended."""
+async def test_suspected_poison_message_runs_in_isolation():
+    """A suspected poison message waits for running batches, and nothing else starts until it finishes."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True), max_in_flight=4) as batcher:
         batcher.put("a")
@@ -204,7 +204,7 @@ async def test_a_suspect_runs_alone_with_nothing_beside():
         assert stage.beside == [0, 0, 0, 0]
 
 
-async def test_a_crash_of_a_batch_stops_nothing():
+async def test_batcher_continues_after_a_batch_raises():
     """The exception is reported, and the next batch runs."""
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
@@ -218,8 +218,8 @@ async def test_a_crash_of_a_batch_stops_nothing():
         assert stage.batches == [["a"], ["b"]]
 
 
-async def test_a_crash_of_a_suspect_stops_nothing():
-    """The same for a suspect, which the dispatcher itself waits for."""
+async def test_batcher_continues_after_a_suspected_poison_message_raises():
+    """An exception from an isolated job, which the dispatcher awaits directly, does not stop it."""
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
         stage.error = ValueError("a bug")
@@ -229,8 +229,8 @@ async def test_a_crash_of_a_suspect_stops_nothing():
         assert len(stage.crashes) == 1
 
 
-async def test_drain_waits_for_all_that_waits_and_runs():
-    """After a drain nothing is left; waiting suspects are run, too."""
+async def test_drain_waits_for_all_queued_and_running_items():
+    """A drain completes every item, including queued suspected poison messages."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(2, 0.0, eager=True)) as batcher:
         for arrival in ("a", "b", "c", "!d"):
@@ -247,14 +247,14 @@ async def test_drain_waits_for_all_that_waits_and_runs():
 
 
 async def test_draining_an_idle_batcher_ends_at_once():
-    """There is nothing to wait for."""
+    """`drain` returns immediately if no item is queued or running."""
     stage = Stage()
     async with running(stage, FOREVER) as batcher, asyncio.timeout(PATIENCE_S):
         await batcher.drain()
 
 
-async def test_a_suspect_that_waits_for_others_is_still_held():
-    """A suspect counts as waiting until it runs, for drains and for withdrawals."""
+async def test_queued_suspected_poison_message_can_be_withdrawn():
+    """A suspected poison message counts as waiting until it starts to run."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -265,8 +265,8 @@ async def test_a_suspect_that_waits_for_others_is_still_held():
         assert batcher.withdraw() == ["!b"]
 
 
-async def test_a_drain_does_not_overlook_a_suspect():
-    """A drain also waits for a suspect that arrives later."""
+async def test_drain_waits_for_a_late_suspected_poison_message():
+    """A suspected poison message that arrives during a drain is run before the drain ends."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -281,8 +281,8 @@ async def test_a_drain_does_not_overlook_a_suspect():
         assert stage.batches == [["a"], ["!b"]]
 
 
-async def test_what_waits_can_be_withdrawn():
-    """Suspects come first, then the others in order; running batches go on."""
+async def test_waiting_items_can_be_withdrawn():
+    """`withdraw` returns the waiting items in order and leaves running batches alone."""
     stage = Stage(hold=True)
     async with running(stage, FOREVER) as batcher:
         for arrival in "abcd":
@@ -297,8 +297,8 @@ async def test_what_waits_can_be_withdrawn():
         assert not batcher.idle
 
 
-async def test_before_it_runs_everything_can_be_withdrawn():
-    """A batcher that was never started returns everything, suspects first."""
+async def test_all_items_can_be_withdrawn_before_the_batcher_starts():
+    """An unstarted batcher returns all its items, with suspected poison messages first."""
     batcher = MicroBatcher(
         FOREVER, Stage().run_batch, is_suspect=lambda a: a == "!", size_of=len, on_crash=lambda _: None
     )
@@ -323,7 +323,7 @@ async def test_progress_is_noted_when_batches_start_and_end():
         assert batcher.progress_at > 0
 
 
-async def test_small_arrivals_overtake_what_a_batch_has_no_room_for():
+async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
     """A batch takes the first item and later ones that fit its size; skipped items keep their place."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True, max_bytes=16)) as batcher:
@@ -335,8 +335,8 @@ async def test_small_arrivals_overtake_what_a_batch_has_no_room_for():
         assert stage.batches == [["a", "B" * 12, "e", "f"], ["C" * 10]]
 
 
-async def test_a_batch_at_low_priority_holds_up_no_other_but_a_drain():
-    """Large jobs that yield do not occupy the stage, but drains and suspects wait for them."""
+async def test_low_priority_batch_frees_its_slot_but_still_counts_as_running():
+    """A large job that yields its slot lets other batches start, but drains and isolated jobs wait for it."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=1) as batcher:
         for arrival in ("a", "b"):
@@ -354,8 +354,8 @@ async def test_a_batch_at_low_priority_holds_up_no_other_but_a_drain():
         await stage.until(lambda: stage.batches[2:] == [["!c"]])
 
 
-async def test_what_waits_in_vain_is_dropped():
-    """Suspects and other items of a lost session are removed."""
+async def test_drop_removes_matching_waiting_items():
+    """`drop` discards the waiting items that match a predicate, such as those of a lost session."""
     stage = Stage(hold=True)
     async with running(stage, FOREVER) as batcher:
         for arrival in ("a", "b", "c"):
@@ -364,8 +364,8 @@ async def test_what_waits_in_vain_is_dropped():
         assert batcher.withdraw() == ["b"]
 
 
-async def test_idle_time_does_not_count_against_a_job_in_the_window():
-    """Otherwise the worker would look dead during the window. Later arrivals are no progress."""
+async def test_first_item_after_an_idle_period_resets_the_progress_time():
+    """Without the reset, an idle worker would look stalled while a batch fills. Later items do not reset it."""
     async with running(Stage(), FOREVER) as batcher:
         batcher.progress_at = 0.0
         batcher.put("a")

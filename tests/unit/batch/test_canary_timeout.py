@@ -20,13 +20,13 @@ from worker.rollout.plan import Rollout
 
 @pytest.fixture
 def stage():
-    """A thread with a time limit."""
+    """Create a pipeline stage whose work is subject to a timeout."""
     with closing(TimeLimitedStage("test")) as made:
         yield made
 
 
 async def test_an_endless_graph_is_stopped_and_its_session_stays_usable(stage, tmp_path):
-    """Otherwise it would occupy a core, and keep the process from ending."""
+    """A hanging ONNX run is terminated, so that it neither occupies a core nor blocks shutdown."""
     session, errors = OnnxSession(hanging(tmp_path / "model.onnx"), SessionOptions()), []
 
     def run(level_db):
@@ -43,7 +43,7 @@ async def test_an_endless_graph_is_stopped_and_its_session_stays_usable(stage, t
 
 
 async def test_work_that_cannot_be_stopped_blocks_no_later_work(stage):
-    """The next canary must not be blamed for the last one."""
+    """A stuck thread is replaced, so that one canary's hang does not make the next canary time out."""
     release = threading.Event()
     try:
         with pytest.raises(TimeoutError):
@@ -53,16 +53,16 @@ async def test_work_that_cannot_be_stopped_blocks_no_later_work(stage):
         release.set()
 
 
-async def test_a_stall_of_the_process_does_not_use_up_the_limit(stage):
-    """A paused virtual machine says nothing about the canary."""
+async def test_process_stall_does_not_count_towards_the_timeout(stage):
+    """Time during which the whole process is frozen, as in a paused VM, is not charged to the canary."""
     release, loop = threading.Event(), asyncio.get_running_loop()
     loop.call_soon(time.sleep, 1.1)
     loop.call_later(1.2, release.set)
     assert await stage.run(release.wait, 1.0)
 
 
-async def test_the_limit_and_the_blame_depend_on_productions_speed(stage):
-    """A long recording is slow on both versions."""
+async def test_canary_timeout_scales_with_production_speed(stage):
+    """A canary's timeout is not counted as a failure if production is also slow on the same input."""
     production = SimpleNamespace(model=SimpleNamespace(session=SimpleNamespace(full_batch_s=0.01)))
     runner, release = CanaryRunner(stage, Rollout(production), timeout_s=0.001), threading.Event()
     try:

@@ -1,4 +1,4 @@
-"""Runs that wait for a slow model are combined, and each sample still gets its own row or error."""
+"""Tests that inference runs queued for a slow model are merged without changing any sample's result."""
 
 import asyncio
 import math
@@ -21,7 +21,7 @@ QUIET, LOUD = 1e-3, 1000.0
 
 
 class Queue:
-    """An executor with real models, whose first run lasts until all others wait."""
+    """An executor with real models whose first run blocks, so that later runs queue up behind it."""
 
     def __init__(self, folder):
         self.metrics, self.outputs, self.stage = Metrics(), BatchOutputs(), Stage("session")
@@ -32,7 +32,7 @@ class Queue:
         self._folder = folder
 
     def version(self, shape=LINEAR, label="7"):
-        """Load a model that counts as slow."""
+        """Load a model that the executor treats as slow, and whose runs block until released."""
         version = load(self._folder(), shape, version=label)
         session, run = version.model.session, version.model.session.run
 
@@ -46,17 +46,19 @@ class Queue:
         return version
 
     def run(self, version, *amplitudes):
-        """A filled run with one sample of each amplitude."""
+        """Return a run that is ready for inference, with one sample per amplitude."""
         jobs = admitted(version, *(sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes))
         [group] = plan(jobs, (), ComputeLimits(CAPACITY))
         return FilledRun(group.runs[0], filled_runs(jobs, CAPACITY)[0])
 
     def positions(self, runs):
-        """The raw position of each sample."""
-        return np.array([self.outputs.samples[sample].row["position"] for one in runs for sample in one.run.samples])
+        """Return the model's raw position output for each sample of the runs."""
+        return np.array(
+            [self.outputs.samples[sample].row["position"] for filled in runs for sample in filled.run.samples]
+        )
 
     async def waiting(self, runs):
-        """Occupy the session with a run of one sample, and queue these behind it. Returns the tasks of all."""
+        """Block the ONNX session with a one-sample run, queue `runs` behind it, and return all the tasks."""
         first = asyncio.create_task(self.executor.infer([self.run(runs[0].planned.version, QUIET)], self.outputs))
         assert await asyncio.to_thread(self.running.wait, 60)
         tasks = [asyncio.create_task(self.executor.infer([run], self.outputs)) for run in runs]
@@ -64,7 +66,7 @@ class Queue:
         return [first, *tasks]
 
     async def infer(self, *runs):
-        """Compute runs that all had to wait. Returns the sizes of the ONNX runs that this took."""
+        """Queue the runs, execute them, and return the sizes of the resulting ONNX calls."""
         tasks = await self.waiting(runs)
         self.release.set()
         await asyncio.gather(*tasks)
@@ -73,49 +75,49 @@ class Queue:
 
 @pytest.fixture
 async def queue(tmp_path_factory):
-    """A queue for one test."""
+    """Create an executor fixture whose first run blocks."""
     made = Queue(lambda: tmp_path_factory.mktemp("model"))
     yield made
     made.release.set()
     made.stage.close()
 
 
-async def test_waiting_runs_become_one(queue):
-    """Each sample has the row that it would have alone, and the metrics count what the model really ran."""
+async def test_queued_runs_are_merged_into_one_onnx_call(queue):
+    """Merging does not change any sample's output, and the metrics count the actual ONNX calls."""
     version, amplitudes = queue.version(), [(0.01,), (0.1, 0.3), (0.9,)]
     runs, alone = ([queue.run(version, *some) for some in amplitudes] for _ in range(2))
     assert await queue.infer(*runs) == [4]
     assert queue.metrics.registry.get_sample_value("heimdall_onnx_runs_total", {"version": "7"}) == 2
     assert queue.metrics.registry.get_sample_value("heimdall_run_size_sum") == 5
-    expected = [output.row["position"] for one in alone for output in one.run.compute()]
+    expected = [output.row["position"] for filled in alone for output in filled.run.compute()]
     assert len(np.unique(expected, axis=0)) == 4
     np.testing.assert_array_equal(queue.positions(runs), expected)
 
 
 async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
-    """The memory budget has reserved only what each run needs by itself."""
+    """Merged runs share one buffer, because the memory budget does not allow for a copy."""
     version = queue.version()
     first, second = queue.run(version, 0.1), queue.run(version, 0.2)
     await queue.infer(first, second)
     assert first.run.tensors["mel"].base is second.run.tensors["mel"].base is not None
 
 
-async def test_no_run_exceeds_the_largest_batch(queue):
-    """A run that does not fit is passed over, and has its own turn."""
+async def test_merged_run_does_not_exceed_the_maximum_batch_size(queue):
+    """A run that does not fit into a merged run is left for the next ONNX call."""
     version = queue.version()
     assert await queue.infer(*(queue.run(version, *[0.1] * count) for count in (2, 3, 2, 1))) == [4, 4]
 
 
-async def test_versions_are_not_mixed(queue):
-    """A canary's samples go to the canary."""
+async def test_runs_of_different_model_versions_are_not_merged(queue):
+    """Production and canary each process only their own samples."""
     production, canary = queue.version(), queue.version(Shape(position=(10.0, 20.0)), "8")
     runs = [queue.run(version, 0.1) for version in (production, canary, production, canary)]
     assert await queue.infer(*runs) == [2, 2]
     assert (queue.positions(runs)[:, 0] < 30).tolist() == [False, True, False, True]
 
 
-async def test_pieces_of_large_jobs_are_not_combined(queue):
-    """Other jobs overtake them instead."""
+async def test_low_priority_runs_of_large_jobs_are_not_merged(queue):
+    """Small jobs overtake the runs of a large job instead of being merged with them."""
     version = queue.version()
     large, small = queue.run(version, 0.1, 0.1), queue.run(version, 0.1)
     tasks = await queue.waiting([small])
@@ -127,17 +129,17 @@ async def test_pieces_of_large_jobs_are_not_combined(queue):
     assert queue.sizes == [1, 1, 2]
 
 
-async def test_a_poison_sample_costs_other_batches_one_run(queue):
-    """After the combined run has failed, each member runs on its own, and only the one at fault is split."""
+async def test_failed_merged_run_is_retried_in_its_original_parts(queue):
+    """After a merged run fails, each part is retried separately, and only the failing part is split."""
     version = queue.version(Shape(fails_above=0.0))
     runs = [queue.run(version, QUIET), queue.run(version, QUIET, LOUD), queue.run(version, QUIET)]
     assert await queue.infer(*runs) == [4, 1, 2, 1, 1, 1]
-    found = [queue.outputs.samples[sample] for one in runs for sample in one.run.samples]
+    found = [queue.outputs.samples[sample] for filled in runs for sample in filled.run.samples]
     assert [isinstance(output, InferenceFailed) for output in found] == [False, False, True, False]
 
 
 async def test_a_cancelled_run_neither_runs_nor_holds_up_others(queue):
-    """Not even if it was the first to wait, whose turn would have taken the others along."""
+    """Cancelling queued runs, even the first in the queue, does not stop the rest from being merged."""
     version = queue.version()
     runs = [queue.run(version, 0.1) for _ in range(4)]
     first, *tasks = await queue.waiting(runs)

@@ -22,7 +22,7 @@ class Session:
         self.lost = asyncio.Event()
 
     def holds(self, message):
-        """Nothing is settled."""
+        """Report every message as still unacknowledged."""
         return True
 
     def release(self, messages):
@@ -33,7 +33,7 @@ class Session:
 
 
 class SlowClaims(Claims):
-    """Claims that are fetched on request."""
+    """A claim-check fetcher whose downloads block until `gate` is set."""
 
     def __init__(self):
         super().__init__(ClaimStores.of(()), max_bytes=1, memory_bytes=1, timeout_s=1.0)
@@ -46,7 +46,7 @@ class SlowClaims(Claims):
 
 
 class Desk:
-    """An intake with its batches."""
+    """An `Intake` with fake dependencies, which records the jobs that it runs."""
 
     def __init__(self):
         self.ran = []
@@ -65,18 +65,18 @@ class Desk:
         self.intake.take(self.session, sigmf_message(1, message_id=name, **message))
 
     def take_claim(self, name):
-        """Deliver a job with a claim."""
+        """Deliver a job whose body is a claim-check reference."""
         claim = f'{{"url": "s3://iq-data/{name}", "sha256": "{"0" * 64}", "size": 1}}'
         self.take(name, body=b"", headers={"claim": claim})
 
     def value(self, name):
-        """Value of a metric."""
+        """Return the value of a metric."""
         return self.metrics.registry.get_sample_value(name)
 
 
 @pytest.fixture
 async def desk():
-    """Create the fakes of a test."""
+    """Create an `Intake` with fake dependencies."""
     made = Desk()
     yield made
     made.intake.close()
@@ -85,7 +85,7 @@ async def desk():
 @pytest.mark.parametrize(
     ("stamp", "count", "least_s"), [(None, 0, 0), (timedelta(seconds=-100), 1, 100), (timedelta(days=1), 1, 0)]
 )
-async def test_time_in_the_queue_is_known_where_the_publisher_says_when(desk, stamp, count, least_s):
+async def test_queue_age_is_measured_from_the_publish_timestamp(desk, stamp, count, least_s):
     """The time from publishing to delivery is never negative, and unknown without a timestamp."""
     desk.take("a", timestamp=None if stamp is None else datetime.now(UTC) + stamp)
     assert desk.value("heimdall_queue_age_seconds_count") == count
@@ -93,7 +93,7 @@ async def test_time_in_the_queue_is_known_where_the_publisher_says_when(desk, st
     assert desk.value("heimdall_deliveries_total") == 1
 
 
-async def test_a_drain_waits_for_claims_under_way(desk):
+async def test_drain_waits_for_claim_downloads_in_progress(desk):
     """A job whose dataset is being fetched is in progress, though the batcher does not know it yet."""
     running = asyncio.create_task(desk.intake.run())
     desk.take("a")
@@ -109,8 +109,8 @@ async def test_a_drain_waits_for_claims_under_way(desk):
     running.cancel()
 
 
-async def test_what_is_in_no_batch_is_given_back(desk):
-    """This includes waiting jobs and those with a fetch in progress, and returns their number."""
+async def test_release_requeues_jobs_that_are_not_yet_in_a_batch(desk):
+    """`release` requeues and counts both waiting jobs and jobs whose data is still downloading."""
     desk.take("a")
     desk.take_claim("b")
     assert desk.intake.waiting == 1
@@ -120,8 +120,8 @@ async def test_what_is_in_no_batch_is_given_back(desk):
 
 
 @pytest.mark.parametrize("end", ["run", "released", "lost"])
-async def test_the_memory_of_a_claimed_dataset_is_freed_however_its_job_leaves(desk, end):
-    """The budget holds one dataset, so the second is fetched only then."""
+async def test_claim_memory_is_freed_when_a_job_is_run_requeued_or_lost(desk, end):
+    """The budget fits one download, so the second job can be fetched only after the first is freed."""
     desk.claims.gate.set()
     for name in "ab":
         desk.take_claim(name)

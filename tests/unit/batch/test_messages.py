@@ -35,17 +35,17 @@ def job_of(error=None, outcome=None, **message):
 
 
 def dead_letter(answer, instance):
-    """The dead letter of a job that ran alone."""
+    """Return the dead letter for a job that was the only one in its batch."""
     return messages.dead_letter(answer, [answer.delivery], instance)
 
 
 def stored(outcome):
-    """Build the same outcome as read from the store."""
+    """Return a copy of an outcome that is marked as read from the store."""
     return replace(outcome, fresh=False)
 
 
 def header_bytes(publication):
-    """Size of the frame with properties and headers."""
+    """Return the size of a publication's content header frame in bytes."""
     properties = pamqp.commands.Basic.Properties(
         content_type=publication.content_type,
         headers=publication.headers,
@@ -55,8 +55,8 @@ def header_bytes(publication):
     return len(ContentHeader(0, len(publication.body), properties).marshal()) + 8
 
 
-def test_a_reply_is_the_outcome_to_the_address_of_this_delivery():
-    """It is mandatory, and has the requester's correlation id, but no other of its headers."""
+def test_reply_sends_the_outcome_to_the_reply_to_address():
+    """A reply is mandatory and has the request's correlation id, but none of the request's headers."""
     job = job_of(outcome=RESULT, reply_to="amq.gen-x", correlation_id="c", headers={"CC": ["heimdall.inference"]})
     publication = reply(job)
     assert publication is not None
@@ -67,16 +67,16 @@ def test_a_reply_is_the_outcome_to_the_address_of_this_delivery():
     assert publication.headers == {}
 
 
-def test_an_error_is_answered_as_a_problem():
-    """The media type tells clients how to parse it."""
+def test_error_reply_has_the_problem_json_content_type():
+    """The content type tells clients that the body is a problem document."""
     publication = reply(job_of(Expired("late"), reply_to="amq.gen-x"))
     assert publication is not None
     assert publication.content_type == "application/problem+json"
 
 
 @pytest.mark.parametrize("reply_to", [None, "heimdall.inference"])
-def test_nobody_is_answered_who_did_not_ask_or_may_not(reply_to):
-    """There is no reply without an address, or to a refused one."""
+def test_no_reply_is_sent_to_a_missing_or_forbidden_address(reply_to):
+    """`reply` returns None if `reply_to` is absent or not allowed."""
     assert reply(job_of(outcome=RESULT, reply_to=reply_to)) is None
 
 
@@ -94,8 +94,8 @@ def test_nobody_is_answered_who_did_not_ask_or_may_not(reply_to):
         (NeedsIq("x"), False, True, True),
     ],
 )
-def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered, dead):
-    """A stored error is dead-lettered again only after a redelivery, because the first letter may be missing."""
+def test_error_is_dead_lettered_again_only_after_a_redelivery(error, fresh, redelivered, dead):
+    """A redelivery means that the first dead letter may be missing, whereas a duplicate job does not."""
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
         job = stored_answer(job, job.outcome.body) if error else replace(job, outcome=stored(RESULT))
@@ -105,8 +105,8 @@ def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered
 @pytest.mark.parametrize(
     ("fresh", "redelivered", "count"), [(True, False, 1), (False, False, 0), (False, True, 1), (True, True, 1)]
 )
-def test_events_are_reported_once_unless_the_broker_is_not_sure(fresh, redelivered, count):
-    """A repeated job has no new event; a redelivered one may have."""
+def test_event_is_published_again_only_after_a_redelivery(fresh, redelivered, count):
+    """A duplicate job produces no second event, but a redelivered job does."""
     job = job_of(outcome=RESULT if fresh else stored(RESULT), redelivered=redelivered)
     publications = event_publications(job)
     assert len(publications) == count
@@ -116,8 +116,8 @@ def test_events_are_reported_once_unless_the_broker_is_not_sure(fresh, redeliver
         assert json.loads(publication.body)["data"] == {"job_id": "job-1"}
 
 
-def test_a_dead_letter_says_what_failed_and_whose_it_was():
-    """It has the original body with code, reason, publisher and worker; unknown values are omitted."""
+def test_dead_letter_identifies_the_error_publisher_and_worker():
+    """A dead letter has the original body, plus headers for the code, reason, publisher and worker."""
     job = job_of(InferenceFailed("no fix"), body=b"iq", user_id="alice", correlation_id="c", headers=dict(REPLAYED))
     letter = dead_letter(job, "worker-1")
     assert (letter.exchange, letter.mandatory, letter.persistent) == ("heimdall.dead", True, True)
@@ -134,7 +134,7 @@ def test_a_dead_letter_says_what_failed_and_whose_it_was():
 
 @pytest.mark.parametrize("encoding", ["gzip", "br", "x" * 255])
 def test_a_dead_letter_has_the_body_as_sent(encoding):
-    """The broker accepted it in this size; with its encoding, a replay is the same job."""
+    """A dead letter keeps the compressed body and its encoding, so it fits the broker and can be replayed."""
     body = gzip.compress(bytes(100))
     job = job_of(InferenceFailed("no fix"), body=body, content_encoding=encoding)
     letter = dead_letter(job, "worker-1")
@@ -142,26 +142,26 @@ def test_a_dead_letter_has_the_body_as_sent(encoding):
     assert encoding.startswith(letter.content_encoding or "none")
 
 
-def test_a_stored_error_of_another_release():
-    """A worker that does not know its code still answers the repeated job with it."""
+def test_stored_error_with_an_unknown_code_is_not_dead_lettered():
+    """A worker tolerates a stored error code from another release when the job is redelivered."""
     assert not is_dead(job_of(outcome=Outcome(b"{}", "later", fresh=False), redelivered=True))
 
 
-def test_a_dead_letter_names_even_an_invalid_id():
+def test_dead_letter_includes_an_invalid_job_id():
     """The job can be found by the id it was sent with."""
     assert dead_letter(job_of(MalformedIq("x"), message_id="a b"), "w").headers["heimdall-job-id"] == "a b"
     assert "heimdall-job-id" not in dead_letter(job_of(MalformedIq("x"), message_id=None), "w").headers
 
 
 @pytest.mark.parametrize("name", ["CC", "BCC", "x-delay", "x-death", "x-match", "heimdall-code", "user_id", "other"])
-def test_no_other_header_is_copied(name):
+def test_dead_letter_omits_unknown_headers(name):
     """CC and BCC would add routes, and other headers could imitate those of the worker."""
     letter = dead_letter(job_of(MalformedIq("x"), headers={name: ["heimdall.inference"]}), "w")
     assert name not in letter.headers or letter.headers[name] == "malformed_iq"
 
 
-def test_a_long_reason_is_cut():
-    """The reason stays one sentence, however much of the input it quotes."""
+def test_long_dead_letter_reason_is_truncated():
+    """The reason header is limited to 1,000 characters, however much input it quotes."""
     assert len(dead_letter(job_of(MalformedIq("x" * 5000)), "w").headers["heimdall-reason"]) == 1000
 
 
@@ -173,14 +173,14 @@ def test_an_oversize_header_is_left_out():
     assert letter.headers["sigmf"] == "{}"
 
 
-def test_sound_metadata_travel_whole():
-    """A replay needs the metadata, so they are kept up to their own limit."""
+def test_dead_letter_keeps_large_sigmf_metadata():
+    """The SigMF header is kept up to its size limit, because a replay needs it."""
     letter = dead_letter(job_of(MalformedIq("x"), headers={"sigmf": "x" * 65_000}), "w")
     assert len(letter.headers["sigmf"]) == 65_000
 
 
 @pytest.mark.parametrize("text", ["x" * 65_536, "\n" * 40_000, "'\"" * 30_000])
-def test_metadata_up_to_their_own_limit_are_kept(text):
+def test_sigmf_size_limit_counts_unescaped_bytes(text):
     """Line feeds and quotes count as one byte each, as on the wire."""
     assert len(text) <= 65_536
     letter = dead_letter(job_of(MalformedIq("x"), headers={"sigmf": text}), "w")
@@ -196,20 +196,20 @@ def test_metadata_up_to_their_own_limit_are_kept(text):
     ],
 )
 def test_a_dead_letter_always_fits_a_frame(headers):
-    """Otherwise headers that fitted the publisher's frame would make the broker close our connection, repeatedly."""
+    """An oversized header frame would make the broker close the connection on every redelivery."""
     assert header_bytes(dead_letter(job_of(MalformedIq("x"), headers=headers), "worker-1")) <= FRAME_MAX
 
 
-def test_a_valid_session_is_always_kept():
-    """A replay belongs to the same session, in any alphabet."""
+def test_dead_letter_keeps_a_long_non_ascii_session_id():
+    """Any valid session id is preserved, so that a replayed job stays in its session."""
     session = "東" * 128
     job = job_of(MalformedIq("x"), headers={"session_id": session})
     assert job.identity.session_id == session
     assert dead_letter(job, "w").headers["session_id"] == session
 
 
-def test_a_dead_letter_has_its_version_and_the_problems_reason():
-    """The version is the last of the diagnostics to be left out of a letter that is too large."""
+def test_dead_letter_has_diagnostics_version_and_problem_reason():
+    """If a dead letter is too large, the version header is dropped after the other diagnostics."""
     letter = dead_letter(job_of(NeedsIq("x")), "w")
     assert (letter.headers["heimdall-diagnostics-version"], letter.headers["heimdall-problem-reason"]) == (
         1,

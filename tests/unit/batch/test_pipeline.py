@@ -47,12 +47,12 @@ class Session:
         self.settled = set()
 
     def holds(self, message):
-        """Whether the message is not settled yet."""
+        """Return whether the message is still unsettled."""
         return message.message_id not in self.settled
 
 
 class Settler(settling.Settler):
-    """Records replies and releases."""
+    """A settler that only records which jobs are answered or requeued."""
 
     def __init__(self, outcomes, metrics):
         super().__init__(outcomes, metrics, Performance(), settling.AnswerPolicy("w-1", True, 10.0))
@@ -72,13 +72,13 @@ class Settler(settling.Settler):
         return answers
 
     async def release(self, jobs):
-        """Record the release."""
+        """Record the jobs as requeued."""
         self.released += [job.job_id for job in jobs]
 
 
 @dataclass
 class Outcomes:
-    """A fake store that responds late."""
+    """An in-memory outcome store whose lookups yield to the event loop."""
 
     stored: dict = field(default_factory=dict)
     starts: Counter = field(default_factory=Counter)
@@ -92,24 +92,24 @@ class Outcomes:
         return {job_id: self.stored[job_id] for job_id in job_ids if job_id in self.stored}
 
     async def count_suspect(self, job_id):
-        """Add a start."""
+        """Increment and return the attempt count of a suspected poison message."""
         self.starts[job_id] += 1
         return self.starts[job_id]
 
     async def forgive_suspects(self, job_ids):
-        """Subtract a start."""
+        """Decrement the attempt count of each job."""
         self.starts.subtract(job_ids)
 
 
 @dataclass
 class Shadow:
-    """Records the offered batches."""
+    """A fake shadow runner that records the batches it is offered."""
 
     offered: list = field(default_factory=list)
 
     def offer(self, jobs, version):
         """Record the batch."""
-        self.offered.append(([one.job.spec.job_id for one in jobs], version.label))
+        self.offered.append(([computed.job.spec.job_id for computed in jobs], version.label))
 
     async def close(self):
         """Do nothing."""
@@ -138,16 +138,16 @@ class Line:
         )
 
     async def load_previous(self):
-        """The version that would take over from production."""
+        """Return the version that would replace production in a rollback."""
         return self.previous
 
     async def fail(self, version, reason):
-        """Record the failure, and remove the version like the swapper."""
+        """Record the failed version and remove it from the rollout, as the real worker does."""
         self.failed.append(version.label)
         self.models.drop(version)
 
     async def run(self, *names, deliveries=0):
-        """Run a micro-batch of loud recordings with a number of previous deliveries."""
+        """Run one high-amplitude job per name as a micro-batch, marked as delivered `deliveries` times before."""
         headers = {"x-delivery-count": deliveries} if deliveries else {}
         messages = [
             sigmf_message(1, message_id=name, body=LOUD, headers=headers, redelivered=deliveries > 0) for name in names
@@ -162,7 +162,7 @@ class Line:
 
     @property
     def runs(self):
-        """Number of runs of version 7, and of their samples."""
+        """The number of ONNX runs of model version 7, and the total number of samples run."""
         sample = self.metrics.registry.get_sample_value
         return sample("heimdall_onnx_runs_total", {"version": "7"}), sample("heimdall_run_size_sum")
 
@@ -182,7 +182,7 @@ async def line(good):
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
-    """Create temporary folders."""
+    """Return a function that creates a temporary folder."""
     return lambda: tmp_path_factory.mktemp("model")
 
 
@@ -203,8 +203,8 @@ def names(count, start=0):
     return [f"j{start + number}" for number in range(count)]
 
 
-async def test_what_a_canary_fails_on_is_answered_by_production(line, good, bad):
-    """Each job has its result, and the canary is removed."""
+async def test_production_answers_the_jobs_that_the_canary_fails_on(line, good, bad):
+    """Every job gets a result from production, and the failing canary is rolled back."""
     line.models.replace(Rollout(good, replace(bad, record=replace(bad.record, alias="canary")), 100.0))
     await line.run(*names(4))
     assert {line.result(name).model_version for name in names(4)} == {"7"}
@@ -243,8 +243,8 @@ async def test_production_answers_whichever_step_of_the_canary_raises(line, good
 
 
 @pytest.mark.parametrize("role", ["production", "canary"])
-async def test_samples_that_no_receiver_can_give_roll_nothing_back(line, good, bad, role):
-    """Bytes that were mistaken for floating point overflow in many a sound model."""
+async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad, role):
+    """Bytes misread as floats overflow even a correct model, so such failures are not held against it."""
     line.models.replace(Rollout(bad) if role == "production" else Rollout(good, bad, 100.0))
     for name in names(12):
         message = sigmf_message(1, message_id=name, body=tone(0, amplitude=1e12))
@@ -255,7 +255,7 @@ async def test_samples_that_no_receiver_can_give_roll_nothing_back(line, good, b
 
 @pytest.mark.parametrize("previous", ["fails too", "refuses them", "does not exist"])
 async def test_jobs_that_no_version_locates_do_not_roll_production_back(line, bad, folder, previous):
-    """However many they are, each gets its error."""
+    """Jobs that the previous version cannot locate either just get errors, however many there are."""
     line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
     line.models.replace(Rollout(bad))
     await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 40, 4))), 60)
@@ -263,8 +263,8 @@ async def test_jobs_that_no_version_locates_do_not_roll_production_back(line, ba
     assert line.failed == []
 
 
-async def test_a_canary_stuck_in_one_operator_costs_no_job(line, good, folder):
-    """A job of several runs waits for it once."""
+async def test_job_is_answered_by_production_when_the_canary_hangs(line, good, folder):
+    """A job that needs several inference runs waits for the canary's timeout only once."""
     stuck, release, runs = load(folder(), version="9"), threading.Event(), []
     stuck.model.session.run = lambda *_: runs.append(1) or release.wait(120)
     line.limit(canary_timeout_s=0.5, max_overlap=20)
@@ -277,8 +277,8 @@ async def test_a_canary_stuck_in_one_operator_costs_no_job(line, good, folder):
         release.set()
 
 
-async def test_jobs_that_both_versions_refuse_get_productions_error(line, folder):
-    """They do not count against the canary."""
+async def test_job_rejected_by_both_versions_gets_the_production_error(line, folder):
+    """Jobs that production also rejects do not count as canary failures."""
     production, canary = load(folder(), min_samples=100_000), load(folder(), min_samples=200_000, version="9")
     line.models.replace(Rollout(production, canary, 100.0))
     await line.run(*names(20))
@@ -289,7 +289,7 @@ async def test_jobs_that_both_versions_refuse_get_productions_error(line, folder
 
 @pytest.mark.parametrize(("crashes", "answered_by", "failed"), [(0, "9", []), (1, "7", ["9"])])
 async def test_a_job_that_crashed_on_the_canary_goes_to_production(line, good, folder, crashes, answered_by, failed):
-    """Redeliveries alone prove nothing: the process must have died while the job ran alone."""
+    """The canary is blamed only if the process died while the job ran alone, not for a mere redelivery."""
     line.models.replace(Rollout(good, load(folder(), version="9"), 100.0))
     line.outcomes.starts["j0"] = crashes
     await line.run("j0", deliveries=3)
@@ -297,7 +297,7 @@ async def test_a_job_that_crashed_on_the_canary_goes_to_production(line, good, f
     assert (line.result("j0").model_version, line.failed) == (answered_by, failed)
 
 
-async def test_a_canary_that_works_answers(line, good, folder):
+async def test_working_canary_answers_its_jobs(line, good, folder):
     """The reply names the canary's version, and there is no second run."""
     canary = load(folder(), Shape(position=(45.5, 7.6)), version="9")
     line.models.replace(Rollout(good, canary, 100.0))
@@ -306,7 +306,7 @@ async def test_a_canary_that_works_answers(line, good, folder):
     assert line.metrics.registry.get_sample_value("heimdall_canary_reruns_total") == 0
 
 
-async def test_an_input_on_which_production_fails_too_blames_no_canary(line, bad, folder):
+async def test_canary_is_not_blamed_when_production_also_fails(line, bad, folder):
     """The job has the same error as without a canary."""
     other = load(folder(), FAILS, version="9")
     line.models.replace(Rollout(bad, other, 100.0))
@@ -316,8 +316,8 @@ async def test_an_input_on_which_production_fails_too_blames_no_canary(line, bad
     assert "9" not in line.failed
 
 
-async def test_what_production_refuses_is_no_failure_of_production(line, bad, folder):
-    """Production refuses short recordings by its contract, which is not a failure."""
+async def test_input_rejected_by_the_contract_is_not_a_model_failure(line, bad, folder):
+    """Recordings that are too short for production's contract do not trigger a rollback."""
     strict = load(folder(), min_samples=1_000_000)
     line.models.replace(Rollout(strict, bad, 100.0))
     async with asyncio.timeout(60):
@@ -328,8 +328,8 @@ async def test_what_production_refuses_is_no_failure_of_production(line, bad, fo
     assert line.failed == []
 
 
-async def test_jobs_of_production_at_fault_are_kept_until_another_version_serves(line, good, bad):
-    """The jobs of the third bad batch are computed again instead of failing."""
+async def test_jobs_are_held_while_a_failed_production_version_is_replaced(line, good, bad):
+    """The batch that triggers the rollback is recomputed by the next version instead of failing."""
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -345,8 +345,8 @@ async def test_jobs_of_production_at_fault_are_kept_until_another_version_serves
     assert line.settler.released == []
 
 
-async def test_a_suspect_that_is_kept_is_not_blamed_for_it(line, good, bad):
-    """It does not count as a crash, however many versions fail before one serves."""
+async def test_waiting_for_a_rollback_is_not_counted_as_a_crash(line, good, bad):
+    """The attempt count of a suspected poison message does not grow while it waits for a working model."""
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -361,8 +361,8 @@ async def test_a_suspect_that_is_kept_is_not_blamed_for_it(line, good, bad):
     assert line.outcomes.starts["suspect"] == 1
 
 
-async def test_a_suspect_that_a_stopping_worker_leaves_is_not_blamed_for_it(line, good):
-    """Otherwise a job that takes longer than the grace period would count as deadly after two restarts."""
+async def test_cancellation_at_shutdown_is_not_counted_as_a_crash(line, good):
+    """A job that outlasts the grace period must not be classed as poison after a few restarts."""
     line.models.replace(Rollout(good))
     for _ in range(4):
         running = asyncio.create_task(line.run("suspect", deliveries=2))
@@ -376,8 +376,8 @@ async def test_a_suspect_that_a_stopping_worker_leaves_is_not_blamed_for_it(line
     assert line.result("suspect").model_version == "7"
 
 
-async def test_kept_jobs_of_a_lost_session_are_not_waited_for(line, bad):
-    """RabbitMQ takes them back after half an hour. A drain would wait for them, and they would fill the memory."""
+async def test_held_jobs_are_dropped_when_their_session_is_lost(line, bad):
+    """RabbitMQ requeues such jobs, so holding on to them would only block a drain and use memory."""
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -390,8 +390,8 @@ async def test_kept_jobs_of_a_lost_session_are_not_waited_for(line, bad):
     assert set(line.settler.answered) == set(names(8))
 
 
-async def test_kept_jobs_of_a_lost_session_are_left_to_the_broker(line, good, bad):
-    """They are redelivered in another session, and answered only once."""
+async def test_held_jobs_of_a_lost_session_are_not_answered_after_rollback(line, good, bad):
+    """The broker redelivers these jobs in a new session, so answering them here would duplicate replies."""
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -404,8 +404,8 @@ async def test_kept_jobs_of_a_lost_session_are_left_to_the_broker(line, good, ba
     assert set(line.settler.answered) == set(names(8))
 
 
-async def test_the_shadow_is_offered_what_production_answered(line, good, folder):
-    """It comes after the reply; results of the canary are not compared."""
+async def test_shadow_model_receives_only_jobs_answered_by_production(line, good, folder):
+    """Jobs that the canary answered are not passed to the shadow model."""
     shadow, canary = load(folder(), version="9"), load(folder(), version="10")
     line.models.replace(Rollout(good, None, 0.0, shadow))
     await line.run("j0")
@@ -415,7 +415,7 @@ async def test_the_shadow_is_offered_what_production_answered(line, good, folder
     assert line.shadow.offered[1:] in ([], [([], "9")])
 
 
-async def test_what_is_stored_is_answered_without_a_run(line, good):
+async def test_stored_outcome_is_returned_without_inference(line, good):
     """The model runs only for unknown jobs, and stored outcomes are sent unchanged."""
     line.models.replace(Rollout(good))
     await line.run("j0", "j1")
@@ -432,8 +432,8 @@ async def test_what_is_stored_is_answered_without_a_run(line, good):
     assert line.settler.answered["j1"].outcome.body == line.outcomes.stored["j1"]
 
 
-async def test_what_is_stored_of_other_input_is_a_conflict(line, good):
-    """The model does not run for it."""
+async def test_stored_outcome_for_different_input_is_a_conflict(line, good):
+    """A job whose id was already used for different input fails without running the model."""
     line.models.replace(Rollout(good))
     await line.run("j0")
     line.outcomes.stored = {"j1": line.settler.answered["j0"].outcome.body.replace(b"blake3:", b"blake3:0")}
@@ -442,8 +442,8 @@ async def test_what_is_stored_of_other_input_is_a_conflict(line, good):
     assert line.runs == (1, 1)
 
 
-async def test_without_the_store_nothing_is_run(line, good):
-    """Otherwise jobs might be computed twice."""
+async def test_jobs_are_requeued_without_inference_when_redis_is_down(line, good):
+    """Running jobs without checking for stored outcomes could compute them twice."""
     line.models.replace(Rollout(good))
     line.outcomes.error = Unavailable("away")
     await line.run("j0", "j1")
@@ -451,15 +451,15 @@ async def test_without_the_store_nothing_is_run(line, good):
     assert line.runs[0] in {None, 0.0}
 
 
-async def test_jobs_that_cannot_be_settled_go_back(line, good):
-    """The batch is released if the store or broker is unavailable."""
+async def test_jobs_that_cannot_be_settled_are_requeued(line, good):
+    """The whole batch is requeued if Redis or the broker is unavailable."""
     line.models.replace(Rollout(good))
     line.settler.error = Unavailable("away")
     await line.run("j0", "j1")
     assert line.settler.released == ["j0", "j1"]
 
 
-async def test_a_bug_harms_one_job(line, good):
+async def test_unexpected_exception_fails_only_the_affected_job(line, good):
     """After an unexpected exception the jobs run one by one, and a job that fails again ends as `internal`."""
     line.models.replace(Rollout(good))
     settle, broken = line.settler.settle, []
@@ -478,7 +478,7 @@ async def test_a_bug_harms_one_job(line, good):
 
 
 async def test_a_small_job_overtakes_large_ones(line, good):
-    """It is answered before large jobs that started earlier."""
+    """A small job is answered before large jobs that started earlier."""
     line.limit(max_overlap=100.0)
     line.models.replace(Rollout(good))
     large = [asyncio.create_task(line.run_large(f"large{number}", 100)) for number in range(6)]
@@ -491,8 +491,8 @@ async def test_a_small_job_overtakes_large_ones(line, good):
     assert len(line.settler.answered) == 7
 
 
-async def test_samples_name_their_dataset_only_so_many_times_over(line, good):
-    """The limit is four times the dataset; beyond, a small job could cause too much work."""
+async def test_total_length_of_overlapping_windows_is_limited(line, good):
+    """Windows may total at most four times the recording, so that a small job cannot cause unbounded work."""
     line.models.replace(Rollout(good))
     await line.run_large("four", 4)
     await line.run_large("five", 5)
@@ -501,8 +501,8 @@ async def test_samples_name_their_dataset_only_so_many_times_over(line, good):
     assert "5.0 times as long" in line.settler.answered["five"].outcome.detail
 
 
-async def test_a_sample_that_takes_more_memory_than_there_is(line, good):
-    """The error has the sizes; a sample that just fits is computed alone."""
+async def test_sample_larger_than_the_memory_budget_is_rejected(line, good):
+    """The error gives the required memory. A sample that just fits is computed on its own."""
     needed = 16 * len(LOUD) // 8 + 2 * good.model.plan.item_bytes(len(LOUD) // 8)
     line.models.replace(Rollout(good))
     line.limit(memory_bytes=needed)
@@ -514,8 +514,8 @@ async def test_a_sample_that_takes_more_memory_than_there_is(line, good):
     assert str(needed).encode() in line.settler.answered["c"].outcome.body
 
 
-async def test_a_large_job_of_a_lost_session_ends_after_its_turn(line, good):
-    """The broker redelivers it, so its remaining time is not wasted."""
+async def test_large_job_is_abandoned_when_its_session_is_lost(line, good):
+    """The remaining runs are skipped, because the broker will redeliver the job."""
     line.limit(max_overlap=100.0)
     line.models.replace(Rollout(good))
     large = asyncio.create_task(line.run_large("large", 100))
@@ -529,8 +529,8 @@ async def test_a_large_job_of_a_lost_session_ends_after_its_turn(line, good):
     assert line.settler.answered == {}
 
 
-async def test_a_canary_is_not_blamed_for_what_production_finds_silent(line, bad, folder, monkeypatch):
-    """Production did not locate it either."""
+async def test_canary_is_not_blamed_when_production_finds_no_signal(line, bad, folder, monkeypatch):
+    """A canary failure counts only if production can locate the same job."""
 
     def silent(*_):
         raise NoCommonSignal("nobody hears")
@@ -554,8 +554,8 @@ async def test_a_canary_is_not_blamed_for_what_production_finds_silent(line, bad
         (-15, -14, "ms before the job was computed$"),
     ],
 )
-async def test_an_expired_job_is_told_whether_a_clock_may_be_the_cause(line, good, published_s, delivered_s, said):
-    """The deadline is 5 s ago. Every answer has the worker's time, for programs to compare."""
+async def test_expired_error_says_whether_clock_skew_may_be_the_cause(line, good, published_s, delivered_s, said):
+    """The error explains why the deadline was missed, and includes the worker's current time."""
     line.models.replace(Rollout(good))
     now = time.time()
     stamp = None if published_s is None else datetime.fromtimestamp(int(now + published_s), UTC)
@@ -569,10 +569,10 @@ async def test_an_expired_job_is_told_whether_a_clock_may_be_the_cause(line, goo
 
 
 class Cache(dict):
-    """Both levels of the cache, in memory."""
+    """An in-memory fake of both cache levels: input digests and model outputs."""
 
     async def fronts(self, keys):
-        """The entries that exist."""
+        """Return the cached entries for those keys that exist."""
         return {key: self[key] for key in keys if key in self}
 
     rows = fronts
@@ -582,8 +582,8 @@ class Cache(dict):
         self.update(fronts | rows)
 
 
-async def test_times_of_arrival_share_a_run_and_are_cached(line, good):
-    """A repeat is found by its input; the same stamps in other words, by their tensors; other stamps are not."""
+async def test_arrival_time_jobs_are_batched_and_cached(line, good):
+    """Identical or merely reformatted input hits the cache, while different timestamps miss it."""
     line.limit(Cache())
     line.models.replace(Rollout(replace(good, model=load_model(BUILTIN, SessionOptions())[0])))
     layouts = [Layout.random(np.random.default_rng(seed), 4 + seed, 20e3) for seed in range(4)]
@@ -598,17 +598,17 @@ async def test_times_of_arrival_share_a_run_and_are_cached(line, good):
     assert line.runs == (1, 3)
     second = await run(same=bodies[0], spaced=bodies[1] + b" ", other=bodies[3])
     assert (line.runs, [result.cache_hit for result in second]) == ((2, 4), [True, True, False])
-    assert [(one.position, one.arrivals) for one in second[:2]] == [(one.position, one.arrivals) for one in first[:2]]
+    assert [(fix.position, fix.arrivals) for fix in second[:2]] == [(fix.position, fix.arrivals) for fix in first[:2]]
     assert max(layout.error_m(fix) for layout, fix in zip(layouts, [*first, second[2]], strict=True)) < 1
 
 
 def bug(*_):
-    """Stands in for a step that has one."""
+    """Raise `KeyError` to simulate a bug in a pipeline step."""
     raise KeyError("a bug")
 
 
 async def away(*_):
-    """Stands in for a step that needs Redis, which is down."""
+    """Raise `Unavailable` to simulate a Redis outage."""
     raise Unavailable("Redis did not answer")
 
 
@@ -625,15 +625,15 @@ async def away(*_):
         "worker.batch.pipeline.encode_answers",
     ],
 )
-async def test_a_fault_of_the_worker_leaves_no_cycle(line, good, bad, monkeypatch, fault, large):
-    """It would keep the whole batch until the next garbage collection."""
+async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monkeypatch, fault, large):
+    """A reference cycle would keep the whole batch in memory until the next garbage collection."""
     canary = replace(bad, record=replace(bad.record, alias="canary"))
     line.models.replace({"canary": Rollout(good, canary, 100.0), "graph": Rollout(bad)}.get(fault, Rollout(good)))
     if fault == "store":
         monkeypatch.setattr(line.settler, "settle", away)
     elif "." in fault:
         monkeypatch.setattr(fault, bug)
-    line.outcomes.starts["j0"] = 99  # It is refused, so that the batch is settled in two parts.
+    line.outcomes.starts["j0"] = 99  # This job is rejected, so that the batch is settled in two parts.
     with cyclic_garbage() as garbage:
         await (line.run_large("large") if large else line.run(*names(3), deliveries=2))
         await asyncio.sleep(0)  # The loop lets go of the future that woke this task.

@@ -12,14 +12,14 @@ times = st.floats(0, 1e9)
 
 
 @given(policies, st.integers(0, 2000), times, times, st.booleans())
-def test_nothing_is_due_while_nothing_waits_or_the_stage_is_busy(policy, waiting, first, now, stage_free):
+def test_batch_is_due_only_with_waiting_items_and_a_free_stage(policy, waiting, first, now, stage_free):
     """A batch is due only with a waiting item and a free stage, and then within max_wait."""
     due = policy.due_in(waiting=waiting, first_arrival=first, now=max(first, now), stage_free=stage_free)
     if not waiting or not stage_free:
         assert due is None
     else:
         assert due is not None
-        # The clock's own resolution at such an hour is what the rounding may add.
+        # The tolerance allows for floating-point rounding at large clock values.
         assert 0 <= due <= policy.max_wait + 1e-6
 
 
@@ -32,7 +32,7 @@ def test_a_full_batch_is_due_at_once(policy, waiting, first, later):
 
 
 @given(st.floats(0.001, 10), times, st.floats(0, 20))
-def test_a_waiting_batch_is_due_max_wait_after_its_first_arrival(max_wait, first, later):
+def test_partial_batch_is_due_max_wait_after_its_oldest_item(max_wait, first, later):
     """The wait counts from the oldest item."""
     policy = BatchPolicy(8, max_wait, eager=False)
     due = policy.due_in(waiting=1, first_arrival=first, now=first + later, stage_free=True)
@@ -46,26 +46,26 @@ def version(tmp_path_factory):
 
 
 def planned(version, *windows, cached=0, **limits):
-    """For jobs with these numbers of samples, each group's number of jobs, sizes of runs, and whether it is large."""
+    """Plan one job per window count, and return (job count, run sizes, is large) for each group."""
     window = {"sample_start": 0, "sample_count": 200}
     jobs = admitted(version, *(sigmf_message(info={"heimdall:samples": [window] * count}) for count in windows))
     groups = plan(jobs, jobs[0].samples[:cached], ComputeLimits(4, **limits))
     return [(len(group.jobs), [len(run.samples) for run in group.runs], group.large) for group in groups]
 
 
-def test_small_jobs_share_runs_and_a_large_one_stands_alone(version):
-    """So they do not wait for it."""
+def test_small_jobs_share_runs_and_large_jobs_run_separately(version):
+    """A large job gets its own group, so that small jobs do not wait for it."""
     assert planned(version, 1, 2, 10, 3, 2) == [(2, [3], False), (1, [4, 4, 2], True), (1, [3], False), (1, [2], False)]
 
 
-def test_cached_samples_are_in_no_run(version):
-    """What remains of a large job may be small."""
+def test_cached_samples_are_excluded_from_runs(version):
+    """A large job is treated as small if most of its samples are cached."""
     assert planned(version, 10, cached=7) == [(1, [3], False)]
     assert planned(version, 2, cached=2) == [(1, [], False)]
 
 
-def test_runs_that_do_not_fit_into_memory_together_take_turns(version):
-    """A small group reserves the memory of all its runs at once, and would wait for ever."""
-    one = 16 * 200 + 2 * version.model.plan.item_bytes(200)
-    assert planned(version, 1, 1, memory_bytes=2 * one) == [(2, [1, 1], False)]
-    assert planned(version, 1, 1, memory_bytes=2 * one - 1) == [(2, [1, 1], True)]
+def test_runs_that_exceed_the_memory_budget_together_run_sequentially(version):
+    """Such a group is treated as large, because reserving all its memory at once would block for ever."""
+    run_bytes = 16 * 200 + 2 * version.model.plan.item_bytes(200)
+    assert planned(version, 1, 1, memory_bytes=2 * run_bytes) == [(2, [1, 1], False)]
+    assert planned(version, 1, 1, memory_bytes=2 * run_bytes - 1) == [(2, [1, 1], True)]

@@ -28,12 +28,12 @@ SAMPLES = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sampl
 
 @pytest.fixture(scope="module")
 def version(tmp_path_factory):
-    """A model version that answers 45, 7.6 and a little."""
+    """Load a model version that predicts a position near 45° N, 7.6° E."""
     return load(tmp_path_factory.mktemp("linear"))
 
 
-def test_a_result_is_as_the_wire_describes_it(version):
-    """One sample, three receivers: every field has its value."""
+def test_result_matches_the_wire_format(version):
+    """Every field has the expected value for a job with one sample and three receivers."""
     message = sigmf_message(3, headers={"session_id": "s-1"}, user_id="alice")
     before = time.time_ns()
     job = located(version, message)[0]
@@ -55,8 +55,8 @@ def test_a_result_is_as_the_wire_describes_it(version):
     assert (job.outcome.fresh, job.outcome.storable, job.outcome.error) == (True, True, None)
 
 
-def test_position_and_uncertainty_are_the_models(version):
-    """The fix is the graph's answer; degrees of sigma are metres at the fix; both ellipses are drawn."""
+def test_position_and_uncertainty_come_from_the_model_output(version):
+    """The model's sigmas are converted from degrees to metres, and give the 68 % and 95 % ellipses."""
     job = located(version, sigmf_message(1))[0]
     result = LocalizationResult.model_validate_json(job.outcome.body)
     raw = job.computed.results[0].output.row["position"]
@@ -76,8 +76,8 @@ def test_position_and_uncertainty_are_the_models(version):
         assert ellipse.area_m2 == pytest.approx(math.pi * ellipse.semi_major_m * ellipse.semi_minor_m)
 
 
-def test_asked_confidences_are_answered_in_their_order(version):
-    """Ellipses come as asked; on the map the largest lies below."""
+def test_ellipses_follow_the_requested_confidence_order(version):
+    """Ellipses are listed in the requested order, while the GeoJSON draws the largest first."""
     result = result_of(version, sigmf_message(1, headers={"confidence": [0.5, 0.99, 0.9]}))
     assert [e.confidence for e in result.ellipses] == [0.5, 0.99, 0.9]
     assert result.ellipse.confidence == result.uncertainty.confidence_interval == 0.5
@@ -85,8 +85,8 @@ def test_asked_confidences_are_answered_in_their_order(version):
     assert ids == ["job-1/0/ellipse-99", "job-1/0/ellipse-90", "job-1/0/ellipse-50", "job-1/0/fix"]
 
 
-def test_the_geojson_is_geojson(version):
-    """RFC 7946, with the job's identity in every feature."""
+def test_geojson_conforms_to_rfc_7946(version):
+    """The GeoJSON is valid, and every feature identifies its job, session, time and model version."""
     result = result_of(version, sigmf_message(3, headers={"session_id": "s"}))
     assert_rfc7946(result.geojson)
     for feature in result.geojson["features"]:
@@ -102,8 +102,8 @@ def test_the_geojson_is_geojson(version):
     assert point == pytest.approx([result.position.longitude, result.position.latitude], abs=1e-6)
 
 
-def test_a_compact_answer_has_no_features(version):
-    """Everything else is there, in a third of the bytes; jobs beside it have theirs."""
+def test_compact_result_has_no_geojson_features(version):
+    """A compact result is under a third of the size, and does not affect other jobs in its batch."""
     compact = sigmf_message(3, message_id="a", headers={"answer": "compact"})
     short, full = (job.outcome.body for job in located(version, compact, sigmf_message(3, message_id="b")))
     result, other = (LocalizationResult.model_validate_json(body) for body in (short, full))
@@ -121,13 +121,13 @@ def test_a_compact_answer_has_no_features(version):
         (sigmf_message(1, body=np.ones(256, "<c8").tobytes()), {"few_receivers", "clipped", "stale"}),
     ],
 )
-def test_flags_say_what_to_be_careful_with(version, message, flags):
-    """Few receivers, clipping and age, each where it stands."""
+def test_quality_flags_match_the_input(version, message, flags):
+    """The `few_receivers`, `clipped` and `stale` flags are set exactly when they apply."""
     assert set(result_of(version, message).flags) == flags
 
 
 def test_a_fresh_capture_is_not_stale(version):
-    """Age counts from the capture; a capture in the future has a negative one; none has none."""
+    """Age is measured from the capture time. It is negative for a future time and None without a time."""
     now = time.time_ns()
     message = sigmf_message(3)
     document = json.loads(message.headers["sigmf"])
@@ -146,13 +146,13 @@ def test_a_fresh_capture_is_not_stale(version):
 
 
 def test_a_fix_outside_the_area_is_flagged(tmp_path):
-    """The contract says where the model is valid."""
+    """A position outside the area given in the model's contract gets the `outside_area` flag."""
     result = result_of(load(tmp_path, area=[5.0, 43.0, 7.0, 47.0]), sigmf_message(3))
     assert "outside_area" in result.flags
 
 
 def test_receivers_that_were_left_out_are_named(version):
-    """The strongest take part; the others are listed with the reason."""
+    """The strongest receivers are used, and the rest are listed as ignored with a reason."""
     iq = np.frombuffer(sigmf_message(5).body, "<c8").reshape(-1, 5) * np.array([1, 0.5, 0.1, 0.6, 0.7], "<c8")
     result = result_of(version, sigmf_message(5, body=iq.astype("<c8").tobytes()))
     assert [receiver.id for receiver in result.receivers_used] == ["rx0", "rx3", "rx4"]
@@ -161,7 +161,7 @@ def test_receivers_that_were_left_out_are_named(version):
 
 
 def test_channels_without_receivers_are_numbered(version):
-    """A job that names no receivers still learns which channels took part."""
+    """If a job does not describe its receivers, the result lists them as "channel 0", "channel 1" and so on."""
     body = json.dumps({"iq_data": [[[0.1, 0.2]] * 256, [[0.2, 0.1]] * 256]}).encode()
     result = result_of(version, Message(body=body, content_type="application/json"))
     assert [(receiver.id, receiver.geolocation) for receiver in result.receivers_used] == [
@@ -171,14 +171,14 @@ def test_channels_without_receivers_are_numbered(version):
     assert result.center_frequency_hz is None
 
 
-def test_a_confidence_is_handed_on(tmp_path):
-    """Where the model gives one."""
+def test_model_confidence_output_is_passed_through(tmp_path):
+    """If the model has a confidence output, the result reports its value."""
     sure = load(tmp_path, Shape(confidence=0.75), confidence={"output": "confidence"})
     assert result_of(sure, sigmf_message(1)).confidence == pytest.approx(0.75)
 
 
-def test_a_batch_job_answers_each_sample(version):
-    """Predictions in the order asked, job-level fields once, with the totals."""
+def test_batch_result_has_one_prediction_per_sample(version):
+    """Predictions are in request order, and job-level fields appear only at the top level."""
     job = located(version, sigmf_message(3, info={"heimdall:samples": SAMPLES}))[0]
     result = BatchResult.model_validate_json(job.outcome.body)
     assert [prediction.sample for prediction in result.predictions] == [0, 1]
@@ -194,14 +194,14 @@ NAN_IN_SECOND = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 200,
 
 
 def half_broken(**changes):
-    """A batch job whose second sample holds NaN."""
+    """Return a batch job whose second sample contains a NaN."""
     iq = np.frombuffer(sigmf_message(1).body * 2, "<c8").copy()
     iq[300] = np.nan
     return sigmf_message(1, body=iq.tobytes(), info={"heimdall:samples": NAN_IN_SECOND}, **changes)
 
 
-def test_one_bad_sample_does_not_harm_its_neighbour(version):
-    """The batch job is a result; the bad sample's place holds its problem."""
+def test_bad_sample_does_not_fail_the_rest_of_its_batch_job(version):
+    """The batch result contains a problem document in place of the bad sample's prediction."""
     result = BatchResult.model_validate_json(located(version, half_broken())[0].outcome.body)
     first, second = result.predictions
     assert not isinstance(first, Problem)
@@ -209,8 +209,8 @@ def test_one_bad_sample_does_not_harm_its_neighbour(version):
     assert (second.code, second.sample, second.job_id) == (ErrorCode.NON_FINITE_IQ, 1, "job-1")
 
 
-def test_the_first_error_fails_the_job_that_requested_that(version):
-    """continue_on_error false: one bad sample is the answer to all."""
+def test_first_error_fails_the_job_when_continue_on_error_is_false(version):
+    """The whole job is answered with the error of its first bad sample."""
     job = located(version, half_broken(headers={"continue_on_error": False}))[0]
     problem = Problem.model_validate_json(job.outcome.body)
     assert (problem.code, job.outcome.error) == (ErrorCode.NON_FINITE_IQ, "non_finite_iq")
@@ -219,22 +219,22 @@ def test_the_first_error_fails_the_job_that_requested_that(version):
     assert problem.sample == 1
 
 
-def test_a_batch_job_of_errors_is_an_error(version):
-    """With no position at all there is nothing to answer but the first error."""
+def test_batch_job_fails_if_all_its_samples_fail(version):
+    """If no sample is located, the job is answered with the first error."""
     iq = np.full(400, np.nan, "<c8").tobytes()
     job = located(version, sigmf_message(1, body=iq, info={"heimdall:samples": NAN_IN_SECOND}))[0]
     assert job.outcome.error == "non_finite_iq"
 
 
-def test_what_is_no_position_is_an_error(tmp_path):
-    """NaN from the model is inference_failed, with the reason, and no NaN goes out."""
+def test_non_finite_model_output_is_an_error(tmp_path):
+    """A NaN position gives `inference_failed` instead of a result that contains NaN."""
     job = located(load(tmp_path, ANSWERS_NAN), sigmf_message(1))[0]
     problem = Problem.model_validate_json(job.outcome.body)
     assert problem.code is ErrorCode.INFERENCE_FAILED
     assert "not finite" in problem.detail
 
 
-def test_jobs_of_a_batch_are_answered_apart(version):
+def test_each_job_in_a_micro_batch_gets_its_own_outcome(version):
     """Located, refused and failed jobs of one batch each have their own outcome."""
     failing = sigmf_message(1, message_id="a", body=np.full(256, np.nan, "<c8").tobytes())
     jobs = located(version, failing, Message(message_id="b"), sigmf_message(2, message_id="c"))
@@ -242,8 +242,8 @@ def test_jobs_of_a_batch_are_answered_apart(version):
     assert [json.loads(job.outcome.body)["job_id"] for job in jobs] == ["a", "b", "c"]
 
 
-def test_two_versions_in_one_batch_answer_as_themselves(version, tmp_path):
-    """A canary's jobs are read by the canary's contract."""
+def test_each_job_in_a_mixed_batch_uses_its_own_model_version(version, tmp_path):
+    """Outputs are decoded and labelled by the version that computed them."""
     other = load(tmp_path, Shape(position=(44.0, 8.0)), version="8")
     jobs = answers_to(admitted(version, sigmf_message(1)) + admitted(other, sigmf_message(1)))
     results = [LocalizationResult.model_validate_json(job.outcome.body) for job in jobs]
@@ -251,15 +251,15 @@ def test_two_versions_in_one_batch_answer_as_themselves(version, tmp_path):
     assert results[0].position.latitude - results[1].position.latitude == pytest.approx(1.0, abs=1e-4)
 
 
-def test_answers_can_be_computed_by_hand(version):
-    """The position is the graph's formula on the spectrogram's mean."""
+def test_model_output_matches_its_closed_form(version):
+    """The test model's position is a known function of the spectrogram's mean."""
     (run,) = filled_runs(admitted(version, sigmf_message(2)))
     mean = float(run.tensors["mel"].astype(np.float64).mean())
     np.testing.assert_allclose(run.compute()[0].row["position"], answer(mean), rtol=1e-6)
 
 
-def test_no_number_of_a_result_is_infinite(tmp_path):
-    """However large the model's uncertainty, the answer validates."""
+def test_huge_uncertainty_still_gives_a_valid_outcome(tmp_path):
+    """However large the model's variance is, the outcome contains no infinite number."""
     huge = load(
         tmp_path, Shape(uncertainty=(685.0, 685.0)), uncertainty={"output": "uncertainty", "kind": "log_variance"}
     )
@@ -268,21 +268,21 @@ def test_no_number_of_a_result_is_infinite(tmp_path):
 
 
 def test_an_error_without_an_id_is_not_stored(version):
-    """There is no key for it; the reply and the dead letter are its trace."""
+    """A job with an invalid id has no Redis key, so its error is only replied and dead-lettered."""
     job = located(version, Message(message_id="a b"))[0]
     assert (job.outcome.error, job.outcome.storable) == ("malformed_envelope", False)
     assert Problem.model_validate_json(job.outcome.body).job_id is None
 
 
-def test_an_outcome_can_be_kept_from_the_store(version):
-    """A conflict must never take the place of what is stored."""
+def test_job_id_conflict_is_not_stored(version):
+    """A conflict error must never overwrite the outcome that is stored under the same id."""
     (job,) = admitted(version, sigmf_message(1))
     assert error_answer(job, InferenceFailed("x")).outcome.storable
     assert not error_answer(job, JobIdConflict("x")).outcome.storable
 
 
-def test_a_stored_outcome_is_what_it_was(version):
-    """Read back, result and error keep their bytes; the digest says what they answer."""
+def test_stored_outcome_is_returned_unchanged(version):
+    """Stored results and errors keep their bytes. An entry without the job's input digest is a conflict."""
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
         assert stored_answer(job, job.outcome.body).outcome == replace(job.outcome, fresh=False)
@@ -290,7 +290,7 @@ def test_a_stored_outcome_is_what_it_was(version):
         assert stored_answer(job, foreign).outcome.error == "job_id_conflict"
 
 
-def test_a_located_job_is_one_event(version):
+def test_located_job_produces_one_event(version):
     """The event carries the result as it was stored."""
     outcome = located(version, sigmf_message(1))[0].outcome
     ((key, body),) = event_bodies(outcome)
@@ -300,8 +300,8 @@ def test_a_located_job_is_one_event(version):
     assert isinstance(event.data, LocalizationResult)
 
 
-def test_a_failed_job_is_one_event(version):
-    """Its data is the problem, with the job's session."""
+def test_failed_job_produces_one_event(version):
+    """The event's data is the problem document, including the job's session id."""
     outcome = located(version, Message(headers={"session_id": "s"}))[0].outcome
     ((key, body),) = event_bodies(outcome)
     failed = FailedEvent.model_validate_json(body)
@@ -309,8 +309,8 @@ def test_a_failed_job_is_one_event(version):
     assert (failed.data.code, failed.data.session_id) == (ErrorCode.MALFORMED_METADATA, "s")
 
 
-def test_a_batch_job_is_one_event_per_sample(version):
-    """Each located sample carries its job's fields; each failed one is its problem."""
+def test_batch_job_produces_one_event_per_sample(version):
+    """Each sample's event has the job's identifiers, along with either a fix or a problem document."""
     job = located(version, half_broken(headers={"session_id": "s"}))[0]
     (first_key, first), (second_key, second) = event_bodies(job.outcome)
     assert (first_key, second_key) == (COMPLETE, FAILED)
@@ -320,8 +320,8 @@ def test_a_batch_job_is_one_event_per_sample(version):
 
 
 @pytest.mark.parametrize("text", ['"predictions":', 'x"predictions": [', '"code":'])
-def test_text_of_a_publisher_is_not_taken_for_structure(version, text):
-    """A session named like a field changes nothing."""
+def test_session_id_that_looks_like_json_is_not_misparsed(version, text):
+    """A session id that resembles a JSON key does not change how a stored outcome is classified."""
     (job,) = located(version, sigmf_message(1, headers={"session_id": text}))
     outcome = stored_answer(job, job.outcome.body).outcome
     assert outcome.error is None
@@ -329,8 +329,8 @@ def test_text_of_a_publisher_is_not_taken_for_structure(version, text):
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-def test_a_sample_whose_features_overflow_is_in_no_run(version):
-    """It carries its error, and its neighbour is computed."""
+def test_sample_with_overflowing_features_is_excluded_from_inference(version):
+    """The overflowing sample gets `non_finite_iq`, and the other sample stays in the run."""
     loud = np.full(256, 1e30, "<c8").tobytes()
     (run,) = filled_runs(admitted(version, sigmf_message(1, body=loud), sigmf_message(1, message_id="b")))
     assert [sample.job.job_id for sample in run.without_errors().samples] == ["b"]
@@ -338,8 +338,8 @@ def test_a_sample_whose_features_overflow_is_in_no_run(version):
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-def test_neighbours_of_every_kind_have_the_features_of_each_alone(version):
-    """Computed several at once where they are alike; what is wrong with one is that one's fault alone."""
+def test_batched_features_equal_individually_computed_features(version):
+    """Features do not depend on the other jobs in a batch, even if some of those jobs are invalid."""
     loud, broken = np.full(256, 1e30, "<c8").tobytes(), np.full(256, np.nan, "<c8").tobytes()
     bodies = {3: {"body": loud}, 5: {"body": broken}}
     messages = [sigmf_message(2 if i == 7 else 1, seed=i, message_id=f"j{i}", **bodies.get(i, {})) for i in range(10)]
@@ -354,8 +354,8 @@ def test_neighbours_of_every_kind_have_the_features_of_each_alone(version):
         assert all(tensor[row].tobytes() == alone.tensors[name][0].tobytes() for name, tensor in tensors.items())
 
 
-def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
-    """What is not foreseen is `internal`; neighbours are read and computed all the same."""
+def test_unexpected_exception_fails_only_its_own_job(version, monkeypatch):
+    """The affected jobs get the error `internal`, and the rest of the batch is located."""
     decode, read_one = models.decode_capture, admission.read_sigmf
 
     def broken_decode(recording, *arguments, **options):
@@ -394,8 +394,8 @@ def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
     ],
     ids=["envelope", "metadata", "length", "not finite", "overflow"],
 )
-def test_a_batch_with_a_bad_job_goes_with_who_held_it(version, wrong):
-    """The error that a job carries keeps neither it nor its neighbours until the garbage collector comes by."""
+def test_batch_with_a_failed_job_is_freed_without_garbage_collection(version, wrong):
+    """A job's exception creates no reference cycle that would keep the batch alive."""
     jobs = located(version, sigmf_message(1), sigmf_message(1, **wrong))
     assert [job.outcome.error is None for job in jobs] == [True, False]
     kept = [ref(job.delivery.message) for job in jobs]

@@ -17,24 +17,24 @@ from worker.telemetry.metrics import Metrics
 
 @pytest.fixture(scope="module")
 def production(tmp_path_factory):
-    """A version that answers 45, 7.6 and a little, with 0.01° and 0.02°."""
+    """Load a version that predicts a position near 45° N, 7.6° E with sigmas of 0.01° and 0.02°."""
     return load(tmp_path_factory.mktemp("production"))
 
 
 @pytest.fixture(scope="module")
 def candidate(tmp_path_factory):
-    """A version that answers 0.01° further north, with twice the sigma there."""
+    """Load a version that predicts 0.01° north of production, with twice the latitude sigma."""
     shape = Shape(position=(45.01, 7.6), uncertainty=(0.02, 0.02))
     return load(tmp_path_factory.mktemp("candidate"), shape, version="8")
 
 
 def answered(version, *messages):
-    """Build jobs with their fixes."""
+    """Run the messages through a model version, and return the computed jobs."""
     return computed(admitted(version, *messages))
 
 
 class Desk:
-    """A shadow with its metrics."""
+    """A shadow-model runner together with its metrics."""
 
     def __init__(self):
         self.metrics = Metrics()
@@ -48,24 +48,24 @@ class Desk:
             await self.shadow._task
 
     def value(self, name, **labels):
-        """Value of a metric."""
+        """Return the value of a metric, or 0 if it is absent."""
         return self.metrics.registry.get_sample_value(name, labels) or 0
 
     def counts(self):
-        """Numbers of samples compared, failed and dropped."""
+        """Return the numbers of compared, failed and dropped samples."""
         return tuple(self.value("heimdall_shadow_samples_total", result=r) for r in ("compared", "failed", "dropped"))
 
 
 @pytest.fixture
 async def desk():
-    """Create the shadow of a test."""
+    """Create a shadow-model runner."""
     made = Desk()
     yield made
     await made.shadow.close()
 
 
-async def test_the_divergence_is_measured(desk, production, candidate):
-    """0.01° north with a sigma of 0.01°: 1.1 km, one sigma, twice the area."""
+async def test_divergence_from_production_is_measured(desk, production, candidate):
+    """The metrics show a distance of 1.1 km, a Mahalanobis distance of 1 and an area ratio of 2."""
     await desk.compare(answered(production, sigmf_message(1)), candidate)
     north, _ = metres_per_degree(45.0)
     assert desk.counts() == (1, 0, 0)
@@ -83,16 +83,16 @@ async def test_a_version_does_not_differ_from_itself(desk, production):
     assert desk.value("heimdall_shadow_area_ratio_sum") == pytest.approx(4.0)
 
 
-async def test_the_jobs_timings_are_not_touched(desk, production, candidate):
-    """They are all that can change in a computed job."""
+async def test_shadow_run_does_not_change_job_timings(desk, production, candidate):
+    """The timings, which are the only mutable part of a computed job, exclude the shadow's work."""
     jobs = answered(production, sigmf_message(1))
     before = jobs[0].job.times.seconds
     await desk.compare(jobs, candidate)
     assert jobs[0].job.times.seconds == before
 
 
-async def test_what_comes_while_it_is_busy_or_under_load_is_dropped(desk, production, candidate):
-    """There is no queue for the shadow."""
+async def test_shadow_drops_batches_when_busy_or_under_load(desk, production, candidate):
+    """Batches are dropped instead of queued if a comparison is running or the worker is loaded."""
     jobs = answered(production, sigmf_message(1))
     desk.loaded = True
     desk.shadow.offer(jobs, candidate)
@@ -107,8 +107,8 @@ async def test_what_comes_while_it_is_busy_or_under_load_is_dropped(desk, produc
     assert desk.counts() == (2, 0, 2)
 
 
-async def test_jobs_without_a_fix_are_not_offered(desk, production, candidate):
-    """There is nothing to compare."""
+async def test_jobs_without_a_fix_are_not_compared(desk, production, candidate):
+    """A job that production could not locate starts no shadow run."""
     jobs = answered(production, sigmf_message(1, body=np.full(256, np.nan, "<c8").tobytes()))
     assert jobs[0].error is not None
     desk.shadow.offer(jobs, candidate)
@@ -117,8 +117,8 @@ async def test_jobs_without_a_fix_are_not_offered(desk, production, candidate):
     assert desk.counts() == (0, 0, 0)
 
 
-async def test_a_sample_without_an_answer_counts_as_failed(desk, production, tmp_path):
-    """This includes NaN, and jobs that the shadow's contract refuses."""
+async def test_sample_that_the_shadow_cannot_locate_counts_as_failed(desk, production, tmp_path):
+    """Both a NaN output and a rejection by the shadow's contract count as failures."""
     (tmp_path / "nan").mkdir()
     (tmp_path / "long").mkdir()
     nan = load(tmp_path / "nan", Shape(position=(float("nan"), 7.6)), version="8")
@@ -130,7 +130,7 @@ async def test_a_sample_without_an_answer_counts_as_failed(desk, production, tmp
     assert desk.counts() == (0, 2, 0)
 
 
-async def test_a_shadow_that_breaks_is_logged_and_no_more(desk, production, tmp_path):
+async def test_shadow_exception_is_only_logged(desk, production, tmp_path):
     """The exception is not raised, and the next comparison runs."""
     broken = load(tmp_path, Shape(fails_above=0.0), version="8")
     jobs = answered(production, sigmf_message(1, body=tone(0, amplitude=1000.0)))
@@ -142,8 +142,8 @@ async def test_a_shadow_that_breaks_is_logged_and_no_more(desk, production, tmp_
     assert desk.counts() == (1, 1, 0)
 
 
-async def test_the_end_does_not_wait_for_a_comparison(desk, production, candidate, monkeypatch):
-    """A stopping worker abandons it."""
+async def test_close_does_not_wait_for_a_running_comparison(desk, production, candidate, monkeypatch):
+    """A stopping worker abandons the shadow comparison that is in progress."""
     begun = asyncio.Event()
 
     async def never(*_):
@@ -159,7 +159,7 @@ async def test_the_end_does_not_wait_for_a_comparison(desk, production, candidat
 
 
 async def test_each_run_is_freed_before_the_next(desk, production, candidate, monkeypatch):
-    """Otherwise a job of a hundred samples could take more memory than the whole budget."""
+    """Keeping all runs in memory could make a job of 100 samples exceed the memory budget."""
     jobs = answered(production, *(sigmf_message(1) for _ in range(3)))
     held = []
     allocate = Run.allocate

@@ -1,4 +1,4 @@
-"""Stages run large work in a thread, and small work at once."""
+"""Tests of pipeline stages, which run large tasks in a thread and small tasks on the event loop."""
 
 import asyncio
 import threading
@@ -8,8 +8,8 @@ import pytest
 from worker.batch.threads import LowPriority, Stage
 
 
-async def test_work_is_done_in_a_thread_of_its_own():
-    """Large work leaves the event loop free, and keeps its order."""
+async def test_large_tasks_run_in_the_stage_thread():
+    """Large tasks run off the event loop, in the order in which they were submitted."""
     stage = Stage("features")
     done: list[tuple[int, str]] = []
     pieces = (stage.run(lambda n=n: done.append((n, threading.current_thread().name))) for n in range(3))
@@ -19,15 +19,15 @@ async def test_work_is_done_in_a_thread_of_its_own():
     assert {name for _, name in done} == {"features_0"}
 
 
-async def test_a_small_piece_is_done_at_once():
-    """It runs on the event loop, without switching threads."""
+async def test_small_task_runs_on_the_event_loop():
+    """A small task runs immediately, without a thread switch."""
     stage = Stage("features")
     assert await stage.run(threading.current_thread, small=True) is threading.current_thread()
     stage.close()
 
 
-async def test_the_next_piece_starts_without_the_event_loop():
-    """While the loop computes the features of one batch, the session goes on to the run of the next."""
+async def test_next_task_starts_while_the_event_loop_is_blocked():
+    """The inference thread starts its next run even while the event loop is busy computing features."""
     stage, release, second = Stage("session"), threading.Event(), threading.Event()
     runs = asyncio.gather(stage.run(lambda: release.wait(10)), stage.run(second.set))
     await asyncio.sleep(0)
@@ -39,8 +39,8 @@ async def test_the_next_piece_starts_without_the_event_loop():
 
 
 @pytest.mark.parametrize("is_small", [True, False])
-async def test_other_work_waits_for_one_piece_of_low_priority_at_most(is_small):
-    """It overtakes the waiting pieces of large jobs, but not the one in progress."""
+async def test_normal_task_waits_for_at_most_one_low_priority_task(is_small):
+    """A normal task overtakes queued low-priority tasks, but not the task in progress."""
     stage, release, order = Stage("features"), threading.Event(), []
     low = LowPriority(stage)
     larges = [
@@ -55,7 +55,7 @@ async def test_other_work_waits_for_one_piece_of_low_priority_at_most(is_small):
     assert order == ["large 0", "small", "large 1", "large 2"]
 
 
-async def test_no_piece_of_low_priority_is_done_on_the_event_loop():
+async def test_low_priority_tasks_never_run_on_the_event_loop():
     """A large job has many small parts, so all of them run in the thread."""
     stage, threads = Stage("features"), set()
     await LowPriority(stage).run_each(lambda _: threads.add(threading.current_thread().name), [1, 1, 9], 2)
@@ -63,8 +63,8 @@ async def test_no_piece_of_low_priority_is_done_on_the_event_loop():
     assert threads == {"features_0"}
 
 
-async def test_a_small_piece_waits_for_a_large_one():
-    """Only one piece runs at a time, so small work waits for the thread."""
+async def test_small_task_waits_for_a_running_large_task():
+    """A stage runs one task at a time, so a small task waits while the thread is busy."""
     stage, release, order = Stage("features"), threading.Event(), []
     large = asyncio.ensure_future(stage.run(lambda: (release.wait(10), order.append("large"))))
     await asyncio.sleep(0)
@@ -77,8 +77,8 @@ async def test_a_small_piece_waits_for_a_large_one():
     assert order == ["large", "small"]
 
 
-async def test_pieces_hold_no_more_than_is_small_and_leave_nothing_out():
-    """Small items are combined up to the limit, large ones with each other; each item occurs once, in order."""
+async def test_run_each_chunks_items_by_size():
+    """Small items are grouped up to the size limit, large items are grouped together, and order is kept."""
     stage, cut, main = Stage("features"), [], threading.current_thread()
     for sizes in ([4, 3, 3, 9, 20, 30, 1, 10], []):
         await stage.run_each(lambda part: cut.append((list(part), threading.current_thread() is main)), sizes, 10)
@@ -86,7 +86,7 @@ async def test_pieces_hold_no_more_than_is_small_and_leave_nothing_out():
     assert cut == [([0, 1, 2], True), ([3], True), ([4, 5], False), ([6], True), ([7], True)]
 
 
-async def test_the_loop_has_a_turn_between_pieces():
+async def test_run_each_yields_to_the_event_loop_between_chunks():
     """Work on a batch is split so that other tasks run in between; large pieces run in the thread."""
     stage, done, turns = Stage("features"), [], []
 

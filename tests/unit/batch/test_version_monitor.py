@@ -16,7 +16,7 @@ from worker.telemetry.metrics import Metrics
 
 
 class Version:
-    """A version without a session."""
+    """A fake model version without an ONNX session."""
 
     def __init__(self, name):
         self.record = record("sha256:0", version=name)
@@ -24,7 +24,7 @@ class Version:
 
 
 class Desk:
-    """A monitor with a record of failed versions; rollbacks end on request."""
+    """A `VersionMonitor` that records failed versions, and whose rollbacks block until `gate` is set."""
 
     def __init__(self):
         self.failed = []
@@ -35,32 +35,32 @@ class Desk:
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):
-        """Record the failure, and take some time."""
+        """Record the failed version, and block until `gate` is set."""
         self.failed.append((version.label, reason))
         await self.gate.wait()
 
     async def evidence(self, version, jobs):
-        """Always blame production."""
+        """Return evidence that always confirms the production version as faulty."""
         return f"{len(jobs)} jobs are good"
 
     def production(self, *errors):
-        """Build a batch of production with one sample per error."""
+        """Build a batch of production jobs, one for each error."""
         return [job(self.rollout.primary, error) for error in errors]
 
     def canary(self, samples, rescued):
-        """Report a batch of the canary, of whose samples production had to locate some."""
+        """Report a canary batch of `samples` jobs, of which `rescued` had to be rerun on production."""
         canary = self.rollout.canary
         handed_over = job(self.rollout.primary, canary_attempt=CanaryAttempt(canary, [bad()]))
         self.monitor.judge_canary(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
 
     def failures(self, version):
-        """Number of failed samples of production."""
+        """Return the number of failed samples counted for a version."""
         return self.metrics.registry.get_sample_value("heimdall_model_failures_total", {"version": version})
 
 
 @pytest.fixture
 async def desk():
-    """Create the monitor of a test."""
+    """Create a `VersionMonitor` with fake dependencies."""
     return Desk()
 
 
@@ -74,8 +74,8 @@ def bad():
     return InferenceFailed("NaN")
 
 
-async def test_production_at_fault_keeps_its_jobs(desk):
-    """The batch that proves the failure raises an exception with the current roll-out, and a rollback starts."""
+async def test_three_failed_batches_roll_production_back(desk):
+    """The third failed batch raises `VersionAtFault` with the current rollout, and a rollback starts."""
     batch = desk.production(*[bad()] * 4)
     await desk.monitor.judge_production(batch, desk.rollout)
     await desk.monitor.judge_production(batch, desk.rollout)
@@ -87,8 +87,8 @@ async def test_production_at_fault_keeps_its_jobs(desk):
     assert desk.failures("1") == 12
 
 
-async def test_a_rollback_begins_once_and_again_only_when_it_has_ended(desk):
-    """Other batches in progress keep their jobs, too, and start no second rollback."""
+async def test_only_one_rollback_runs_at_a_time(desk):
+    """Further failed batches also raise, but start no new rollback until the first has finished."""
     batch = desk.production(*[bad()] * 8)
     for number in range(6):
         if number < 2:
@@ -106,7 +106,7 @@ async def test_a_rollback_begins_once_and_again_only_when_it_has_ended(desk):
     assert len(desk.failed) == 2
 
 
-async def test_bad_inputs_and_other_versions_do_not_blame_production(desk):
+async def test_invalid_input_and_canary_errors_do_not_count_against_production(desk):
     """Errors caused by the jobs, and jobs of the canary, do not count."""
     jobs = desk.production(*[NonFiniteIq("NaN")] * 20) + [job(desk.rollout.canary, bad()) for _ in range(20)]
     for _ in range(10):
@@ -117,7 +117,7 @@ async def test_bad_inputs_and_other_versions_do_not_blame_production(desk):
 
 
 async def test_a_canary_that_fails_is_rolled_back_once(desk):
-    """Only samples that production then located count, and the batch continues."""
+    """Only canary failures that production could locate are counted, and the batch is not interrupted."""
     desk.canary(10, 4)
     assert desk.failed == []
     desk.canary(10, 1)
@@ -129,8 +129,8 @@ async def test_a_canary_that_fails_is_rolled_back_once(desk):
     assert desk.failures("2") == 6
 
 
-async def test_a_version_that_retired_is_forgotten(desk):
-    """If the version returns, its record is empty."""
+async def test_failure_history_of_a_retired_version_is_cleared(desk):
+    """A version that is deployed again starts without recorded failures."""
     canary, batch = desk.rollout.canary, desk.production(*[bad()] * 8)
     desk.canary(4, 4)
     await desk.monitor.judge_production(batch, desk.rollout)
@@ -144,7 +144,7 @@ async def test_a_version_that_retired_is_forgotten(desk):
     assert desk.failed == []
 
 
-async def test_the_end_does_not_wait_for_a_rollback(desk):
+async def test_close_does_not_wait_for_a_rollback(desk):
     """A registry that hangs does not delay the exit."""
     desk.canary(5, 5)
     await asyncio.sleep(0)
@@ -153,7 +153,7 @@ async def test_the_end_does_not_wait_for_a_rollback(desk):
     assert len(desk.failed) == 1
 
 
-async def test_silence_neither_blames_a_version_nor_clears_it(desk):
+async def test_jobs_without_a_signal_do_not_affect_the_failure_streak(desk):
     """A model that fails on every transmission is at fault, however quiet the channel is between them."""
     silence = desk.production(*[NoCommonSignal("nobody hears")] * 20)
     for _ in range(2):
@@ -174,10 +174,10 @@ async def test_silence_neither_blames_a_version_nor_clears_it(desk):
         (False, [], (), 0),
     ],
 )
-async def test_finding_no_signal_counts_only_if_production_can_tell_noise(
+async def test_canary_missed_detection_counts_only_if_production_detects_noise(
     desk, needs_arrivals, checks, flags, failures
 ):
-    """A production model that locates pure noise is no evidence against the canary."""
+    """If production would also locate pure noise, its fix does not show that the canary missed a signal."""
     production, canary = desk.rollout.versions
     contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
     production.model = SimpleNamespace(contract=contract)

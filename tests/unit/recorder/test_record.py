@@ -1,4 +1,4 @@
-"""`heimdall record` against simulated KiwiSDRs."""
+"""Tests for `heimdall record`, using simulated KiwiSDRs."""
 
 import asyncio
 import json
@@ -34,53 +34,59 @@ def heimdall(*words):
 
 @pytest.fixture
 def out(tmp_path):
-    """The folder to record into."""
+    """Return the output folder, whose name contains a space."""
     return tmp_path / "my out"
 
 
 @pytest.fixture
 def record(out):
-    """Record these receivers; afterwards none is still connected, and none was connected to twice."""
+    """Return a function that records from simulated receivers.
+
+    The function also asserts that every receiver was connected to at most once, and disconnected afterwards.
+    """
 
     def run(network, *options):
         with kiwis.serving(network) as named:
             ran = heimdall("record", *named, "--freq", "77.5k", "--duration", 1, "--out", out, *options)
-            wait_until(lambda: not any(one.listeners for one in network), "the channels are given back")
-        assert all(len(one.paths) <= 2 for one in network)
+            wait_until(lambda: not any(kiwi.listeners for kiwi in network), "the channels are given back")
+        assert all(len(kiwi.paths) <= 2 for kiwi in network)
         return ran
 
     return run
 
 
 def errors_m(ran):
-    """Run the commands that `record` has printed; the distances of their fixes from DCF77."""
+    """Run the `locate` commands that `record` printed, and return each fix's distance from DCF77 in metres."""
     located = [heimdall(*shlex.split(line)[1:], "--json") for line in ran.stdout.splitlines()]
-    assert all(one.exit_code == 0 for one in located), located[0].output
-    positions = [json.loads(one.stdout)["position"] for one in located]
-    return [Geodesic.WGS84.Inverse(one["latitude"], one["longitude"], *kiwis.DCF77)["s12"] for one in positions]
+    assert all(run.exit_code == 0 for run in located), located[0].output
+    positions = [json.loads(run.stdout)["position"] for run in located]
+    return [
+        Geodesic.WGS84.Inverse(position["latitude"], position["longitude"], *kiwis.DCF77)["s12"]
+        for position in positions
+    ]
 
 
 def recorded_names(out):
-    """Of the receivers that have a file."""
+    """Return the sorted names of the receivers that have a recording in `out`."""
     return sorted(path.name.split("_")[2] for path in out.glob("*.wav"))
 
 
-def test_the_printed_command_locates_each_round(record, out):
-    """Also across the end of the GPS week, in which the stamps count."""
+def test_printed_locate_commands_work_for_each_repeated_recording(record, out):
+    """Each recording can be located, even when the timestamps wrap at the end of the GPS week."""
     network = kiwis.network(6, start_s=kiwis.WEEK_S - 3.5)
     ran = record(network, "--duration", 2, "--repeat", 2, "--ident", "DL0 ABC")
     assert (ran.exit_code, "!" in ran.stderr) == (0, False), ran.output
     assert errors_m(ran) == pytest.approx([0, 0], abs=500)
-    listed = {one.id: one.geolocation.coordinates[::-1] for one in read_receivers(out / "receivers.csv")}
-    assert listed == {one.name: one.place for one in network}
+    listed = {rx.id: rx.geolocation.coordinates[::-1] for rx in read_receivers(out / "receivers.csv")}
+    assert listed == {kiwi.name: kiwi.place for kiwi in network}
     assert len(list(out.iterdir())) == 7
     assert re.fullmatch(r"/status /\d+/SND", " ".join(network[0].paths))
     said = {"SET ident_user=DL0%20ABC", "SET mod=iq low_cut=-5000 high_cut=5000 freq=77.500"}
     assert said <= set(network[0].commands)
 
 
-def test_real_recordings_come_through_unchanged(record, out):
-    """Block for block, and they give DCF77."""
+def test_replayed_real_data_is_recorded_unchanged(record, out):
+    """The recorded blocks are identical to the replayed ones, and they locate DCF77."""
     network = kiwis.replaying(real_data("iq/kiwi-dcf77-2020-wav"))
     ran = record(network, "--duration", 28)
     assert (ran.exit_code, "!" in ran.stderr) == (0, False), ran.output
@@ -90,7 +96,7 @@ def test_real_recordings_come_through_unchanged(record, out):
 
 
 def restamped(stamp):
-    """Blocks whose stamps are a function of their number."""
+    """Return the blocks of `SPARE` with each timestamp replaced by `stamp(index)`."""
     return [(stamp(index), samples) for index, (_, samples) in enumerate(SPARE)]
 
 
@@ -120,8 +126,8 @@ STEP_S = kiwis.BLOCK / kiwis.RATE
         ({"blocks": [(stamp, b"\1\0" * 1024) for stamp, _ in SPARE]}, "sends silence"),
     ],
 )
-def test_a_failing_receiver_is_named_and_the_others_go_on(record, out, fault, cause):
-    """One whose status page forbids it is not connected to."""
+def test_failing_receiver_is_reported_and_recording_continues_without_it(record, out, fault, cause):
+    """A failing receiver is excluded with its reason. If its status page rules it out, no stream is opened."""
     failing = kiwis.Kiwi(**{"name": "Metz", "place": kiwis.PLACES["Metz"], "blocks": SPARE} | fault)
     ran = record([failing, *kiwis.network(2)])
     assert ran.exit_code == 0, ran.output
@@ -131,8 +137,8 @@ def test_a_failing_receiver_is_named_and_the_others_go_on(record, out, fault, ca
 
 
 @pytest.mark.slow
-def test_a_silent_receiver_is_not_waited_for(record, monkeypatch):
-    """Meanwhile, the others are kept alive."""
+def test_receiver_that_sends_no_data_is_dropped_after_a_timeout(record, monkeypatch):
+    """While the recorder waits for a silent receiver, it sends keep-alives to the working ones."""
     monkeypatch.setattr(command, "Plan", partial(command.Plan, patience_s=3))
     network = kiwis.network(8, count=4)
     network[0].pause_s, network[3].blocks = STEP_S, []
@@ -142,7 +148,7 @@ def test_a_silent_receiver_is_not_waited_for(record, monkeypatch):
 
 
 def test_a_redirect_is_not_followed(record):
-    """Neither one of HTTP nor the protocol's own."""
+    """Neither an HTTP redirect nor a KiwiSDR `redirect` message is followed."""
     network, (other,) = kiwis.network(2, count=4), kiwis.network(2, count=1)
     with kiwis.serving([other]):
         network[3].moved_to = other.address
@@ -151,18 +157,18 @@ def test_a_redirect_is_not_followed(record):
     assert (ran.exit_code, ran.stderr.count("refers us to another receiver"), other.paths) == (0, 2, [])
 
 
-def test_no_channel_is_taken_if_too_few_are_free(record, out):
-    """The status pages show that."""
+def test_no_receiver_is_connected_if_fewer_than_three_are_available(record, out):
+    """The recorder checks the status pages first, so that it does not occupy any channel needlessly."""
     network = kiwis.network(2)
     network[1].status = {"users": 4}
     ran = record(network)
     assert (ran.exit_code, "fewer than three" in ran.stderr) == (3, True)
-    assert not any(one.commands for one in network)
+    assert not any(kiwi.commands for kiwi in network)
     assert list(out.iterdir()) == []
 
 
-def test_what_three_have_recorded_is_kept_when_one_drops(record):
-    """The exit code still says that the plan was not carried out."""
+def test_partial_recording_is_kept_if_one_of_three_receivers_disconnects(record):
+    """The data recorded so far can be located, but exit code 3 signals that the run was incomplete."""
     network = kiwis.network(6)
     network[1].blocks, network[1].then, network[1].pause_s = network[1].blocks[:60], "close", 0.005
     ran = record(network, "--duration", 5, "--repeat", 3)
@@ -170,8 +176,8 @@ def test_what_three_have_recorded_is_kept_when_one_drops(record):
     assert errors_m(ran) == pytest.approx([0], abs=500)
 
 
-def test_lost_samples_are_named_and_the_files_can_be_located(record):
-    """A busy receiver drops blocks."""
+def test_lost_samples_are_reported_and_the_recording_stays_usable(record):
+    """Blocks dropped by a busy receiver are reported, and the files still give an accurate fix."""
     network = kiwis.network(6)
     del network[1].blocks[90:93]
     ran = record(network, "--duration", 5)
@@ -180,8 +186,8 @@ def test_lost_samples_are_named_and_the_files_can_be_located(record):
 
 
 @pytest.mark.parametrize("names", [["../../x\x1b[2J", "=cmd|a", "A" * 999], ["same", "SAME", "iq"], ["", "77500", "-"]])
-def test_any_names_give_safe_files_that_are_told_apart(record, out, names):
-    """The receivers choose them."""
+def test_receiver_names_are_turned_into_safe_and_unique_file_names(record, out, names):
+    """Names are sanitised because they are supplied by the remote receivers."""
     network = kiwis.network(2)
     for kiwi, name in zip(network, names, strict=True):
         kiwi.name = name
@@ -191,8 +197,8 @@ def test_any_names_give_safe_files_that_are_told_apart(record, out, names):
     assert errors_m(ran) == pytest.approx([0], abs=500)
 
 
-def test_positions_in_the_table_overrule_stated_ones(record, out):
-    """So a user can correct one, or supply one. A receiver without a status page is added by its address."""
+def test_positions_in_the_table_override_those_reported_by_receivers(record, out):
+    """The user's table can correct or supply a position. A receiver with no status page is added by its address."""
     network = kiwis.network(2)
     out.mkdir()
     text = "name;lat;lon;antenna\nHB9ODP;46,499351;8,798828;loop\nJO51xl;51,466044;11,977189;whip\n"
@@ -215,24 +221,24 @@ def test_positions_in_the_table_overrule_stated_ones(record, out):
         ("grid", (52.37, 4.9), (51.5, 3.6), "typed"),
     ],
 )
-def test_a_measured_position_overrules_a_typed_one(setting, typed, shown, used):
-    """Unless it is the same with fewer digits. Without a setting, the status page may be guessing."""
+def test_gnss_position_overrides_a_manually_configured_one(setting, typed, shown, used):
+    """The status page's position is preferred, unless it is merely a rounded copy or not known to come from GNSS."""
     dialogue = Dialogue(Status(position=shown), 77.5e3, "Heimdall")
     settings = json.dumps({"rx_gps": str(typed), f"GPS_update_web_{setting}": True})
     dialogue.receive(f"MSG load_cfg={quote(settings)}".encode())
     assert dialogue.position == {"typed": typed, "shown": shown}[used]
 
 
-def test_a_converter_s_offset_is_subtracted_and_a_password_cannot_add_commands():
-    """Also if the offset is stated after the rate."""
+def test_converter_offset_is_subtracted_and_the_password_is_escaped():
+    """A converter offset applies even if it is sent after the sample rate, and a password cannot inject commands."""
     dialogue = Dialogue(Status(), 144.3e6, "Heimdall", "a b")
     for frame in (b"MSG sample_rate=12001.1", b"MSG freq_offset=116000.000"):
         dialogue.receive(frame)
     assert (dialogue.commands[0], dialogue.commands[-1][-14:]) == ("SET auth t=kiwi p=a%20b", "freq=28300.000")
 
 
-def test_a_status_page_that_drips_is_given_up():
-    """Although a byte always comes in time."""
+def test_slowly_trickling_status_page_times_out():
+    """The timeout applies to the whole response, even if single bytes keep arriving."""
 
     def drip():
         with suppress(OSError), server.accept()[0] as client:
@@ -251,8 +257,8 @@ def test_a_status_page_that_drips_is_given_up():
 
 
 @pytest.mark.slow
-def test_ctrl_c_keeps_the_files_and_gives_the_channels_back(out):
-    """Here during the second round."""
+def test_ctrl_c_keeps_the_files_and_disconnects_from_the_receivers(out):
+    """Interrupting the second recording keeps the files of the first and releases all receiver channels."""
     network = kiwis.network(4)
     with kiwis.serving(network) as named:
         line = [sys.executable, "-m", "heimdall.cli", "record", *named, "--freq", "77.5k", "--out", out]
@@ -260,7 +266,7 @@ def test_ctrl_c_keeps_the_files_and_gives_the_channels_back(out):
             process.stdout.readline()
             process.send_signal(signal.SIGINT)
             assert process.wait() == 130
-        wait_until(lambda: not any(one.listeners for one in network), "the channels are given back")
+        wait_until(lambda: not any(kiwi.listeners for kiwi in network), "the channels are given back")
     assert len(recorded_names(out)) in {3, 6}
 
 
@@ -273,8 +279,8 @@ def test_ctrl_c_keeps_the_files_and_gives_the_channels_back(out):
         ("http://kiwi.example/", ("kiwi.example:80", "", "")),
     ],
 )
-def test_addresses_as_people_write_them(text, parts):
-    """Without a scheme, the port is the KiwiSDR's usual one."""
+def test_common_address_formats_are_parsed(text, parts):
+    """An address without a scheme defaults to the KiwiSDR port, 8073."""
     address = Address.parse(text)
     assert (str(address), address.name, address.password) == parts
 
@@ -288,12 +294,12 @@ def test_addresses_as_people_write_them(text, parts):
         ("--out {file}", "File exists"),
     ],
 )
-def test_wrong_input_is_refused_before_any_receiver_is_asked(out, options, cause):
-    """With its cause."""
+def test_invalid_input_is_rejected_before_any_receiver_is_contacted(out, options, cause):
+    """An invalid option gives exit code 2 and an error that explains the cause."""
     network = kiwis.network(1)
     with kiwis.serving(network) as named:
         wrong = options.format(first=network[0].address, file=__file__).split()
         ran = heimdall("record", *named, "--freq", "77.5k", "--out", out, *wrong)
         assert "give --kiwi for each" in heimdall("record", *named[:4], "--freq", "77.5k", "--out", out).stderr
     assert (ran.exit_code, cause in ran.stderr) == (2, True), ran.output
-    assert not any(one.paths for one in network)
+    assert not any(kiwi.paths for kiwi in network)

@@ -1,4 +1,4 @@
-"""A receiver that joins adds its row to the user's table, and changes nothing else."""
+"""Tests that the recorder appends new receivers to the user's table without changing anything else."""
 
 import codecs
 import os
@@ -15,12 +15,12 @@ PLAIN = "name,lat,lon,antenna\nA,45,7,loop\n"
 
 @pytest.fixture
 def table(tmp_path):
-    """Where the folder has its table."""
+    """Return the path of the receiver table in the output folder."""
     return tmp_path / "receivers.csv"
 
 
 def add(table, *receivers):
-    """Add to the table of a folder."""
+    """Add receivers to the table and return the `Folder` that contains it."""
     folder = Folder(table.parent, 77_500)
     folder.add(receivers)
     return folder
@@ -52,8 +52,8 @@ def add(table, *receivers):
     ],
     ids=["UTF-8", "with a mark", "UTF-16 LE", "UTF-16 BE"],
 )
-def test_the_row_has_the_form_of_the_table(table, text, row, mark, encoding):
-    """Every earlier byte stays, and the row is read as it was meant."""
+def test_new_row_matches_the_format_of_the_existing_table(table, text, row, mark, encoding):
+    """The existing bytes are unchanged, and the new row reads back correctly."""
     table.write_bytes(mark + text.encode(encoding))
     before = read_receivers(table)
     add(table, NEW)
@@ -63,23 +63,23 @@ def test_the_row_has_the_form_of_the_table(table, text, row, mark, encoding):
     assert added.geolocation.coordinates == pytest.approx([-8.5, 46.125], abs=2e-4)
 
 
-def test_calibrated_clocks_stay(table):
-    """The new receiver has none."""
+def test_adding_a_receiver_keeps_existing_clock_calibrations(table):
+    """Existing calibrations are unchanged, and the new receiver has no calibration."""
     table.write_bytes((RELEASED / "0dfad63/clocks.csv").read_bytes())
     clocks = Calibration.read(table).clocks
     add(table, NEW)
     assert Calibration.read(table).clocks == clocks != {}
 
 
-def test_a_receiver_that_is_listed_under_a_further_name_gets_no_row(table):
-    """With two rows, its files would belong to neither."""
+def test_receiver_already_listed_under_an_alias_is_not_added_again(table):
+    """A second row would make it ambiguous which receiver a file belongs to."""
     table.write_bytes(text := b"id,name,lat,lon\n1,New,45,7\n")
     assert add(table, NEW).listed["New"].id == "1"
     assert table.read_bytes() == text
 
 
-def test_an_edit_since_the_start_stays(table):
-    """Receivers may take half a minute to connect."""
+def test_table_edits_made_after_start_up_are_kept(table):
+    """The table is read again before writing, because the user may edit it while the receivers connect."""
     folder = Folder(table.parent, 77_500)
     table.write_bytes(PLAIN.encode())
     folder.add([receiver("A", latitude=1, longitude=2), NEW])
@@ -87,8 +87,8 @@ def test_an_edit_since_the_start_stays(table):
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs symbolic links and modes")
-def test_a_link_and_the_permissions_stay(table):
-    """One table may serve several folders."""
+def test_symlink_and_file_permissions_are_preserved(table):
+    """A symlinked table is updated through the link, so that several folders can share it."""
     shared = table.with_name("shared.csv")
     shared.write_text(PLAIN)
     shared.chmod(0o660)
@@ -107,16 +107,16 @@ def test_a_link_and_the_permissions_stay(table):
     ],
     ids=["local metres", "unused degrees", "open quote", "Windows-1252"],
 )
-def test_a_table_that_cannot_take_the_row_is_left_alone(table, content, message):
-    """The error says what to do."""
+def test_table_that_cannot_be_extended_is_left_unchanged(table, content, message):
+    """If a row cannot be added safely, the file is untouched and the error explains why."""
     table.write_bytes(content)
     with pytest.raises(CaptureError, match=message):
         add(table, NEW)
-    assert {one.name: one.read_bytes() for one in table.parent.iterdir()} == {table.name: content}
+    assert {file.name: file.read_bytes() for file in table.parent.iterdir()} == {table.name: content}
 
 
-def test_a_failed_write_leaves_the_table_as_it_was(table):
-    """There is room for half of the new row. No draft stays either."""
+def test_failed_write_leaves_the_table_unchanged(table):
+    """A write that fails halfway leaves neither a partial row nor a temporary file."""
     resource = pytest.importorskip("resource")
     table.write_text(PLAIN)
     usual = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -126,4 +126,4 @@ def test_a_failed_write_leaves_the_table_as_it_was(table):
             add(table, NEW)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, usual)
-    assert {one.name: one.read_text() for one in table.parent.iterdir()} == {table.name: PLAIN}
+    assert {file.name: file.read_text() for file in table.parent.iterdir()} == {table.name: PLAIN}

@@ -1,4 +1,4 @@
-"""Propagation in the simulator, compared with closed formulas."""
+"""Tests that compare the simulator's propagation model with closed-form formulas."""
 
 import numpy as np
 import pytest
@@ -16,13 +16,13 @@ from heimdall.simulation.propagation import (
 )
 
 
-def test_free_space_loss_is_that_of_the_handbook() -> None:
-    """P.525: 32.45 + 20·lg(MHz) + 20·lg(km)."""
+def test_free_space_loss_matches_itu_r_p525() -> None:
+    """The loss in dB is 32.45 + 20·log10(f/MHz) + 20·log10(d/km), as in ITU-R P.525."""
     assert free_space_loss_db(10_000.0, 145e6) == pytest.approx(32.45 + 20 * np.log10(145) + 20, abs=0.01)
 
 
-def test_path_loss_has_its_slopes_and_is_continuous() -> None:
-    """20 dB per decade up to 1 km and 10·n beyond, without a step."""
+def test_path_loss_is_continuous_with_the_expected_slopes() -> None:
+    """Path loss grows by 20 dB per decade up to 1 km, and by 10 times the exponent per decade beyond that."""
     loss = path_loss_db(np.array([200.0, 999.999, 1000.001, 10_000.0, 100_000.0]), 433e6, exponent=3.0)
     assert loss[1] - loss[0] == pytest.approx(20 * np.log10(5), abs=1e-3)
     assert loss[2] - loss[1] == pytest.approx(0.0, abs=1e-3)
@@ -35,12 +35,12 @@ def test_path_loss_is_bounded_near_the_antenna() -> None:
 
 
 def test_noise_floor_is_ktb() -> None:
-    """-174 dBm/Hz at 290 K, plus bandwidth and noise figure."""
+    """The noise floor is -174 dBm/Hz (at 290 K) plus the bandwidth in dB and the noise figure."""
     assert thermal_noise_dbm(48e3, 6.0) == pytest.approx(-173.975 + 10 * np.log10(48e3) + 6.0, abs=0.01)
 
 
-def test_shadowing_has_its_spread_and_a_shared_part() -> None:
-    """Deviations of received power: 4 dB for each receiver, and 2 dB of the transmitter common to all."""
+def test_received_power_varies_both_per_receiver_and_in_common() -> None:
+    """Received power has 4 dB of independent shadowing, plus 2 dB of transmit power variation shared by all."""
     scenes = draw_scenes(TORINO, 20_000, np.random.default_rng(1))
     covariance = np.cov((scenes.received_dbm - mean_received_dbm(TORINO, scenes.truth_m)).T)
     off_diagonal = covariance[~np.eye(len(covariance), dtype=bool)]
@@ -50,7 +50,7 @@ def test_shadowing_has_its_spread_and_a_shared_part() -> None:
 
 @pytest.mark.parametrize("name", NETWORKS)
 def test_transmitters_fill_the_area(name: str) -> None:
-    """Positions are uniform: all inside the area, and centred on it."""
+    """Simulated transmitters lie inside the network's area, and their mean is close to its centroid."""
     network = NETWORKS[name]
     truth_m = draw_scenes(network, 5_000, np.random.default_rng(2)).truth_m
     size_m = np.sqrt(network.area.area)
@@ -58,8 +58,8 @@ def test_transmitters_fill_the_area(name: str) -> None:
     assert np.allclose(truth_m.mean(axis=0), np.array(network.area.centroid.coords[0]), atol=0.03 * size_m)
 
 
-def test_dropout_keeps_to_its_limit() -> None:
-    """Half of the scenes are complete; the others lack between one receiver and the limit."""
+def test_receiver_dropout_does_not_exceed_its_limit() -> None:
+    """Half of the scenes have all receivers, and the rest are missing one or two when the limit is two."""
     missing = (~draw_present((10_000, 7), 2, np.random.default_rng(3))).sum(axis=1)
     assert set(missing) == {0, 1, 2}
     assert np.mean(missing == 0) == pytest.approx(0.5, abs=0.03)
@@ -67,14 +67,14 @@ def test_dropout_keeps_to_its_limit() -> None:
 
 @pytest.mark.parametrize("name", NETWORKS)
 def test_positions_survive_the_round_trip(name: str) -> None:
-    """East and north are converted to WGS84 and back to a millimetre."""
+    """Converting east and north to WGS84 and back is accurate to a millimetre."""
     network = NETWORKS[name]
     truth_m = draw_scenes(network, 100, np.random.default_rng(4)).truth_m
     assert np.allclose(network.to_enu_m(network.to_wgs84(truth_m)), truth_m, atol=1e-3)
 
 
-def test_torino_receivers_stand_nine_kilometres_apart() -> None:
-    """Mean distance to the nearest neighbour."""
+def test_torino_receivers_are_about_nine_kilometres_apart() -> None:
+    """The mean distance from a receiver to its nearest neighbour is between 8 and 10.5 km."""
     sites_m = TORINO.site_positions_m[:, :2]
     distance_m = np.hypot(*(sites_m[:, np.newaxis] - sites_m).T)
     np.fill_diagonal(distance_m, np.inf)

@@ -1,4 +1,4 @@
-"""A small version of the table in the built-in model's card."""
+"""A reduced run of the accuracy scenarios listed in the built-in model's card."""
 
 from dataclasses import replace
 
@@ -15,8 +15,8 @@ CASES = [ROWS[0], *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS[1:
 
 
 @pytest.mark.parametrize("row", CASES, ids=lambda row: f"{row.name}, {row.situation.receivers}")
-def test_the_built_in_model_meets_its_targets(row):
-    """Medians and refusals as in the card. Ten scenes cannot resolve the other shares: one more scene may miss."""
+def test_built_in_model_meets_its_accuracy_targets(row):
+    """The median error and rejection rate meet their targets. Other rates may miss by one of the ten scenes."""
     figures = measure(row, SCENES)
     assert not {"median", "refused"} & set(figures.missed(row))
     if figures.refused < 1:
@@ -25,16 +25,16 @@ def test_the_built_in_model_meets_its_targets(row):
         assert figures.misleading <= situations.MAX_MISLEADING + 1 / SCENES
 
 
-def test_receivers_are_spaced_as_stated():
-    """Each is 50 to 150 km from its nearest neighbour."""
+def test_simulated_receivers_have_the_default_spacing():
+    """Each receiver is 50 to 150 km from its nearest neighbour."""
     scene = simulate(Situation(duration_s=0.01), np.random.default_rng(0))
-    places = np.array([(one.geolocation.latitude, one.geolocation.longitude) for one in scene.capture.receivers])
+    places = np.array([(rx.geolocation.latitude, rx.geolocation.longitude) for rx in scene.capture.receivers])
     nearest_m = [np.sort(geodesic_distance_m(*place, *places.T))[1] for place in places]
     assert 49e3 < min(nearest_m) <= max(nearest_m) < 151e3
 
 
-def test_the_command_writes_the_table_and_reports_a_miss(tmp_path, monkeypatch, capsys):
-    """The text around the table stays."""
+def test_command_updates_the_model_card_and_reports_missed_targets(tmp_path, monkeypatch, capsys):
+    """The results table in the model card is replaced, and the surrounding text is kept."""
     row = SituationTargets("clean", Situation(receivers=3, duration_s=0.05))
     monkeypatch.setattr(situations, "SCENES", 2)
     monkeypatch.setattr(situations, "ROWS", [row, replace(row, name="too hard", max_median_m=0.1)])

@@ -1,4 +1,4 @@
-"""The simulated waveforms and accidents are what their names say."""
+"""Tests for the simulated waveforms and recording faults (`accidents`)."""
 
 import numpy as np
 import pytest
@@ -40,7 +40,7 @@ def _recorded(**situation):
     ],
 )
 def test_each_waveform_occupies_its_bandwidth(waveform, rate_hz, duration_s, width_hz):
-    """The middle 95 % of the power lie within the bandwidth of the standard, and fill it."""
+    """The 95 % occupied bandwidth of each waveform is in the range expected for its type."""
     signal = _sent(waveform, rate_hz, duration_s)
     frequency_hz, power = np.fft.fftshift(periodogram(signal, rate_hz, detrend=False, return_onesided=False), axes=1)
     low, high = np.interp([0.025, 0.975], np.cumsum(power) / power.sum(), frequency_hz)
@@ -48,13 +48,13 @@ def test_each_waveform_occupies_its_bandwidth(waveform, rate_hz, duration_s, wid
 
 
 def test_the_hopper_visits_fifteen_channels():
-    """In half a second, it is heard on each."""
+    """The frequency hopper uses all of its 15 channels within half a second."""
     channels = np.rint(_frequency_hz(_sent(waveforms.hopping, 250e3, 0.5), 250e3) / 12.5e3).astype(int)
     assert np.flatnonzero(np.bincount(channels + 10) > 1000).tolist() == list(range(3, 18))
 
 
 def test_ft8_starts_with_its_costas_array():
-    """The first seven tones are those of the protocol."""
+    """The first seven tones are the FT8 synchronisation sequence 3, 1, 4, 0, 6, 5, 2."""
     signal = _sent(waveforms.ft8, 2400, 13)
     middles = _frequency_hz(signal[signal != 0], 2400)[192::384]
     assert np.rint(middles[:7] / 6.25 + 3.5).tolist() == [3, 1, 4, 0, 6, 5, 2]
@@ -63,20 +63,20 @@ def test_ft8_starts_with_its_costas_array():
 @pytest.mark.parametrize(
     ("accident", "happened"),
     [
-        (accidents.lose_samples, lambda one, before, _: np.array_equal(one[-100:-3], before[-97:])),
-        (accidents.copy_recording, lambda one, _, clean: any(np.array_equal(one, other) for other in clean)),
-        (accidents.clip, lambda one, *_: np.mean(np.abs(one.real) == 1) > 0.9),
-        (accidents.swap_iq, lambda one, before, _: np.array_equal(one.real, before.imag)),
+        (accidents.lose_samples, lambda after, before, _: np.array_equal(after[-100:-3], before[-97:])),
+        (accidents.copy_recording, lambda after, _, clean: any(np.array_equal(after, other) for other in clean)),
+        (accidents.clip, lambda after, *_: np.mean(np.abs(after.real) == 1) > 0.9),
+        (accidents.swap_iq, lambda after, before, _: np.array_equal(after.real, before.imag)),
     ],
 )
-def test_an_accident_changes_one_recording(accident, happened):
-    """The others stay as they were."""
+def test_simulated_fault_affects_exactly_one_receiver(accident, happened):
+    """Each fault changes one receiver's samples in the expected way and leaves the rest unchanged."""
     clean, damaged = _recorded(), _recorded(accident=accident)
     (changed,) = np.flatnonzero((clean != damaged).any(axis=1))
     assert happened(damaged[changed], clean[changed], clean)
 
 
-def test_bursts_end_with_their_parts():
-    """Two bursts of a tenth fill the fifth and the last tenth of the recording."""
+def test_at_end_option_puts_each_burst_at_the_end_of_its_interval():
+    """Two bursts, each 10 % of the recording, end at its midpoint and at its end."""
     power = np.mean(np.abs(_recorded(burst=0.1, bursts=2, at_end=True)[0].reshape(10, -1)) ** 2, axis=1)
     assert np.flatnonzero(power > power.max() / 2).tolist() == [4, 9]

@@ -1,4 +1,4 @@
-"""The solver's files: the built-in model, and variants."""
+"""Tests for exporting the TDOA solver to ONNX, both as the built-in model and as custom variants."""
 
 import json
 
@@ -18,19 +18,22 @@ LAYOUT = Layout.random(np.random.default_rng(1), 5, 60e3)
 
 
 def contents(path):
-    """The graph's bytes, the contract without golden vectors, and those."""
+    """Return a model file's serialised graph, its contract without the golden vectors, and the golden vectors."""
     model = onnx.load(path)
     onnx.checker.check_model(model)
     contract = json.loads(model.metadata_props[0].value)
     return model.graph.SerializeToString(deterministic=True), contract, contract.pop("golden")
 
 
-def test_the_shipped_file_is_what_the_code_exports(tmp_path):
-    """If this fails: python -m heimdall.solver.export. The last digits of golden vectors depend on the processor."""
+def test_shipped_model_is_up_to_date_with_the_export_code(tmp_path):
+    """The shipped model matches a fresh export. If this fails, run `python -m heimdall.solver.export`.
+
+    Golden vectors are compared with a tolerance, because their last digits depend on the processor.
+    """
     shipped, written = contents(BUILTIN), contents(write_solver(tmp_path / "new" / "solver.onnx"))
     assert shipped[:2] == written[:2]
     for old, new in zip(shipped[2], written[2], strict=True):
-        if "sigmf" in new:  # The shipped file is not exported again for each version, so that its digest stays.
+        if "sigmf" in new:  # The shipped file is not re-exported for each version, to keep its digest stable.
             assert new["sigmf"]["global"].pop(VERSION_KEY) == FEATURES_VERSION
             old["sigmf"]["global"].pop(VERSION_KEY, None)
         assert (old.keys(), old.get("sigmf")) == (new.keys(), new.get("sigmf"))
@@ -39,8 +42,8 @@ def test_the_shipped_file_is_what_the_code_exports(tmp_path):
     assert BUILTIN.stat().st_size < 100_000
 
 
-def test_a_variant_has_its_bands_clocks_and_height(tmp_path):
-    """A job's own statement replaces the contract's."""
+def test_custom_solver_uses_its_configured_bands_clock_sigma_and_height(tmp_path):
+    """The export options act as defaults, and a job's own transmitter settings override them."""
     drone = Transmitter(height_m=3000.0, height_sigma_m=10.0)
     options = {"bands": [(-4000, -5), (5, 4000)], "max_lag_s": 1e-3, "weighting": "phat", "time_sigma_ns": 50.0}
     locator = Locator(write_solver(tmp_path / "drone.onnx", receivers=5, transmitter=drone, **options))
@@ -62,8 +65,8 @@ def test_a_variant_has_its_bands_clocks_and_height(tmp_path):
         ({"transmitter": Transmitter(band_hz=(0, 1))}, "timing/bands"),
     ],
 )
-def test_options_that_contradict_each_other_write_nothing(tmp_path, options, cause):
-    """The error says which."""
+def test_contradictory_export_options_are_rejected_without_writing_a_file(tmp_path, options, cause):
+    """The error explains which export options are in conflict."""
     with pytest.raises(ValueError, match=cause):
         write_solver(tmp_path / "solver.onnx", **options)
     assert not list(tmp_path.iterdir())

@@ -1,4 +1,4 @@
-"""The built-in model in air, indoors, and with sky waves of other heights and of several hops."""
+"""Tests for the built-in model's propagation modes: through air, indoors, and by single- or multi-hop sky wave."""
 
 import numpy as np
 import pytest
@@ -12,8 +12,8 @@ SKY = {"propagation": "sky"}
 
 
 def _prior(layout, frequency_hz=None, job=None, contract=None):
-    receivers = tuple(Receiver(**one) for one in layout.receivers())
-    stated = (one and Transmitter(**one) for one in (job, contract))
+    receivers = tuple(Receiver(**rx) for rx in layout.receivers())
+    stated = (Transmitter(**fields) if fields else None for fields in (job, contract))
     return path_prior(receivers, tuple(range(len(receivers))), frequency_hz, *stated)
 
 
@@ -22,8 +22,8 @@ def _hops_m(layout, height_m, hops):
     return 2 * hops * np.sqrt(RADIUS_M**2 + top_m**2 - 2 * RADIUS_M * top_m * cosine) / AIR
 
 
-def test_ellipses_hold_in_air_with_good_clocks():
-    """With clocks of 20 ns, the 30 m by which air lengthens 100 km would put many fixes outside."""
+def test_ellipses_keep_their_coverage_with_atmospheric_delay_and_precise_clocks():
+    """The model accounts for air adding 30 m per 100 km, which would otherwise ruin coverage with 20 ns clocks."""
     rng, covered = np.random.default_rng(1), []
     for _ in range(100):
         layout = Layout.random(rng, 4, 100e3, distance=(0.3, 0.8))
@@ -39,7 +39,7 @@ def test_ellipses_hold_in_air_with_good_clocks():
     ids=["two levels", "ceiling", "hall"],
 )
 def test_a_tag_indoors_is_located_in_line_of_sight(radius_m, altitudes_m, floor_m, stated):
-    """To centimetres, without a flag, and below anchors that all hang from the ceiling."""
+    """An indoor tag is located to centimetres without flags, even if all the anchors are on the ceiling."""
     rng, fixes = np.random.default_rng(2), []
     for height_m in floor_m + rng.uniform(0.5, 1.8, 30):
         layout = Layout.random(rng, 6, radius_m, altitude_m=altitudes_m)
@@ -59,8 +59,8 @@ def test_a_tag_indoors_is_located_in_line_of_sight(radius_m, altitudes_m, floor_
         (5, [0, 0, 0, 0], "ground"),
     ],
 )
-def test_only_a_steep_network_defaults_to_line_of_sight(radius_m, altitudes_m, propagation):
-    """An altitude of 0 that stands for an unknown one does not make it steep."""
+def test_line_of_sight_is_the_default_only_if_receiver_heights_differ_greatly(radius_m, altitudes_m, propagation):
+    """Line of sight needs height differences that are large for the network's size. Altitude 0 means unknown."""
     layout = Layout.random(np.random.default_rng(3), 4, radius_m, altitude_m=altitudes_m)
     assert _prior(layout).propagation == propagation
 
@@ -68,8 +68,8 @@ def test_only_a_steep_network_defaults_to_line_of_sight(radius_m, altitudes_m, p
 @pytest.mark.parametrize(
     "job", [{"transmitter": SKY | {"height_m": 100e3}}, {"transmitter": {"height_m": 100e3}, "center_frequency": 1e6}]
 )
-def test_a_stated_height_is_that_of_the_reflection(job):
-    """A medium wave at night comes by the E layer, here to receivers on one side."""
+def test_height_given_for_a_sky_wave_is_the_reflection_height(job):
+    """A night-time medium wave reflected by the E layer at 100 km is located from receivers all on one side."""
     layout = Layout.of([(340e3, 110e3), (500e3, -490e3), (730e3, -80e3), (660e3, -300e3)], (0, 0))
     fix = builtin().request(layout.arrivals(layout.sky_m(100e3), 1e4, **job))
     assert layout.error_m(fix) < 3e3
@@ -85,14 +85,14 @@ def test_a_stated_height_is_that_of_the_reflection(job):
         ({"propagation": "line_of_sight"}, SKY | {"height_m": 110e3}, 5e3),
     ],
 )
-def test_a_contracts_height_applies_only_to_its_propagation(job, contract, height_m):
-    """A reflection's height is not a transmitter's, nor the reverse."""
+def test_contract_height_applies_only_to_the_matching_propagation_mode(job, contract, height_m):
+    """A reflection height is never used as a transmitter height, or vice versa."""
     assert _prior(Layout.random(np.random.default_rng(4), 4, 400e3), 7e6, job, contract).height_m == height_m
 
 
 @pytest.mark.parametrize("count", [3, 4, 6])
 def test_the_ellipse_allows_for_a_second_hop(count):
-    """One receiver is 2,800 to 3,800 km away and hears two hops. It is named, or left out."""
+    """A receiver 2,800 to 3,800 km away, reached in two hops, is either mentioned in a warning or excluded."""
     rng, covered = np.random.default_rng(5), []
     for _ in range(30):
         near = 1e3 * rng.uniform(600, 1300, count) * np.exp(2j * np.pi * (np.arange(count) + rng.random()) / count)
@@ -100,7 +100,7 @@ def test_the_ellipse_allows_for_a_second_hop(count):
         layout = Layout.of(np.column_stack([near.real, near.imag]), (0, 0), origin=(10.0, 20.0))
         lengths_m = _hops_m(layout, rng.uniform(250e3, 320e3), np.array([2] + [1] * (count - 1)))
         fix = builtin().request(layout.arrivals(lengths_m, 1e4, rng, transmitter=SKY))
-        said = {warning.code: warning.detail for warning in fix.warnings}
-        assert "rx0" in said.get("several_hops", "") + said.get("receiver_left_out", "")
+        warnings = {warning.code: warning.detail for warning in fix.warnings}
+        assert "rx0" in warnings.get("several_hops", "") + warnings.get("receiver_left_out", "")
         covered.append(layout.covered(fix))
     assert np.mean(covered) >= 0.9

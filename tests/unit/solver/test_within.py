@@ -1,4 +1,4 @@
-"""A stated circle in which the transmitter can be."""
+"""Tests for the `within` option, a circle that acts as a soft prior on the transmitter's position."""
 
 from pathlib import Path
 
@@ -17,24 +17,24 @@ RELEASED = Path(__file__).parents[2] / "promises" / "released" / "9b3cb62" / "bu
 
 
 def codes(fix):
-    """Of its warnings."""
-    return [one.code for one in fix.warnings]
+    """Return the warning codes of a fix."""
+    return [warning.code for warning in fix.warnings]
 
 
-def test_coarse_fixes_stay_in_the_room_and_keep_honest_ellipses():
-    """Stamps of 1.6 m, of tags that are spread evenly, as the prior does not assume."""
+def test_within_circle_reduces_large_errors_and_keeps_ellipses_calibrated():
+    """With range errors of 1.6 m, the prior helps even though the tags are spread uniformly over the room."""
     rng = np.random.default_rng(0)
     layouts = [Layout.of(ROOM, rng.uniform((0, 0), (4, 13))) for _ in range(300)]
-    jobs = [one.arrivals(one.ground_m(), 5.3, rng) for one in layouts]
+    jobs = [layout.arrivals(layout.ground_m(), 5.3, rng) for layout in layouts]
     free, held = (list(builtin().locate_many(jobs, within=within)) for within in (None, 7))
     tail_m = [np.quantile(list(map(Layout.error_m, layouts, fixes)), 0.9) for fixes in (free, held)]
     assert tail_m[1] < 0.6 * tail_m[0]
     assert np.mean(list(map(Layout.covered, layouts, held))) > 0.93
-    assert not any("outside_within" in codes(one) for one in held)
+    assert not any("outside_within" in codes(fix) for fix in held)
 
 
-def test_the_fix_is_the_least_of_the_stated_cost():
-    """By a search over a grid, with a centre beside the receivers' middle."""
+def test_fix_minimises_the_cost_including_the_prior():
+    """The fix matches a grid search of the cost function, for a circle that is not centred on the receivers."""
     layout, centre_m, radius_m = Layout.of(ROOM, (1, 11)), (3, 2), 3
     job = layout.arrivals(layout.ground_m(), 5.3)
     fix = builtin().request(job, within=(*map(float, enu_to_wgs84(48, 9, *centre_m)), radius_m))
@@ -43,13 +43,13 @@ def test_the_fix_is_the_least_of_the_stated_cost():
     cost = 4 * misses_m.var(axis=1) / (5.3 * 0.2997) ** 2
     cost += 6 * np.log1p(np.square(grid - centre_m).sum(axis=1) / (4 * radius_m**2))
     assert layout.offset_m(fix) == pytest.approx(np.subtract((1, 11), grid[cost.argmin()]), abs=0.04)
-    assert layout.error_m(fix) > 0.3  # Without the circle, these exact stamps give the truth.
+    assert layout.error_m(fix) > 0.3  # Without the circle, the fix would be exact.
 
 
 @pytest.mark.parametrize("north_m", [-20e3, 20e3])
 @pytest.mark.parametrize("is_iq", [False, True])
-def test_it_decides_between_two_positions(north_m, is_iq):
-    """Receivers on a line cannot tell its sides apart."""
+def test_within_circle_resolves_an_ambiguous_position(north_m, is_iq):
+    """The circle selects the correct one of the two mirror solutions that collinear receivers give."""
     layout = Layout.of([(0, 0), (20e3, 0), (40e3, 0), (60e3, 0)], (25e3, north_m))
     job = layout.capture(layout.ground_m()) if is_iq else layout.arrivals(layout.ground_m())
     centre = Point(coordinates=tuple(map(float, enu_to_wgs84(48, 9, 30e3, 0.6 * north_m)))[::-1])
@@ -58,24 +58,24 @@ def test_it_decides_between_two_positions(north_m, is_iq):
     assert (layout.error_m(fix) < 300, fix.second_position, fix.within.centre) == (True, None, centre)
 
 
-def test_good_stamps_overrule_it_with_a_warning():
-    """The transmitter is in the next room."""
+def test_precise_timestamps_override_the_circle_with_a_warning():
+    """A transmitter outside the circle is still located correctly, with an `outside_within` warning."""
     layout = Layout.of([*ROOM, (2, 6)], (12, 9))
     fix = builtin().request(layout.arrivals(layout.ground_m(), 0.1), within="700cm")
     assert (layout.error_m(fix) < 0.1, codes(fix)[-1], "inconsistent" in fix.flags) == (True, "outside_within", True)
 
 
-def test_the_middle_of_a_table_is_that_of_all_its_receivers(tmp_path):
-    """Whichever of them heard a transmission."""
+def test_default_centre_is_the_middle_of_all_receivers_in_the_table(tmp_path):
+    """The circle's centre does not depend on which receivers detected a particular transmission."""
     (tmp_path / "anchors.csv").write_text(room.ANCHORS)
-    (tmp_path / "log.csv").write_text(room.table(one for one in room.blinks({"tag": (3, 1)}, 1) if one.anchor < "d"))
+    (tmp_path / "log.csv").write_text(room.table(row for row in room.blinks({"tag": (3, 1)}, 1) if row.anchor < "d"))
     (found,) = read_arrivals(tmp_path / "log.csv", tmp_path / "anchors.csv", time_sigma_ns=0.1)
     centre = builtin().request(found, within=4).within.centre
     assert found.frame.metres(centre.latitude, centre.longitude) == pytest.approx((2, 3))
 
 
-def test_an_older_solver_or_worker_answers_as_without_and_says_so():
-    """A worker that does not know the header sends neither the member nor the warning."""
+def test_older_solver_or_worker_ignores_the_circle_with_a_warning():
+    """The client adds the `within_ignored` warning itself if the worker is too old to know the option."""
     layout = Layout.of(ROOM, (1, 11))
     job, older = layout.arrivals(layout.ground_m(), 5.3), Locator(RELEASED)
     plain, told = older.request(job), older.request(job, within=1)
@@ -90,8 +90,8 @@ def test_an_older_solver_or_worker_answers_as_without_and_says_so():
 
 
 @pytest.mark.parametrize("within", [0, -3, float("nan"), "7,5m", "wide", (45, 7), (95, 7, 100), "1e9"])
-def test_what_is_no_circle_is_refused(within):
-    """With the forms that it may have."""
+def test_invalid_within_value_is_rejected(within):
+    """The error lists the accepted formats of `within`."""
     layout = Layout.of(ROOM, (1, 11))
     with pytest.raises(CaptureError, match=r"within .* must be RADIUS or LAT,LON,RADIUS"):
         builtin().request(layout.arrivals(layout.ground_m()), within=within)

@@ -1,4 +1,4 @@
-"""Reading the tables of the simulated room."""
+"""Fixtures for reading arrival tables from the simulated indoor network."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.support import room
 
 @pytest.fixture(params=["file", "pipe"])
 def read_rows(request, tmp_path):
-    """Give the transmissions of a header and rows of cells, once from a file and once from a pipe."""
+    """Return a function that parses a header and rows into transmissions, from a file or from a pipe."""
     (tmp_path / "anchors.csv").write_text(room.ANCHORS)
     anchors = read_receivers(tmp_path / "anchors.csv")
 

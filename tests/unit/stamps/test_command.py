@@ -1,4 +1,4 @@
-"""`heimdall locate --arrivals`: what the stamps say about their sigma and unit, local metres, and a live pipe."""
+"""Tests for `heimdall locate --arrivals`: sigma and unit checks, local coordinates and live input."""
 
 import json
 import math
@@ -18,7 +18,7 @@ from tests.support.stamps import DEVICE, NOON_NS, RECEIVERS, chirpstack, lines, 
 
 @pytest.fixture
 def locate(tmp_path, monkeypatch):
-    """Locate a table's text; returns the printed results and the messages."""
+    """Return a function that locates a table given as text, and returns the results and standard error."""
     monkeypatch.chdir(tmp_path)
 
     def saved_and_located(text, options, receivers=RECEIVERS):
@@ -31,87 +31,89 @@ def locate(tmp_path, monkeypatch):
     return saved_and_located
 
 
-def test_a_room_is_calibrated_without_a_sigma(locate):
-    """The default follows the network's size: with 100 ns, all anchors would be at one site."""
+def test_indoor_network_is_calibrated_without_an_explicit_time_sigma(locate):
+    """The default sigma scales with the network, since at 100 ns all anchors in a room would count as one site."""
     Path("anchors.csv").write_text(room.ANCHORS)
     Path("references.csv").write_text(room.table(room.blinks({"beacon": (2, 2)}, 40), clocks=room.FREE))
     line = "calibrate --receivers anchors.csv --arrivals references.csv --at 2,2,1 --out clocks.csv"
     assert CliRunner().invoke(app, line.split()).exit_code == 0
     text = room.table(room.blinks({"tag": (1, 3)}, 20), clocks=room.FREE)
     results, _ = locate(text, "--height 1m", Path("clocks.csv").read_text())
-    assert max(room.error_m(one, (1, 3)) for one in results) < 0.2
-    assert max(one["ellipses"][-1]["semi_major_m"] for one in results) < 0.5
+    assert max(room.error_m(fix, (1, 3)) for fix in results) < 0.2
+    assert max(fix["ellipses"][-1]["semi_major_m"] for fix in results) < 0.5
 
 
-def test_a_source_is_the_session_of_its_jobs(locate):
-    """Followers know only the session. A name that is too long for one is still a source."""
+def test_source_column_becomes_the_session_id(locate):
+    """The source is used as the session id, which event subscribers see, unless it is too long for one."""
     text = room.table(room.blinks({"cart": (1, 3), "x" * 129: (2, 2)}, 1))
     results, _ = locate(text, "--time-sigma 0.1ns", room.ANCHORS)
-    assert {one["source"]: one["session_id"] for one in results} == {"cart": "cart", "x" * 129: None}
+    assert {fix["source"]: fix["session_id"] for fix in results} == {"cart": "cart", "x" * 129: None}
 
 
-def test_a_sigma_that_the_receivers_overrule_is_said_to_have_no_effect(locate):
-    """Unless a receiver still needs it."""
+def test_time_sigma_option_warns_if_every_receiver_has_its_own_sigma(locate):
+    """`--time-sigma` is reported as having no effect unless at least one receiver lacks a sigma."""
     header, *rows = RECEIVERS.splitlines()
-    for last, is_said in (("50", True), ("", False)):
+    for last, is_warned in (("50", True), ("", False)):
         stating = "\n".join([f"{header},time_sigma_ns", *(f"{row},50" for row in rows[:-1]), f"{rows[-1]},{last}"])
         _, messages = locate(table([stamps()]), "--time-sigma 3us", stating)
-        assert ("--time-sigma has no effect" in messages) == is_said
+        assert ("--time-sigma has no effect" in messages) == is_warned
 
 
 def codes(result):
-    """Of its warnings."""
-    return [one["code"] for one in result["warnings"]]
+    """Return the warning codes of a JSON result."""
+    return [warning["code"] for warning in result["warnings"]]
 
 
 def error_m(result):
-    """Distance from the device."""
+    """Return the distance in metres from a JSON result to the true position of the device."""
     return Geodesic.WGS84.Inverse(*result["position"].values(), *DEVICE)["s12"]
 
 
 @pytest.mark.parametrize("heard_by", [(3, 3, 4), (5,)])
-def test_a_sigma_that_is_far_too_small_is_estimated(locate, heard_by):
-    """Fixes that cannot check themselves are doubted too. Stamps that the solver leaves out still count."""
+def test_far_too_small_time_sigma_is_detected_and_a_better_value_suggested(locate, heard_by):
+    """All fixes are flagged, even three-receiver ones. The estimate includes timestamps rejected as outliers."""
     results, messages = locate(table(uplinks(240, 2700, heard_by)), "--time-sigma 100ns")
     assert float(re.search(r"about ([\d.]+) µs; give --time-sigma \1us", messages)[1]) == pytest.approx(2.7, rel=0.2)
-    assert all("inconsistent" in one["flags"] and "sigma_too_small" in codes(one) for one in results)
+    assert all("inconsistent" in fix["flags"] and "sigma_too_small" in codes(fix) for fix in results)
 
 
-def test_a_sigma_that_is_far_too_large_doubts_no_fix(locate):
-    """Their ellipses hold the transmitter."""
+def test_far_too_large_time_sigma_is_reported_without_flagging_fixes(locate):
+    """An oversized sigma flags no fixes, because their ellipses still contain the transmitter."""
     results, messages = locate(table(uplinks(60, 100)), "--time-sigma 3us")
     assert float(re.search(r"too large.* give --time-sigma (\d+)ns", messages)[1]) == pytest.approx(100, rel=0.2)
-    assert not any("inconsistent" in one["flags"] for one in results)
+    assert not any("inconsistent" in fix["flags"] for fix in results)
 
 
 @pytest.mark.parametrize("every", [1000, 20, 1])
-def test_a_right_sigma_is_not_blamed_for_a_faulty_receiver(locate, every):
-    """Whether it is wrong once, sometimes or always."""
-    heard = [one | {"g2": one["g2"] + 8000 * (index % every == 0)} for index, one in enumerate(uplinks(100, 100))]
+def test_one_faulty_receiver_does_not_trigger_a_time_sigma_warning(locate, every):
+    """A correct sigma is not questioned, whether one receiver is wrong once, occasionally or always."""
+    heard = list(uplinks(100, 100))
+    for uplink in heard[::every]:
+        uplink["g2"] += 8000
     results, messages = locate(table(heard), "--time-sigma 100ns")
     assert len(results) == 100
     assert "scatter" not in messages
 
 
-def test_microseconds_from_any_origin_are_doubted(locate):
-    """Three such stamps fit a place in the middle of the receivers, which is not impossible."""
-    heard = [{name: (stamp - NOON_NS) // 1000 for name, stamp in one.items()} for one in uplinks(5, 100, (3,))]
+def test_microseconds_in_a_nanosecond_column_give_a_unit_warning(locate):
+    """Relative microsecond timestamps only give a warning, since they also fit a transmitter at the centre."""
+    heard = [{name: (stamp - NOON_NS) // 1000 for name, stamp in uplink.items()} for uplink in uplinks(5, 100, (3,))]
     results, messages = locate(table(heard), "--time-sigma 100ns")
-    assert ["stamp_unit" in codes(one) for one in results] == [True] * 5
+    assert ["stamp_unit" in codes(fix) for fix in results] == [True] * 5
     assert "may hold microseconds" in messages
 
 
-def test_an_unknown_gateway_is_named_in_the_result(locate):
-    """The others locate the device."""
+def test_unknown_gateway_is_listed_as_ignored(locate):
+    """The device is located from the known gateways, and the unknown one is reported."""
     (result,), messages = locate(table([stamps() | {"new": NOON_NS}]), "--time-sigma 100ns")
     assert error_m(result) < 10
-    assert [one["id"] for one in result["receivers_ignored"]] == ["new"]
+    assert [rx["id"] for rx in result["receivers_ignored"]] == ["new"]
     assert "receptions left out: 1; the first was new in t0" in messages
 
 
 @pytest.mark.parametrize(("east_m", "north_m"), [(0, 0), (412_000, 5_654_000)])
-def test_local_metres_give_an_answer_in_local_metres(locate, east_m, north_m):
-    """Of a room, or of a national grid."""
+def test_receivers_in_local_coordinates_give_a_local_position(locate, east_m, north_m):
+    """Local coordinates work both for a room and with the large offsets of a national grid."""
     anchors = {f"a{x}{y}{z}": (x, y, z) for x in (0, 12) for y in (0, 9) for z in (0, 3)}
     rows = "".join(f"{name},{x + east_m},{y + north_m},{z}\n" for name, (x, y, z) in anchors.items())
     text = table([{name: f"{math.dist(place, (4, 6, 1.2)) / 0.2997:.4f}" for name, place in anchors.items()}])
@@ -119,8 +121,8 @@ def test_local_metres_give_an_answer_in_local_metres(locate, east_m, north_m):
     assert result["local_position"] == pytest.approx({"x_m": 4 + east_m, "y_m": 6 + north_m, "z_m": 1.2}, abs=0.02)
 
 
-def test_a_live_pipe_is_answered_while_it_is_open():
-    """As from mosquitto_sub. The count of what was skipped comes at the end."""
+def test_results_are_printed_while_the_input_pipe_is_still_open():
+    """Live input, as from `mosquitto_sub`, is located at once. Skipped uplinks are counted at the end."""
     command = [
         Path(sys.executable).with_name("heimdall"),
         *["locate", "--local", "--json", "--time-sigma", "3us", "--arrivals", "-"],

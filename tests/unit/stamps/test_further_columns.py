@@ -1,4 +1,4 @@
-"""A column that some release ignored never costs a fix, whatever it holds."""
+"""Tests that columns which earlier releases ignored never prevent a fix, whatever they contain."""
 
 import random
 from operator import itemgetter
@@ -34,7 +34,7 @@ CONTENTS = [
 
 
 def stamps_of(transmissions):
-    """The name and the timestamps of each transmission, or its error."""
+    """Return each transmission's name with its timestamps, or with "error" if it is invalid."""
     return [
         (found.name, {arrival.id: arrival.arrival_ns for arrival in found.job.receivers})
         if isinstance(found.job, Arrivals)
@@ -44,7 +44,7 @@ def stamps_of(transmissions):
 
 
 def random_rows(rng):
-    """Twenty transmissions with unique names; with lost and doubled rows, in any order, on any kind of clock."""
+    """Generate rows for 20 transmissions, with random losses, duplicates, row order and time origin."""
     lost, doubled = rng.choice([0, 0.3]), rng.choice([0, 0.02, 1])
     origin_ns, interval_ns = rng.choice([(0, 0), (0, 4 * 10**7), (NOON_NS, 10**9)])
     rows = [
@@ -58,8 +58,8 @@ def random_rows(rng):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_further_columns_leave_the_jobs_as_they_are(read_rows, seed):
-    """The transmissions have the same timestamps as without them."""
+def test_extra_columns_do_not_change_the_timestamps(read_rows, seed):
+    """A table gives the same transmissions and timestamps with and without arbitrary extra columns."""
     rng = random.Random(seed)
     for _ in range(25):
         rows = random_rows(rng)
@@ -73,8 +73,8 @@ def test_further_columns_leave_the_jobs_as_they_are(read_rows, seed):
         assert found == plain, (names, list(map(CONTENTS.index, contents)))
 
 
-def test_further_columns_leave_the_receivers_as_they_are(tmp_path):
-    """They keep their ids and their places on the ground, and no name means two of them."""
+def test_extra_columns_do_not_change_the_receivers(tmp_path):
+    """Receivers keep their ids and horizontal positions, and no name refers to two receivers."""
     rng, path = random.Random(1), tmp_path / "receivers.csv"
     for _ in range(100):
         axes, names = rng.choice(["x_m,y_m", "lat,lon"]), ["serial", *rng.sample(SMALL_UNITS, 2)]
@@ -90,8 +90,8 @@ def test_further_columns_leave_the_receivers_as_they_are(tmp_path):
         assert (places[1], len(known)) == (places[0], len(set(known)))
 
 
-def test_the_anchors_places_are_ignored_and_the_tags_height_is_kept(read_rows, caplog):
-    """Each is judged by itself, and a faulty cell costs only its own height."""
+def test_anchor_position_columns_are_ignored_but_tag_height_is_used(read_rows, caplog):
+    """Each extra column is assessed separately, and a bad height cell affects only its own transmission's height."""
     rows = [
         [heard.number, heard.anchor, heard.flight_ns, *room.PLACES[heard.anchor], 120 if heard.number else "?"]
         for heard in room.blinks({"tag": (1, 3)}, 10)

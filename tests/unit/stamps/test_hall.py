@@ -1,4 +1,4 @@
-"""Anchors on the floor and under the roof of a high hall, whose clocks may fail."""
+"""Tests with anchors on the floor and ceiling of a tall hall, including anchors with faulty clocks."""
 
 import math
 from pathlib import Path
@@ -21,7 +21,7 @@ def _in_a_folder_with_the_anchors(tmp_path, monkeypatch):
 
 
 def located(errors_ns, noise_ns=0.2):
-    """Locate blinks whose timestamps (N, anchors) have these errors beside their noise."""
+    """Locate transmissions whose timestamps have noise plus `errors_ns`, of shape (transmissions, anchors)."""
     stamps_ns = np.random.default_rng(1).normal(errors_ns, noise_ns) + [
         math.dist(TAG_M, at) / 0.2997 for at in ANCHORS_M
     ]
@@ -33,7 +33,7 @@ def located(errors_ns, noise_ns=0.2):
 
 
 def test_a_height_of_zero_in_local_metres_is_the_floor():
-    """Taken for unknown, it would make the hall flat."""
+    """In local coordinates z = 0 is a real height. Treating it as unknown would flatten the geometry."""
     fixes, _ = located(np.zeros((10, 6)))
     assert np.median([error_m(fix, TAG_M[:2]) for fix in fixes]) < 0.1
     assert np.median([fix["local_position"]["z_m"] for fix in fixes]) == pytest.approx(TAG_M[2], abs=0.3)
@@ -41,8 +41,8 @@ def test_a_height_of_zero_in_local_metres_is_the_floor():
 
 @pytest.mark.parametrize(("jump_ns", "anchors"), [(-8e9, [1]), (-8e9, [1, 2, 4]), (60, [1])])
 @pytest.mark.parametrize("noise_ns", [0.2, 1])
-def test_the_sigma_is_judged_without_clocks_that_have_jumped(jump_ns, anchors, noise_ns):
-    """They spoil 40 % of the blinks. The sigma is blamed only if the others are noisier than stated."""
+def test_time_sigma_check_ignores_clock_jumps(jump_ns, anchors, noise_ns):
+    """With clock jumps in 40 % of transmissions, the sigma is reported as too small only if the noise exceeds it."""
     errors_ns = np.zeros((60, 6))
     errors_ns[range(36, 60), np.resize(anchors, 24)] = jump_ns
     fixes, ran = located(errors_ns, noise_ns)

@@ -1,4 +1,4 @@
-"""One rule for a whole table tells apart the transmissions that share a name."""
+"""Tests for separating transmissions that share a name or sequence number within a table."""
 
 import random
 from itertools import groupby
@@ -14,35 +14,39 @@ TAG = {"tag": (1, 3)}
 
 
 def receivers_of(transmissions):
-    """The receivers of each job that has enough for a fix."""
-    return [sorted(arrival.id for arrival in found.job.receivers) for found in transmissions if found.job.receivers[2:]]
+    """Return the sorted receiver ids of each job that has at least three receivers."""
+    return [
+        sorted(arrival.id for arrival in found.job.receivers)
+        for found in transmissions
+        if len(found.job.receivers) >= 3
+    ]
 
 
 def anchors_of(heard):
-    """The anchors that heard each such blink."""
+    """Return the anchors of each simulated transmission that at least three anchors received."""
     blinks = [[row.anchor for row in rows] for _, rows in groupby(heard, lambda row: (row.number, row.tag))]
-    return [anchors for anchors in blinks if anchors[2:]]
+    return [anchors for anchors in blinks if len(anchors) >= 3]
 
 
 @pytest.mark.parametrize("lost", [0, 0.3, 0.6])
 @pytest.mark.parametrize("count", [266, 600])
-def test_wrapped_numbers_are_never_merged_at_any_loss(read_rows, lost, count):
-    """Only the order of the rows tells them apart, and two rounds may have no receiver in common."""
+def test_wrapped_sequence_numbers_are_not_merged_at_any_packet_loss_rate(read_rows, lost, count):
+    """Row order alone separates two uses of a number, even if they have no receiver in common."""
     heard = room.blinks(TAG, count, lost)
     found = read_rows("seq,receiver,arrival_ns", [[row.number % 256, row.anchor, row.flight_ns] for row in heard])
     assert receivers_of(found) == anchors_of(heard)
 
 
-def test_wrapped_numbers_are_split_although_each_receiver_has_two_antennas(read_rows):
-    """The antennas stay together."""
+def test_wrapped_sequence_numbers_are_split_correctly_with_two_antennas_per_receiver(read_rows):
+    """The two rows from a receiver's antennas stay in the same transmission."""
     heard = room.blinks(TAG, 40)
     rows = [[row.number % 16, row.anchor, row.flight_ns + antenna] for row in heard for antenna in (0, 1)]
     assert receivers_of(read_rows("seq,receiver,arrival_ns", rows)) == anchors_of(heard)
 
 
 @pytest.mark.parametrize("unit_ns", [10**9, 10**6, 10**3])
-def test_a_time_in_any_unit_separates_rounds_and_splits_no_packet(read_rows, unit_ns):
-    """The loggers differ by milliseconds, and their logs follow each other."""
+def test_time_column_in_any_unit_separates_reused_sequence_numbers(read_rows, unit_ns):
+    """Concatenated logs are grouped correctly, although the loggers' clocks differ by milliseconds."""
     rng, heard = random.Random(1), room.blinks(TAG, 50)
     rows = [
         [row.number % 16, row.anchor, row.flight_ns, (row.sent_ns + rng.randrange(5 * 10**6)) / unit_ns]
@@ -53,15 +57,15 @@ def test_a_time_in_any_unit_separates_rounds_and_splits_no_packet(read_rows, uni
 
 @pytest.mark.parametrize("runs", [False, True])
 def test_tags_that_share_no_anchor_are_split_by_source(read_rows, runs):
-    """No receiver hears a number twice, and they blink within milliseconds of each other."""
+    """Tags that transmit milliseconds apart are separated, even though no receiver sees a number twice."""
     heard = room.blinks({"left": (1, 3), "right": (3, 4)}, 20, interval_s=0.004)
     heard = [row for row in heard if (row.anchor < "d") == (row.tag == "left")]
     rows = [[row.number, row.tag, row.anchor, room.stamp_ns(row) if runs else row.flight_ns] for row in heard]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
 
 
-def test_two_loggers_as_sources_do_not_split_timestamps_that_agree(read_rows, caplog):
-    """Each has enough anchors for a fix of its own."""
+def test_logger_names_in_the_source_column_do_not_split_matching_timestamps(read_rows, caplog):
+    """Rows from two loggers stay in one transmission, although each logger has enough anchors for a fix."""
     heard = room.blinks(TAG, 40)
     rows = [[row.number % 16, row.anchor < "d", row.anchor, room.stamp_ns(row)] for row in heard]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
@@ -70,16 +74,16 @@ def test_two_loggers_as_sources_do_not_split_timestamps_that_agree(read_rows, ca
 
 @pytest.mark.parametrize("logs", [("abc", "def"), ("abcd", "def")], ids=["disjoint", "overlapping"])
 @pytest.mark.parametrize("place", [(1, 3), (3.9, 0.2), (9, -4)])
-def test_two_loggers_as_sources_do_not_split_timestamps_that_start_anew(read_rows, logs, place):
-    """Only the geometry tells them from two tags."""
+def test_logger_names_in_the_source_column_do_not_split_relative_timestamps(read_rows, logs, place):
+    """When timestamps restart for each transmission, geometry alone tells two loggers from two tags."""
     heard = room.blinks({"tag": place}, 10)
     rows = [[row.number, log, row.anchor, row.flight_ns] for row in heard for log in logs if row.anchor in log]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
 
 
 @pytest.mark.parametrize(("later_ns", "count"), [(0, 10), (1, 10), (8, 11)])
-def test_a_doubled_row_with_another_source_is_no_transmission(read_rows, later_ns, count):
-    """With a clearly different timestamp it is another tag's, and must stay out of the fix."""
+def test_duplicate_row_with_a_different_source_is_not_a_new_transmission(read_rows, later_ns, count):
+    """A row with another source is treated as a different tag only if its timestamp clearly differs."""
     rows = [[row.number, row.tag, row.anchor, row.flight_ns] for row in room.blinks(TAG, 10)]
     number, _, anchor, stamp_ns = rows[20]
     rows.insert(21, [number, "other", anchor, stamp_ns + later_ns])
@@ -87,22 +91,22 @@ def test_a_doubled_row_with_another_source_is_no_transmission(read_rows, later_n
 
 
 def test_tags_side_by_side_are_split_by_source(read_rows):
-    """Their timestamps agree within the noise."""
+    """Two tags 1 cm apart are kept separate, although their timestamps agree to within the noise."""
     heard = room.blinks({"left": (1, 3), "right": (1.01, 3)}, 10, lost=0.2)
     rows = [[row.number, row.tag, row.anchor, row.flight_ns] for row in heard]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
 
 
 def read_counters(read_rows, interval_s, logged):
-    """Blinks on counters that wrap every 17 s, beside a logger's time."""
+    """Read a log whose counters wrap every 17 s and whose `time` column is formatted by `logged`."""
     heard = room.blinks(TAG, 12, interval_s=interval_s)
     rows = [[row.number, logged(row.sent_ns), row.anchor, room.stamp_ns(row) % (17 * 10**9)] for row in heard]
     return read_rows("seq,time,receiver,arrival_ns", rows, counter_period="17s")
 
 
 @pytest.mark.parametrize("interval_s", [0.3, 20.3, 100.3])
-def test_a_date_beside_a_counter_adds_the_periods_that_passed_unseen(read_rows, interval_s):
-    """The date has whole seconds, and the intervals keep the counter's precision."""
+def test_date_column_resolves_counter_wraps_between_transmissions(read_rows, interval_s):
+    """A date in whole seconds gives the number of wraps, and intervals keep the precision of the counter."""
     found = read_counters(read_rows, interval_s, lambda ns: format_datetime_ns(NOON_NS + ns)[:19])
     times_s = [(parse_datetime_ns(blink.job.capture_time) - NOON_NS) / 1e9 for blink in found]
     assert times_s[0] == pytest.approx(interval_s, abs=1)
@@ -110,16 +114,16 @@ def test_a_date_beside_a_counter_adds_the_periods_that_passed_unseen(read_rows, 
 
 
 @pytest.mark.parametrize(("interval_s", "unit_ns"), [(20.3, 10**9), (0.3, 10**6)])
-def test_a_plain_time_beside_a_counter_counts_only_if_it_is_in_seconds(read_rows, caplog, interval_s, unit_ns):
-    """Milliseconds are ignored, with a warning."""
+def test_numeric_time_column_resolves_counter_wraps_only_if_it_is_in_seconds(read_rows, caplog, interval_s, unit_ns):
+    """A `time` column in milliseconds is ignored with a warning."""
     found = read_counters(read_rows, interval_s, lambda ns: ns // unit_ns)
     assert np.diff([blink.time_s for blink in found]) == pytest.approx(interval_s, abs=0.002)
     assert ("the column time is ignored" in caplog.text) == (unit_ns != 10**9)
 
 
 @pytest.mark.parametrize("wrap", [1, 4])
-def test_few_numbers_that_recur_often_keep_their_own_timestamps(read_rows, wrap):
-    """Anchors that have missed the first blinks must not be shifted by whole rounds."""
+def test_rows_are_grouped_correctly_when_sequence_numbers_wrap_very_often(read_rows, wrap):
+    """An anchor that missed the first transmissions is not matched to the wrong cycle of the sequence numbers."""
     heard = room.blinks({"left": (1, 3), "right": (3, 4)}, 30, lost=0.4)
     found = read_rows(room.HEADER, [[row.number % wrap, row.tag, row.anchor, room.stamp_ns(row)] for row in heard])
     assert receivers_of(found) == anchors_of(heard)

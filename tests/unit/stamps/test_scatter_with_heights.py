@@ -1,4 +1,4 @@
-"""The stamps' sigma is learnt rightly also where the height is fitted."""
+"""Tests that the timestamp sigma is estimated correctly when the transmitter's height is also fitted."""
 
 import numpy as np
 import pytest
@@ -9,12 +9,14 @@ from tests.support.networks import Layout, builtin
 
 
 @pytest.mark.parametrize(("true_ns", "contradicted"), [(100, False), (250, True)])
-def test_a_height_with_the_default_sigma_takes_no_whole_degree_of_freedom(true_ns, contradicted):
-    """Aircraft that state their height, and no sigma for it, must not make good stamps look bad."""
+def test_time_sigma_estimate_is_unbiased_when_the_height_has_a_prior(true_ns, contradicted):
+    """A height with the default sigma uses less than a full degree of freedom, so good timestamps are not flagged."""
     rng, scatter = np.random.default_rng(5), Scatter()
     layouts = [Layout.random(rng, 5, 80e3) for _ in range(300)]
-    lengths_m = [one.straight_m(8e3 + rng.normal(0, 200)) + rng.normal(0, 0.3 * true_ns, 5) for one in layouts]
-    jobs = [one.arrivals(m, transmitter=Transmitter(height_m=8e3)) for one, m in zip(layouts, lengths_m, strict=True)]
+    lengths_m = [layout.straight_m(8e3 + rng.normal(0, 200)) + rng.normal(0, 0.3 * true_ns, 5) for layout in layouts]
+    jobs = [
+        layout.arrivals(m, transmitter=Transmitter(height_m=8e3)) for layout, m in zip(layouts, lengths_m, strict=True)
+    ]
     for job, result in zip(jobs, builtin().locate_many(jobs), strict=True):
         scatter.add(job, result)
     found = scatter.contradiction()

@@ -1,4 +1,4 @@
-"""Tables of times of arrival."""
+"""Tests for reading CSV tables of times of arrival."""
 
 import pytest
 
@@ -16,7 +16,7 @@ TABLE = f"{HEADER}\n" + "".join(f"t,{name},{stamp}\n" for name, stamp in zip("ab
 
 @pytest.fixture
 def read(tmp_path):
-    """Read a table's text."""
+    """Return a function that parses text as a table of arrivals."""
 
     def saved_and_read(text, receivers=STATIONS, **options):
         (tmp_path / "arrivals.csv").write_bytes(text.encode())
@@ -36,29 +36,29 @@ def read(tmp_path):
         TABLE.replace(str(STAMPS[0]), f"{STAMPS[0]}.00").replace(str(STAMPS[1]), "1.700000000123466001E+18"),
     ],
 )
-def test_stamps_keep_every_digit(read, text):
-    """However a spreadsheet writes them; the default sigma is for receivers that state none."""
+def test_timestamps_keep_full_precision_in_any_spreadsheet_format(read, text):
+    """Timestamps are read exactly, and the default sigma applies to receivers without their own."""
     (only,) = read(text, time_sigma_ns=100.0)
-    assert [(one.arrival_ns, one.time_sigma_ns) for one in only.job.receivers] == [
+    assert [(arrival.arrival_ns, arrival.time_sigma_ns) for arrival in only.job.receivers] == [
         *zip(STAMPS, (5, 100, 100), strict=True)
     ]
 
 
-def test_a_receiver_that_is_listed_twice_is_not_guessed(read):
-    """Either position could be meant."""
+def test_receiver_listed_twice_is_rejected(read):
+    """A duplicated receiver is an error, because either of its positions could be meant."""
     with pytest.raises(CaptureError, match="'a' is listed twice"):
         read(TABLE, [*STATIONS, receiver("a", latitude=0, longitude=0)])
 
 
-def test_transmissions_keep_their_order_and_their_columns(read, tmp_path):
-    """Rows may be mixed, and name a receiver by its id or its name."""
+def test_transmissions_keep_their_order_and_optional_columns(read, tmp_path):
+    """Rows of different transmissions may be interleaved, and may refer to a receiver by id or by name."""
     (tmp_path / "rx.csv").write_text("id,name,lat,lon\n1,Torino,45,7\n2,Genova,44,9\n")
     text = (
         f"{HEADER},arrival_sigma_ns,height_m,lat,lon\nz,1.0,5,20 ns,,,\ny,TORINO,-7,,,,\nz,Genova,6.25,,900 m,45.5,8\n"
     )
     given = Transmitter(height_m=10_000, height_sigma_m=300)
     first, second = read(text, read_receivers(tmp_path / "rx.csv"), transmitter=given)
-    assert [(one.id, one.arrival_ns, one.arrival_sigma_ns) for one in first.job.receivers] == [
+    assert [(arrival.id, arrival.arrival_ns, arrival.arrival_sigma_ns) for arrival in first.job.receivers] == [
         ("1", 5, 20),
         ("2", 6.25, None),
     ]
@@ -78,8 +78,8 @@ def test_transmissions_keep_their_order_and_their_columns(read, tmp_path):
         ("t,b,2,200", "height_m is 200, but 100 in an earlier row"),
     ],
 )
-def test_a_faulty_row_fails_its_transmission_only(read, row, message):
-    """The others are located."""
+def test_invalid_row_fails_only_its_own_transmission(read, row, message):
+    """A transmission with an invalid row gets an error, while the rest of the table is read normally."""
     faulty, fine = read(f"{HEADER},height_m\nt,a,1,100\n{row}\nu,a,1,\n")
     assert isinstance(faulty.job, CaptureError)
     assert message in str(faulty.job)
@@ -99,46 +99,46 @@ def test_a_faulty_row_fails_its_transmission_only(read, row, message):
         ("t,,1", "", "line 2: no receiver"),
     ],
 )
-def test_a_useless_row_is_left_out_and_named(read, row, name, reason):
-    """Three others heard the transmission. Of a receiver's stamps, the earliest plausible one counts."""
+def test_unusable_row_is_skipped_if_three_receivers_remain(read, row, name, reason):
+    """An unusable row is skipped with a reason. For a repeated receiver, the earliest plausible timestamp is used."""
     (only,) = read(TABLE.replace("\n", f"\n{row}\n", 1), [*STATIONS, receiver("d", latitude=45, longitude=7)])
-    assert [one.arrival_ns for one in only.job.receivers] == STAMPS
-    assert [(one.id, reason in one.reason) for one in only.ignored] == [(name, True)]
+    assert [arrival.arrival_ns for arrival in only.job.receivers] == STAMPS
+    assert [(rx.id, reason in rx.reason) for rx in only.ignored] == [(name, True)]
 
 
-def test_two_transmissions_of_one_name_are_not_mixed(read):
-    """A frame counter may have started again."""
+def test_two_transmissions_with_the_same_name_are_kept_separate(read):
+    """A name may be reused much later, for example after a frame counter has restarted."""
     first, second = read(TABLE + TABLE.replace(",17000", ",17001"))
-    assert [one.arrival_ns for one in first.job.receivers] == STAMPS
-    assert [one.arrival_ns - 10**14 for one in second.job.receivers] == STAMPS
+    assert [arrival.arrival_ns for arrival in first.job.receivers] == STAMPS
+    assert [arrival.arrival_ns - 10**14 for arrival in second.job.receivers] == STAMPS
 
 
-def test_the_date_is_that_of_the_corrected_stamps(read):
-    """These clocks are an hour ahead."""
-    ahead = [one.model_copy(update={"time_error_ns": 3600e9}) for one in STATIONS]
+def test_capture_time_is_derived_from_clock_corrected_timestamps(read):
+    """The date of a job accounts for receiver clocks that are known to be an hour ahead."""
+    ahead = [rx.model_copy(update={"time_error_ns": 3600e9}) for rx in STATIONS]
     (only,) = read(TABLE, ahead)
     assert date_of(only.job) == "2023-11-14T21:13:20.123466001Z"
 
 
 def test_a_row_without_a_transmission_is_reported(read, caplog):
-    """It cannot be told to which it belongs."""
+    """A row with an empty `transmission` cell cannot be assigned, so it is skipped and logged."""
     (only,) = read(f"{TABLE},a,5\n")
     assert len(only.job.receivers) == 3
     assert "line 5: no transmission" in caplog.text
 
 
-def test_quoted_cells_may_span_lines_but_must_end(read):
-    """Messages count the file's lines."""
+def test_quoted_cells_may_span_lines_but_must_be_closed(read):
+    """Line numbers in errors refer to the lines of the file, even after a multi-line cell."""
     text = f'{HEADER},remark\nt,a,1,"two\nlines"\nu,x,1,\nt,b,2,\n'
     first, second = read(text)
-    assert [one.id for one in first.job.receivers] == ["a", "b"]
+    assert [arrival.id for arrival in first.job.receivers] == ["a", "b"]
     assert "line 4: the receiver 'x'" in str(second.job)
     with pytest.raises(CaptureError, match="line 6: a quote is not closed"):
         read(f'{text}t,c,3,"open\nv,a,1,\n')
 
 
-def test_altitude_source_and_a_row_of_units(read):
-    """The source may stand in any row; a height in feet is never taken for metres."""
+def test_altitude_source_and_units_row_are_read(read):
+    """The source may be given in any row of a transmission, and an altitude in feet is rejected."""
     text = f"{HEADER},altitude,source\n,,[ns],[m],\nt,a,1,11000,\nt,b,2,11000,DLH4\n"
     (only,) = read(text)
     assert (only.job.transmitter.height_m, only.source, only.ignored) == (11_000, "DLH4", ())
@@ -147,8 +147,8 @@ def test_altitude_source_and_a_row_of_units(read):
 
 
 @pytest.mark.parametrize(("column", "warned"), [("Altitude (ft)", True), ("height", True), ("rssi_dbm", False)])
-def test_an_ignored_column_that_may_matter_is_a_warning(read, caplog, column, warned):
-    """Other notes need --verbose."""
+def test_ignored_column_gives_a_warning_only_if_it_may_affect_the_fix(read, caplog, column, warned):
+    """An ignored height column gives a warning, while unrelated columns are mentioned only with `--verbose`."""
     caplog.set_level("WARNING")
     read(TABLE.replace(HEADER, f"{HEADER},{column}"))
     assert (f"columns ignored: {column}" in caplog.text) == warned

@@ -1,4 +1,4 @@
-"""Every file, capture, row and uplink is used, or counted with its reason at the end of the run."""
+"""Tests that every file, capture, row and uplink is either used or reported as skipped at the end of a run."""
 
 import json
 import logging
@@ -29,14 +29,14 @@ def _in_a_folder_with_the_tables(tmp_path, monkeypatch):
 
 
 def left_out(ran):
-    """The number of each kind, from the warnings that end a run."""
+    """Return the number of skipped items of each kind, parsed from the final warnings of a run."""
     ending = re.search(r"(?:^warning: .*\n)*\Z", ran.stderr, re.MULTILINE)[0]
     return {kind: int(count) for kind, count in re.findall(r"warning: ([\w ]+) left out: (\d+); the first", ending)}
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_every_file_is_located_or_counted(seed):
-    """Receivers miss recordings at random, which follow each other after seconds or hours."""
+def test_every_file_is_either_located_or_reported_as_skipped(seed):
+    """All files are accounted for when receivers randomly miss recordings made seconds or hours apart."""
     rng = random.Random(seed)
     present = {index * [5, 3600][seed % 2]: rng.sample(NAMES, rng.randint(1, 4 + seed // 2)) for index in range(10)}
     files = [file for second, names in present.items() for file in record(second, names)]
@@ -50,8 +50,8 @@ def test_every_file_is_located_or_counted(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_every_row_is_located_or_counted(seed):
-    """Rows are missing at random, or lack their name, their timestamp or a known receiver."""
+def test_every_table_row_is_either_used_or_reported_as_skipped(seed):
+    """All rows are accounted for when some lack a transmission name, a timestamp or a known receiver."""
     rng, rows = random.Random(seed), []
     for number, heard in enumerate(stamps.uplinks(40, 20, seed=seed)):
         for name, stamp in heard.items():
@@ -66,8 +66,8 @@ def test_every_row_is_located_or_counted(seed):
     assert used + sum(row[0] in failed for row in rows) + sum(left_out(ran).values()) == len(rows)
 
 
-def test_every_uplink_is_located_or_counted():
-    """Gateways miss them at random."""
+def test_every_uplink_is_either_located_or_reported_as_skipped():
+    """Uplinks received by fewer than three gateways are counted in a final warning."""
     heard_by = random.Random(1).choices(range(1, 6), k=30)
     Path("up.json").write_text(stamps.lines(*map(stamps.things_stack, stamps.uplinks(30, 20, heard_by))))
     fixes, ran = locate("--arrivals", "up.json", table="gateways.csv")
@@ -75,23 +75,26 @@ def test_every_uplink_is_located_or_counted():
     assert f"warning: {30 - len(fixes)} of 30 uplinks were not located: fewer than three" in ran.stderr
 
 
-def test_a_complete_run_warns_of_nothing():
-    """Recorders never end at quite the same time."""
+def test_run_that_uses_all_files_gives_no_warnings():
+    """A slightly shorter file gives no warning, since recorders never stop at exactly the same time."""
     short = rooftops.write("at0-fir", 0, rooftops.samples(0, "fir")[:5000])
     (fix,), ran = locate(*record(0, NAMES[:4]), short)
     assert (ids(fix), ran.stderr) == (set(NAMES), "")
 
 
-def test_a_receiver_that_stops_early_does_not_shorten_the_others():
-    """The stub that all share is counted."""
+def test_receiver_that_stops_early_does_not_shorten_the_capture():
+    """A receiver with a very short file is ignored, and the short common span is reported as skipped."""
     stub = rooftops.write("at0-fir", 0, rooftops.samples(0, "fir")[:300])
     (fix,), ran = locate(*record(0, NAMES[:4]), stub)
     assert (ids(fix, "receivers_ignored"), left_out(ran)) == ({"fir"}, {"captures": 1})
     assert fix["signal"]["duration_s"] > 0.05
 
 
-def test_callers_that_take_one_recording_get_that_of_all_receivers(caplog):
-    """They are told of the others. It also keeps the name and the number by which journals know it."""
+def test_single_fix_callers_get_the_capture_that_includes_all_receivers(caplog):
+    """The capture with all receivers is used, and any other capture is reported as skipped.
+
+    That capture also keeps the name and index under which existing journals know it.
+    """
     files = record(0, NAMES[:3]) + record(3600)
     assert len(heimdall.locate(files, receivers="rx.csv", time_sigma_ns=50).receivers_used) == 5
     assert "capture 1 is left out" in caplog.text
@@ -102,11 +105,11 @@ def test_callers_that_take_one_recording_get_that_of_all_receivers(caplog):
 
 
 @pytest.mark.parametrize("in_one_file", [False, True])
-def test_a_receiver_that_heard_no_reference_costs_only_itself(in_one_file):
-    """The clocks run free, so its own is unknown."""
+def test_receiver_that_missed_the_reference_is_excluded_from_the_fix(in_one_file):
+    """A free-running receiver that could not be calibrated is skipped, and the rest still give a fix."""
 
     def recorded(second, deaf):
-        paths = {name: [(name != deaf, index * 1e-4)] for index, name in enumerate(NAMES)}
+        paths = {name: [(0 if name == deaf else 1, index * 1e-4)] for index, name in enumerate(NAMES)}
         if not in_one_file:
             return record(second, paths=paths)
         return [rooftops.write(second, second, [rooftops.samples(second, name, paths=paths[name]) for name in NAMES])]
@@ -123,8 +126,8 @@ def test_a_receiver_that_heard_no_reference_costs_only_itself(in_one_file):
     "given",
     ["iq/*-meta", "--all iq/*-meta", "--map page.html iq/*-meta", "--arrivals stamps.csv", "--arrivals uplinks.json"],
 )
-def test_a_receiver_whose_calibration_has_ended_costs_only_itself(given, tmp_path):
-    """With every type of input."""
+def test_receiver_with_an_expired_calibration_is_excluded_from_the_fix(given, tmp_path):
+    """For every input type, only the receiver whose calibration has expired is skipped."""
     wandering.write(tmp_path, in_metres=False)
     *others, oak = Path("iq/receivers.csv").read_text().splitlines()
     Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
@@ -135,8 +138,8 @@ def test_a_receiver_whose_calibration_has_ended_costs_only_itself(given, tmp_pat
 
 
 @pytest.mark.parametrize("option", ["--window-ms=50", "--all"])
-def test_a_recording_that_is_too_short_to_cut_costs_only_itself(option):
-    """A script still sees the failure."""
+def test_too_short_recording_is_skipped_without_affecting_the_rest(option):
+    """The remaining recordings are located, but exit code 2 still signals the failure to scripts."""
     short = record(3600, NAMES[:3], length=100)
     fixes, ran = locate(option, *record(0), *short)
     assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"recordings": 1}, 2)
@@ -144,7 +147,7 @@ def test_a_recording_that_is_too_short_to_cut_costs_only_itself(option):
 
 
 def interrupted(layout):
-    """Files with three captures, five seconds apart, of a transmitter that moves; and its places."""
+    """Write three captures of a moving transmitter, 5 s apart, and return the files and the true positions."""
     places = {0: PLACE_M, 5: (2000, 6000), 10: (7000, 1000)}
     if layout == "a file for each capture":
         return [file for second, place in places.items() for file in record(second, place=place)], places.values()
@@ -161,8 +164,8 @@ def interrupted(layout):
 
 
 @pytest.mark.parametrize("layout", ["a file for each capture", "a file for each receiver", "one file"])
-def test_an_interrupted_recording_gives_one_fix_unless_each_capture_is_asked_for(layout):
-    """Scripts have always got one answer for it."""
+def test_interrupted_recording_gives_one_fix_unless_each_capture_is_set(layout):
+    """A recording with gaps gives a single fix by default, as existing scripts expect."""
     files, places = interrupted(layout)
     (fix,), ran = locate(*files)
     assert (error_m(fix, PLACE_M) < 100, left_out(ran), ran.exit_code) == (True, {"captures": 2}, 0)
@@ -172,29 +175,29 @@ def test_an_interrupted_recording_gives_one_fix_unless_each_capture_is_asked_for
     assert "--each-capture does not apply with --capture" in locate("--each-capture", "--capture=1", *files)[1].stderr
 
 
-def test_each_capture_counts_those_that_are_shorter_than_the_duration():
-    """The others are located."""
+def test_each_capture_option_skips_captures_shorter_than_the_duration():
+    """A capture shorter than `--duration` is reported as skipped, and the longer ones are located."""
     fixes, ran = locate("--each-capture", "--duration=0.05", *record(0, length=3000), *record(5), *record(10))
     assert (len(fixes), left_out(ran)) == (2, {"captures": 1})
 
 
-def test_what_some_receivers_recorded_outside_the_band_costs_only_itself():
-    """The user has not asked for it."""
+def test_capture_outside_the_requested_band_is_skipped():
+    """A capture outside `--band` is reported as skipped but is not an error."""
     retuned = [rooftops.write(f"uhf-{name}", 0, rooftops.samples(0, name), 433e6) for name in NAMES[:3]]
     fixes, ran = locate("--band=144.98M:145.02M", *retuned, *record(3600))
     assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"captures": 1}, 0)
 
 
 def test_receivers_that_the_model_rejects_are_counted():
-    """One that was absent is not among them."""
+    """The count includes receivers that did not detect the signal, but not receivers that had no file."""
     deaf = {"elm": [(0, 0)]}
     _, ran = locate(*record(0, paths=deaf), *record(3600, NAMES[:4], paths=deaf))
     assert left_out(ran) == {"rejected receptions": 2}
     assert "the first was elm in at0-" in ran.stderr
 
 
-def test_watched_files_count_as_left_out_until_they_are_used(caplog):
-    """The receivers' table may come later, and a recorder may rename a file once it is complete."""
+def test_watched_files_count_as_skipped_only_until_they_are_used(caplog):
+    """A file is removed from the skipped count once its receiver becomes known or the file is renamed."""
 
     def totals():
         omissions = Omissions()

@@ -1,4 +1,4 @@
-"""However a command ends, nothing that it has answered is lost, and no earlier file is destroyed."""
+"""Tests that an interrupted or failing command neither loses results nor destroys existing files."""
 
 import json
 import os
@@ -23,7 +23,7 @@ STAMPS = "locate --local --receivers receivers.csv --time-sigma 100ns --arrivals
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    """With a network's table and its stamps."""
+    """Change to a temporary directory that contains a receiver table and a table of timestamps."""
     monkeypatch.chdir(tmp_path)
     Path("receivers.csv").write_text(RECEIVERS)
     Path("stamps.csv").write_text(table(uplinks(20, 50)))
@@ -31,7 +31,7 @@ def folder(tmp_path, monkeypatch):
 
 @contextmanager
 def running(line, **options):
-    """A command whose output goes to the file `out`."""
+    """Run a command in a subprocess, with its standard output redirected to the file `out`."""
     with Path("out").open("wb") as out, subprocess.Popen([*HEIMDALL, *line.split()], stdout=out, **options) as process:
         try:
             yield process
@@ -44,7 +44,7 @@ def running(line, **options):
 )
 @pytest.mark.slow
 def test_sigterm_ends_a_stream_as_ctrl_c_does(form, parse, sigint):
-    """Also in a shell's background, where Ctrl-C is ignored. The page is there while the stream is still open."""
+    """SIGTERM leaves valid output even if SIGINT is ignored, and the HTML report exists before the stream ends."""
     ignoring = {"preexec_fn": lambda: signal.signal(signal.SIGINT, sigint)}
     with running(f"{STAMPS} - {form} --map page.html", stdin=subprocess.PIPE, **ignoring) as process:
         process.stdin.write(table([stamps()]).encode())
@@ -57,8 +57,8 @@ def test_sigterm_ends_a_stream_as_ctrl_c_does(form, parse, sigint):
 
 
 @pytest.mark.slow
-def test_a_full_standard_output_is_named():
-    """Without a traceback; and the page is still written."""
+def test_full_disk_on_standard_output_gives_a_clean_error():
+    """A failed write to standard output gives no traceback, and the HTML report is still written."""
     with Path("/dev/full").open("wb") as full:
         line = f"{STAMPS} stamps.csv --kml --map page.html".split()
         ran = subprocess.run([*HEIMDALL, *line], stdout=full, stderr=subprocess.PIPE, text=True, check=False)
@@ -75,8 +75,8 @@ def test_a_full_standard_output_is_named():
     ],
 )
 @pytest.mark.slow
-def test_a_failed_write_leaves_the_earlier_file(line):
-    """A limit on the size of files stands in for a full disk."""
+def test_failed_write_keeps_the_existing_output_file(line):
+    """The old file survives a full disk, which is simulated with a file size limit."""
     Path("same.csv").write_text(table(stamps(10**18 + index * 1_000_000_007) for index in range(9)))
     Path("kept.html").write_text("earlier")
     before = set(Path().iterdir())
@@ -91,8 +91,8 @@ def test_a_failed_write_leaves_the_earlier_file(line):
     assert (Path("kept.html").read_text(), set(Path().iterdir())) == ("earlier", before)
 
 
-def test_a_replaced_file_keeps_its_links_and_permissions():
-    """And a device is written to, not replaced."""
+def test_replacing_a_file_preserves_symlinks_and_permissions():
+    """`write_whole` writes through symlinks, keeps the file mode, and does not replace a device file."""
     Path("real").write_text("old")
     Path("real").chmod(0o640)
     Path("link").symlink_to("real")
@@ -103,8 +103,8 @@ def test_a_replaced_file_keeps_its_links_and_permissions():
 
 
 @pytest.mark.slow
-def test_a_watched_group_is_done_only_once_its_fix_is_written():
-    """The first run's reader has gone. The second must answer, and then the journal has it."""
+def test_watched_recording_is_journalled_only_after_its_fix_is_written():
+    """If writing a fix fails on a broken pipe, the next run locates the recording again and then journals it."""
     wandering.write(Path(), in_metres=False)
     line = "locate --local --watch iq --journal journal --json"
     reader, writer = os.pipe()

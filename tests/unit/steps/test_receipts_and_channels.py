@@ -1,4 +1,4 @@
-"""When a watched recording counts as done, and which recordings share a track."""
+"""Tests for when a watched recording is marked as done, and for which recordings share a track."""
 
 from pathlib import Path
 from unittest.mock import Mock
@@ -20,7 +20,7 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 
 def test_a_recording_is_journalled_only_after_its_last_window():
-    """Otherwise a restart would skip the windows that were still to come."""
+    """A recording is marked as done only at its end, so that a restart does not skip its remaining windows."""
     journal, capture = Mock(), Capture(samples=np.ones(300, complex), sample_rate=100)
     entries = []
     for window in windows_of(Transmission("a", capture, receipt=Receipt(journal)), 1.0, named=False):
@@ -30,7 +30,7 @@ def test_a_recording_is_journalled_only_after_its_last_window():
 
 
 def test_a_signal_keeps_its_track_when_the_receivers_are_retuned():
-    """Its radio frequencies overlap those of the first recording; the third signal's do not."""
+    """Signals that overlap in absolute frequency share a track, and a signal elsewhere starts a new one."""
     files = []
     for second, (tuning_hz, signal_hz) in enumerate([(0, 0), (20e3, 0), (60e3, 60e3)]):
         iq = np.array([rooftops.samples(second, name) for name in SITES_M])

@@ -1,4 +1,4 @@
-"""What is checked and stated of stamps holds for tables, uplinks and Python alike."""
+"""Tests that timestamp checks behave the same for tables, LoRaWAN uplinks and the Python API."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, RECEIVERS, chirpstac
 
 @pytest.fixture
 def locate(tmp_path, monkeypatch):
-    """Locate a text as a file or from a pipe; returns the printed results and the messages."""
+    """Return a function that locates text from a file or a pipe, and returns the results and standard error."""
     monkeypatch.chdir(tmp_path)
     Path("receivers.csv").write_text(RECEIVERS)
 
@@ -28,80 +28,83 @@ def locate(tmp_path, monkeypatch):
 
 
 def jobs(heard):
-    """The stamps as a program would put them together."""
-    listed = {one.id: dict(one) | {"time_sigma_ns": 100} for one in GATEWAYS}
+    """Build `Arrivals` jobs from timestamps, as a user of the Python API would."""
+    listed = {gateway.id: dict(gateway) | {"time_sigma_ns": 100} for gateway in GATEWAYS}
     return [
-        heimdall.Arrivals(receivers=[heimdall.Arrival(**listed[name], arrival_ns=at) for name, at in one.items()])
-        for one in heard
+        heimdall.Arrivals(receivers=[heimdall.Arrival(**listed[name], arrival_ns=at) for name, at in uplink.items()])
+        for uplink in heard
     ]
 
 
 def rounded(step_ns):
-    """Of devices that send at any time."""
+    """Return the timestamps of 30 uplinks sent at arbitrary times, rounded down to multiples of `step_ns`."""
     heard = uplinks(30, 50)
     return [
-        {name: (at + k * 37_123_457) // step_ns * step_ns for name, at in one.items()} for k, one in enumerate(heard)
+        {name: (at + k * 37_123_457) // step_ns * step_ns for name, at in uplink.items()}
+        for k, uplink in enumerate(heard)
     ]
 
 
-def test_rounding_widens_the_ellipse_once_on_every_way(locate):
-    """Steps of 4 µs add 1.15 µs to a sigma of 0.1."""
+def test_timestamp_rounding_widens_the_ellipse_equally_for_every_input_type(locate):
+    """A resolution of 4 µs adds 1.15 µs to the 0.1 µs sigma exactly once, whatever the input type."""
     heard = rounded(4000)
-    of_table, said = locate(table(heard))
-    expected = [one["ellipse"]["semi_major_m"] for one in of_table]
+    of_table, stderr = locate(table(heard))
+    expected = [fix["ellipse"]["semi_major_m"] for fix in of_table]
     assert min(expected) > 250
-    assert said.count("a resolution of 4 µs") == 1
+    assert stderr.count("a resolution of 4 µs") == 1
     read = heimdall.read_arrivals("saved", "receivers.csv", time_sigma_ns=100)
     for given in (read, jobs(heard)):
-        found = [one.ellipse.semi_major_m for one in heimdall.Locator().locate_many(given)]
+        found = [fix.ellipse.semi_major_m for fix in heimdall.Locator().locate_many(given)]
         assert found == pytest.approx(expected, rel=1e-3)
-    of_uplinks, said = locate(lines(*map(chirpstack, heard)), source="-")
-    assert [one["ellipse"]["semi_major_m"] for one in of_uplinks] == pytest.approx(expected, rel=1e-3)
-    assert "a resolution of 4 µs" in said
+    of_uplinks, stderr = locate(lines(*map(chirpstack, heard)), source="-")
+    assert [fix["ellipse"]["semi_major_m"] for fix in of_uplinks] == pytest.approx(expected, rel=1e-3)
+    assert "a resolution of 4 µs" in stderr
 
 
-def test_whole_milliseconds_give_no_fix(locate):
-    """Not even from a stream's first uplink. One such gateway among good ones is left out."""
+def test_timestamps_rounded_to_milliseconds_give_no_fix(locate):
+    """Millisecond timestamps are rejected from the first uplink on, and a single such gateway is excluded."""
     heard = rounded(10**6)
-    found, said = locate(lines(chirpstack(heard[0])), source="-")
-    assert (found, "whole milliseconds" in said) == ([], True)
-    assert all("no position is left" in str(one) for one in heimdall.Locator().locate_many(jobs(heard)))
+    found, stderr = locate(lines(chirpstack(heard[0])), source="-")
+    assert (found, "whole milliseconds" in stderr) == ([], True)
+    assert all("no position is left" in str(outcome) for outcome in heimdall.Locator().locate_many(jobs(heard)))
     exact = stamps(NOON_NS + 400_000)
     (fix,), _ = locate(lines(chirpstack(exact | {"g1": NOON_NS})))
-    assert [(one["id"], "whole milliseconds" in one["reason"]) for one in fix["receivers_ignored"]] == [("g1", True)]
+    assert [(rx["id"], "whole milliseconds" in rx["reason"]) for rx in fix["receivers_ignored"]] == [("g1", True)]
 
 
-def test_python_doubts_a_sigma_as_the_command_does(locate, caplog):
-    """With the same words, for the same fixes; but it names no option of the command."""
+def test_python_api_warns_about_a_too_small_sigma_like_the_command(locate, caplog):
+    """The API gives the same warnings as the command, but without referring to command-line options."""
     heard = list(uplinks(100, 1500))
-    expected = [one["warnings"][-1] for one in locate(table(heard))[0]]
-    for one in expected:
-        one["detail"] = one["detail"].replace("give --time-sigma 1.3us", "correct the receivers' time_sigma_ns")
+    expected = [fix["warnings"][-1] for fix in locate(table(heard))[0]]
+    for warning in expected:
+        warning["detail"] = warning["detail"].replace("give --time-sigma 1.3us", "correct the receivers' time_sigma_ns")
     caplog.clear()
-    assert [one.warnings[-1].model_dump() for one in heimdall.Locator().locate_many(jobs(heard))] == expected
+    assert [fix.warnings[-1].model_dump() for fix in heimdall.Locator().locate_many(jobs(heard))] == expected
     assert (expected[0]["code"], "times too small" in caplog.text) == ("sigma_too_small", True)
 
 
-@pytest.mark.parametrize("saved", [lambda one: lines(*one), json.dumps, lambda one: json.dumps(one, indent=2)])
+@pytest.mark.parametrize(
+    "saved", [lambda events: lines(*events), json.dumps, lambda events: json.dumps(events, indent=2)]
+)
 def test_saved_uplinks_are_read(locate, saved):
-    """As lines, or as an array. They state their gateways' places."""
+    """Saved uplinks are read from JSON Lines or a JSON array, and need no receiver table."""
     found, _ = locate(saved([chirpstack(stamps(NOON_NS + 123))] * 2))
-    assert [one["position"]["latitude"] for one in found] == pytest.approx([52.02] * 2, abs=1e-4)
+    assert [fix["position"]["latitude"] for fix in found] == pytest.approx([52.02] * 2, abs=1e-4)
     assert len(heimdall.read_arrivals("saved")) == 2
 
 
 @pytest.mark.parametrize("source", ["-", "saved"])
 @pytest.mark.parametrize("lost", [1, 20, 190, -3])
-def test_uplinks_may_be_joined_within_a_line(locate, source, lost):
-    """The rest of that line is skipped, and said to be."""
+def test_uplink_stream_may_start_in_the_middle_of_a_line(locate, source, lost):
+    """A partial first line is skipped with a note."""
     line = lines(chirpstack(stamps(NOON_NS + 123)))
-    found, said = locate(line[lost:] + line, source=source)
-    assert (["position" in one for one in found], "line 1 is only the end of one" in said) == ([True], True)
+    found, stderr = locate(line[lost:] + line, source=source)
+    assert (["position" in outcome for outcome in found], "line 1 is only the end of one" in stderr) == ([True], True)
 
 
 @pytest.mark.parametrize("text", [table([stamps(NOON_NS + 123)]), lines(chirpstack(stamps(NOON_NS + 123)))])
 def test_the_frequency_and_the_date_reach_the_result(locate, text):
-    """The frequency decides between ground wave and sky wave."""
+    """The result has the date of the timestamps and the `--freq` value, which selects ground or sky wave."""
     (fix,), _ = locate(text, "--freq 10M")
     assert (fix["center_frequency_hz"], fix["capture_time"][:19]) == (10e6, "2026-01-01T12:00:00")
 
@@ -117,20 +120,20 @@ def test_the_frequency_and_the_date_reach_the_result(locate, text):
         ("700", "--propagation ground", None),
     ],
 )
-def test_a_column_altitude_counts_only_as_one_height_that_nothing_contradicts(locate, source, cell, options, height_m):
-    """Tables with the receivers' altitudes, or with feet, were located by release 0.3.0, which ignored the column."""
+def test_altitude_column_is_used_only_if_it_gives_one_unambiguous_height(locate, source, cell, options, height_m):
+    """An inconsistent or unreadable `altitude` column is ignored, so tables that worked in 0.3.0 still work."""
     rows = (f"t,{name},{at},{cell.format(row=row)}\n" for row, (name, at) in enumerate(stamps(123).items(), 1))
-    (fix,), said = locate(f"{HEADER},altitude\n{''.join(rows)}", f"{options} --height-sigma 1m", source=source)
-    assert fix["path"]["height_m"] == (height_m and pytest.approx(height_m, abs=5))
-    assert ("the column altitude is ignored" in said) == (height_m != 700)
+    (fix,), stderr = locate(f"{HEADER},altitude\n{''.join(rows)}", f"{options} --height-sigma 1m", source=source)
+    assert fix["path"]["height_m"] == (None if height_m is None else pytest.approx(height_m, abs=5))
+    assert ("the column altitude is ignored" in stderr) == (height_m != 700)
 
 
 @pytest.mark.parametrize(("limit", "longest"), [(track._MOST_TRACKS, 2), (1000, 1)])
-def test_many_sources_keep_their_tracks_or_the_user_is_told(locate, monkeypatch, limit, longest):
-    """1,001 sources, twice each."""
+def test_exceeding_the_track_limit_gives_a_warning(locate, monkeypatch, limit, longest):
+    """By default 1,001 sources all keep their tracks. With a limit of 1,000, tracks restart and a warning says so."""
     monkeypatch.setattr(track, "_MOST_TRACKS", limit)
     heard = list(stamps(0).items())[:3]
     rows = (f"t{k},{name},{NOON_NS + k * 10**7 + at},s{k % 1001}\n" for k in range(2002) for name, at in heard)
-    found, said = locate(f"{HEADER},source\n{''.join(rows)}", "--tracks")
-    assert max(one["track"]["fixes"] for one in found) == longest
-    assert ("some tracks begin again" in said) == (longest == 1)
+    found, stderr = locate(f"{HEADER},source\n{''.join(rows)}", "--tracks")
+    assert max(fix["track"]["fixes"] for fix in found) == longest
+    assert ("some tracks begin again" in stderr) == (longest == 1)

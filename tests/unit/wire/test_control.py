@@ -21,8 +21,8 @@ from heimdall.wire.control import COMMAND, Drain, Info, Pause, Ping, Reload, Res
         ),
     ],
 )
-def test_commands_are_read_by_their_name(body, command):
-    """Each name has its model."""
+def test_command_field_selects_the_command_class(body, command):
+    """Each command name is parsed into its own pydantic model."""
     assert COMMAND.validate_json(json.dumps(body)) == command
 
 
@@ -45,7 +45,7 @@ def test_commands_are_read_by_their_name(body, command):
         "ping",
     ],
 )
-def test_commands_name_actions_never_locations(body):
+def test_malformed_commands_and_commands_with_urls_or_paths_are_rejected(body):
     """No command accepts a URL, a path, another model or unknown fields."""
     with pytest.raises(ValidationError):
         COMMAND.validate_json(json.dumps(body))

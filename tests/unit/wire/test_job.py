@@ -16,14 +16,14 @@ def test_headers_have_defaults():
     assert headers.deadline_ms is None
 
 
-def test_foreign_headers_are_ignored():
-    """Jobs may carry headers of other systems."""
+def test_unknown_headers_are_ignored():
+    """A job may carry headers that were added by other systems."""
     assert JobHeaders.model_validate({"traceparent": "00-…", "CC": ["x"]}) == JobHeaders()
 
 
 @given(st.lists(st.floats(1e-9, 0.999), min_size=1, max_size=8))
-def test_confidences_keep_their_order_and_come_once(requested):
-    """Ellipses come in the requested order, without duplicates."""
+def test_confidence_levels_are_deduplicated_in_order(requested):
+    """Confidence levels keep their requested order, with duplicates removed."""
     confidences = JobHeaders(confidence=requested).confidences
     assert set(confidences) == set(requested)
     assert len(set(confidences)) == len(confidences)
@@ -31,8 +31,8 @@ def test_confidences_keep_their_order_and_come_once(requested):
     assert [requested.index(c) for c in confidences] == sorted(requested.index(c) for c in confidences)
 
 
-def test_one_confidence_may_be_a_number():
-    """A single confidence needs no list."""
+def test_single_confidence_level_may_be_a_scalar():
+    """A single confidence level does not have to be wrapped in a list."""
     assert JobHeaders(confidence=0.5).confidences == (0.5,)
 
 
@@ -61,26 +61,26 @@ def test_one_confidence_may_be_a_number():
         {"sigmf": 5},
     ],
 )
-def test_a_wrong_header_is_refused_by_name(headers):
-    """Values of headers are limited as docs/wire.md says."""
+def test_invalid_header_is_rejected_and_named_in_the_error(headers):
+    """Header values must be within the limits given in docs/wire.md."""
     with pytest.raises(ValidationError) as caught:
         JobHeaders.model_validate(headers)
     assert {error["loc"][0] for error in caught.value.errors()} == set(headers)
 
 
 @given(st.from_regex(r"[A-Za-z0-9._-]{1,128}", fullmatch=True))
-def test_job_ids_are_plain_names(job_id):
-    """1 to 128 letters, digits, dots, underscores and hyphens."""
+def test_valid_job_ids_are_accepted(job_id):
+    """A job id consists of 1 to 128 letters, digits, dots, underscores and hyphens."""
     assert JOB_ID.fullmatch(job_id)
 
 
 @pytest.mark.parametrize("job_id", ["", "a" * 129, "a b", "a/b", "a\n", "é", "a:b", "a*", "a\x00"])
-def test_other_job_ids_are_not(job_id):
-    """Ids that could address another key or break a line are refused."""
+def test_invalid_job_ids_are_rejected(job_id):
+    """A job id may not contain characters that could address another storage key or break a line."""
     assert not JOB_ID.fullmatch(job_id)
 
 
-def test_a_json_job_takes_no_unknown_field():
+def test_json_job_rejects_unknown_fields():
     """Misspelt fields are errors instead of being ignored."""
     with pytest.raises(ValidationError, match="sample_rte"):
         JsonJob.model_validate({"iq_data": [[0, 0]], "sample_rte": 1})
@@ -99,8 +99,8 @@ def test_a_json_job_takes_no_unknown_field():
         {"session_id": ""},
     ],
 )
-def test_a_wrong_field_of_a_json_job_is_refused(changes):
-    """Empty lists and impossible rates are refused before the samples are checked."""
+def test_invalid_field_of_a_json_job_is_rejected(changes):
+    """Empty lists and impossible sample rates are rejected before the samples are checked."""
     with pytest.raises(ValidationError) as caught:
         JsonJob.model_validate({"iq_data": [[0, 0]]} | changes)
     assert caught.value.errors()[0]["loc"][0] in changes

@@ -15,7 +15,7 @@ def metadata(*, captures=(), **changes):
 
 
 def refusal(document):
-    """The validation error of a document."""
+    """Assert that the metadata is invalid, and return the text of its validation error."""
     with pytest.raises(ValidationError) as caught:
         SigmfMetadata.model_validate(document)
     return str(caught.value)
@@ -37,7 +37,7 @@ def refusal(document):
     ],
 )
 def test_complex_datatypes_are_read(name, numpy_name, sample_bytes):
-    """Each complex SigMF datatype has its numpy type and size."""
+    """Each complex SigMF datatype maps to the right NumPy dtype and sample size."""
     datatype = Datatype.parse(name)
     assert (datatype.numpy_name, datatype.sample_bytes, datatype.name) == (numpy_name, sample_bytes, name)
     assert np.dtype(datatype.numpy_name).itemsize * 2 == sample_bytes
@@ -59,20 +59,20 @@ def test_complex_datatypes_are_read(name, numpy_name, sample_bytes):
         ("", "unknown"),
     ],
 )
-def test_other_datatypes_are_refused_with_the_reason(name, message):
+def test_unsupported_datatypes_are_rejected_with_the_reason(name, message):
     """Real, unknown and incomplete datatypes have different messages."""
     with pytest.raises(DatatypeError, match=message):
         Datatype.parse(name)
 
 
-def test_a_datatype_ends_with_its_last_character():
-    """A trailing line feed is refused."""
+def test_datatype_with_a_trailing_newline_is_rejected():
+    """The whole datatype string must match, with no trailing line feed."""
     with pytest.raises(DatatypeError):
         Datatype.parse("cf32_le\n")
 
 
-def test_least_metadata_is_one_channel_and_one_sample():
-    """Datatype and rate are sufficient; other fields have the defaults of SigMF."""
+def test_minimal_metadata_defaults_to_a_single_channel_job():
+    """Only the datatype and sample rate are required, and other fields take their SigMF defaults."""
     read = SigmfMetadata.model_validate({"global": {"core:datatype": "cu8", "core:sample_rate": 1.0}})
     assert read.global_.num_channels == 1
     assert read.global_.samples is None
@@ -81,7 +81,7 @@ def test_least_metadata_is_one_channel_and_one_sample():
 
 
 def test_frequency_and_time_come_from_the_first_capture():
-    """The first capture has frequency and time; the time is kept as written."""
+    """Frequency and time are taken from the first capture segment, and the time string is kept unchanged."""
     captures = [
         {"core:frequency": 145.5e6, "core:datetime": "2026-01-01T00:00:00.123456789Z"},
         {"core:sample_start": 9, "core:frequency": 145.5e6},
@@ -92,15 +92,15 @@ def test_frequency_and_time_come_from_the_first_capture():
     assert read.capture_time == "2026-01-01T00:00:00.123456789Z"
 
 
-def test_a_retune_is_refused():
-    """A result has one frequency, so captures at different ones need separate jobs."""
+def test_captures_at_different_frequencies_are_rejected():
+    """A result has a single frequency, so each frequency needs its own job."""
     captures = [{"core:frequency": 145.5e6}, {"core:sample_start": 9, "core:frequency": 433e6}]
     samples = [{"sample_start": 0, "sample_count": 9}]
     with pytest.raises(ValidationError, match="one job per frequency"):
         SigmfMetadata.model_validate(metadata(captures=captures, **{"heimdall:samples": samples}))
 
 
-def test_fields_of_other_namespaces_stand_beside():
+def test_fields_from_optional_extensions_are_accepted():
     """Unknown optional fields are ignored."""
     document = metadata(**{"core:author": "x", "antenna:gain": 3.0})
     document["global"]["core:extensions"] = [EXTENSION, {"name": "antenna", "version": "9", "optional": True}]
@@ -111,24 +111,24 @@ def test_fields_of_other_namespaces_stand_beside():
     ("field", "value"),
     [("core:dataset", "x.sigmf-data"), ("core:metadata_only", True), ("core:trailing_bytes", 4)],
 )
-def test_what_describes_a_file_is_refused_in_global(field, value):
-    """Fields about the layout of a file are refused by name, since a message has none."""
+def test_global_fields_that_describe_a_file_layout_are_rejected(field, value):
+    """Fields such as `core:dataset` are rejected, because they do not apply to a message body."""
     assert f"{field} describes a file" in refusal(metadata(**{field: value}))
 
 
-def test_header_bytes_of_a_capture_are_refused():
-    """A message has no bytes before its samples."""
+def test_header_bytes_field_is_rejected():
+    """`core:header_bytes` is rejected, because a message body starts directly with the samples."""
     assert "core:header_bytes describes a file" in refusal(metadata(captures=[{"core:header_bytes": 16}]))
 
 
 @pytest.mark.parametrize("field", ["core:metadata_only", "core:trailing_bytes", "core:offset"])
-def test_the_same_fields_saying_nothing_are_no_error(field):
+def test_file_layout_fields_are_accepted_if_they_are_zero(field):
     """Some recorders write `false` or 0 instead of omitting the field."""
     SigmfMetadata.model_validate(metadata(captures=[{"core:header_bytes": 0}], **{field: 0}))
 
 
-def test_an_offset_is_refused():
-    """The body contains the whole dataset."""
+def test_non_zero_core_offset_is_rejected():
+    """`core:offset` must be 0, because a message body contains the whole dataset."""
     assert "core:offset must be 0" in refusal(metadata(**{"core:offset": 1}))
 
 
@@ -148,18 +148,18 @@ def test_an_offset_is_refused():
         ({"heimdall:samples": [{"sample_start": 0, "sample_count": 1, "label": "x"}]}, "label"),
     ],
 )
-def test_a_wrong_field_is_named(changes, message):
-    """The error names the field."""
+def test_invalid_field_is_named_in_the_error(changes, message):
+    """The validation error includes the name of the missing or invalid field."""
     assert message in refusal(metadata(**changes))
 
 
 def test_heimdall_fields_need_their_extension_declared():
-    """SigMF requires the declaration, and the error shows how to write it."""
+    """SigMF requires extensions to be declared, and the error shows the declaration to add."""
     document = metadata(**{"heimdall:receivers": [{"id": "a", "geolocation": POINT}], "core:extensions": None})
     assert '"name": "heimdall"' in refusal(document)
 
 
-def test_an_unknown_mandatory_extension_is_refused():
+def test_unknown_mandatory_extension_is_rejected():
     """Extensions that the publisher marks as mandatory must not be ignored."""
     assert "'antenna' is not optional" in refusal(
         metadata(**{"core:extensions": [EXTENSION, {"name": "antenna", "version": "1", "optional": False}]})
@@ -168,7 +168,7 @@ def test_an_unknown_mandatory_extension_is_refused():
 
 @pytest.mark.parametrize(("version", "taken"), [("1.0.0", True), ("1.9", True), ("2.0.0", False), ("0.9", False)])
 def test_the_extension_is_compatible_within_its_major_version(version, taken):
-    """Fields may differ in another major version of the extension."""
+    """Only 1.x versions of the `heimdall` extension are accepted, as other major versions may be incompatible."""
     document = metadata(**{"core:extensions": [EXTENSION | {"version": version}]})
     if taken:
         SigmfMetadata.model_validate(document)
@@ -186,14 +186,14 @@ def test_the_extension_is_compatible_within_its_major_version(version, taken):
         ([{"id": "a", "geolocation": POINT, "gain": 1}, {"id": "b", "geolocation": POINT}], "gain"),
     ],
 )
-def test_receivers_are_one_per_channel_each_with_its_own_id(receivers, message):
+def test_each_channel_needs_one_receiver_with_a_unique_id(receivers, message):
     """Number, ids and positions of the receivers are checked before any computation."""
     assert message in refusal(metadata(**{"core:num_channels": 2, "heimdall:receivers": receivers}))
 
 
 @pytest.mark.parametrize("coordinates", [[181.0, 0.0], [0.0, 91.0], [7.6], [7.6, 45.0, 0.0, 1.0], [7.6, None]])
-def test_a_place_is_a_place_on_earth(coordinates):
-    """Longitude within ±180 first, then latitude within ±90, then an optional altitude."""
+def test_invalid_receiver_coordinates_are_rejected(coordinates):
+    """Coordinates must be a longitude within ±180°, a latitude within ±90° and an optional altitude."""
     receivers = [{"id": "a", "geolocation": {"type": "Point", "coordinates": coordinates}}]
     assert "coordinates" in refusal(metadata(**{"heimdall:receivers": receivers}))
 
@@ -210,15 +210,15 @@ def test_altitude_is_zero_where_not_given():
     assert [(place.longitude, place.latitude, place.altitude_m) for place in places] == [(7.6, 45, 0), (7.6, 45, 600)]
 
 
-def test_several_captures_without_samples_are_refused():
-    """A recording with a retune is not a single sample; the error says what to do."""
+def test_discontinuous_captures_without_sample_ranges_are_rejected():
+    """A recording with a gap cannot be located as one piece, so the error suggests `heimdall:samples`."""
     assert "name the samples in heimdall:samples" in refusal(
         metadata(captures=[{}, {"core:sample_start": 9, "core:global_index": 10}])
     )
 
 
-def test_a_capture_time_is_checked_as_an_instant():
-    """An invalid capture time is refused with the metadata, not after the computation."""
+def test_invalid_capture_time_is_rejected():
+    """An invalid `core:datetime` is rejected during metadata validation, before any computation."""
     assert "ISO 8601" in refusal(metadata(captures=[{"core:datetime": "yesterday"}]))
 
 
@@ -241,8 +241,8 @@ def test_a_capture_time_is_checked_as_an_instant():
         ({"x:gain": 4}, False),
     ],
 )
-def test_captures_that_continue_each_other_are_one(later, continues):
-    """A retune, a gap or another change needs a job of its own."""
+def test_contiguous_capture_segments_are_treated_as_one(later, continues):
+    """Several capture segments are accepted only if there is no retune, gap or other change between them."""
     first = {"core:frequency": 1e8, "core:datetime": "2026-01-02T03:04:05Z", "core:global_index": 100, "x:gain": 3}
     document = metadata(captures=[first, {"core:sample_start": 24_000} | later])
     if continues:

@@ -10,8 +10,11 @@ CUT_LOGINS = ["me:12345/rest", "me:12345?rest", "me:12345#rest", ":12345/rest", 
 
 @pytest.mark.parametrize("login", CUT_LOGINS)
 @pytest.mark.parametrize(("scheme", "check"), [("amqp", check_url), ("redis", open_redis)])
-def test_a_password_that_would_be_read_as_an_address_is_refused(scheme, check, login):
-    """Addresses are shown in logs and health checks. The refusal shows no part of it, and says how to write it."""
+def test_credentials_with_unescaped_url_delimiters_are_rejected(scheme, check, login):
+    """An unescaped delimiter would make a password parse as an address, which logs and health checks show.
+
+    The error suggests percent-encoding and reveals no part of the password.
+    """
     with pytest.raises(InvalidUrl, match="percent-encoded") as refusal:
         check(f"{scheme}://{login}@host:1/")
     assert not [part for part in ("12345", "rest") if part in str(refusal.value)]
@@ -27,26 +30,26 @@ def test_a_password_that_would_be_read_as_an_address_is_refused(scheme, check, l
         ("unix:///run/redis@6379/socket", None, "/run/redis@6379/socket"),
     ],
 )
-def test_an_at_sign_that_cuts_no_login_is_accepted(url, password, path):
-    """In a password, a virtual host or a file name."""
+def test_unambiguous_at_sign_in_a_url_is_accepted(url, password, path):
+    """An `@` is allowed in a password, a virtual host or a file name."""
     assert (parse_url(url).password, parse_url(url).path) == (password, path)
 
 
 @pytest.mark.parametrize("separator", [" ", ", ", " , ", ";\n"])
-def test_a_separator_is_not_taken_for_the_virtual_host(separator):
-    """A comma before the space would otherwise end the first URL's path."""
+def test_separator_between_urls_is_not_read_as_the_virtual_host(separator):
+    """A comma or semicolon between two URLs does not become part of the first URL's path."""
     assert split_urls(f"amqp://a/{separator}amqp://b/") == ["amqp://a/", "amqp://b/"]
 
 
-def test_urls_of_sentinel_and_cluster_have_their_own_default_ports():
-    """Login, database and parameters are kept, and hosts may be IPv6 addresses."""
+def test_sentinel_and_cluster_urls_have_their_own_default_ports():
+    """Credentials, database and parameters are preserved, and hosts may be IPv6 addresses."""
     sentinel = redis_address("rediss+sentinel://u:p%2F,@[::1], b:7/my%20store/3?x=y")
     assert sentinel == ("rediss://u:p%2F,@[::1]:26379/3?x=y", "sentinel", (("::1", 26379), ("b", 7)), "my store")
     assert redis_address("redis+cluster://a,b:7/0") == ("redis://a:6379", "cluster", (("a", 6379), ("b", 7)), "")
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "message"),
     [
         ("redis://u:c4nary@a:1,b:2/0", "has several hosts"),
         ("redis+sentinel://u:c4nary@a,b", "must name the Sentinels' service"),
@@ -63,8 +66,8 @@ def test_urls_of_sentinel_and_cluster_have_their_own_default_ports():
         ("redis+cluster://a?ssl_ca_certs=/ca.crt", "no effect without TLS"),
     ],
 )
-def test_a_wrong_url_of_several_redis_nodes_is_explained(url, said):
-    """The message contains no password."""
-    with pytest.raises(CaptureError, match=said) as raised:
+def test_invalid_sentinel_or_cluster_url_is_rejected_with_the_reason(url, message):
+    """The error explains what is wrong with the URL without revealing the password."""
+    with pytest.raises(CaptureError, match=message) as raised:
         open_redis(url)
     assert "c4nary" not in str(raised.value)

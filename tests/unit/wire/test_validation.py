@@ -8,7 +8,7 @@ from heimdall.wire.validation import explain, faults
 
 
 class Place(BaseModel):
-    """A model with errors that pydantic words in its own way."""
+    """A test model that produces range, custom-validator and union errors."""
 
     latitude: Annotated[float, Field(ge=-90, le=90)]
     sigma: list[Annotated[float, Field(gt=0)] | Annotated[int, Field(gt=5)]] = []
@@ -22,37 +22,37 @@ class Place(BaseModel):
 
 
 def fault_of(document):
-    """The error message of an invalid document."""
+    """Return the `ValidationError` that an invalid document raises."""
     with pytest.raises(ValidationError) as caught:
         Place.model_validate(document)
     return caught.value
 
 
-def test_place_and_fault_in_one_line():
-    """The message has place and fault, without pydantic's preamble and link."""
+def test_error_is_one_line_with_field_path_and_message():
+    """`explain` gives the field path and the problem, without pydantic's preamble and link."""
     assert explain(fault_of({"latitude": 91})) == "latitude: Input should be less than or equal to 90"
     assert explain(fault_of({"latitude": 7})) == "latitude: must not be seven"
 
 
-def test_a_fault_of_the_whole_has_no_place():
-    """A document that is not an object has an error without a place."""
+def test_top_level_error_has_no_field_path():
+    """The error for a document that is not an object has no path prefix."""
     assert explain(fault_of([])).startswith("Input should be")
 
 
-def test_names_of_pydantic_types_are_no_places():
-    """Alternatives of a union are not keys of the document."""
+def test_union_type_names_are_omitted_from_field_paths():
+    """The names that pydantic gives to union alternatives are dropped, since they are not keys of the document."""
     assert {place for place, _ in faults(fault_of({"latitude": 1, "sigma": [-1.5]}), 9)} == {"sigma/0"}
 
 
-def test_at_most_so_many_faults():
-    """A document with a thousand errors gets a short message."""
+def test_number_of_reported_errors_is_limited():
+    """A document with hundreds of errors still gets a short message."""
     error = fault_of({"latitude": 1, "sigma": [-1.5] * 100})
     assert len(faults(error, 3)) == 3
     assert explain(error, 2).count(";") == 1
 
 
-def test_the_value_is_not_repeated():
-    """The value may be a secret."""
+def test_invalid_value_is_not_echoed_in_the_error():
+    """The error omits the input value, which could be a secret."""
     assert "hunter2" not in explain(fault_of({"latitude": "hunter2"}))
 
 
@@ -64,8 +64,10 @@ def test_the_value_is_not_repeated():
         ("much", "confidence: Input should be a valid number, unable to parse string as a number"),
     ],
 )
-def test_only_the_fault_of_the_matching_type(confidence: object, message: str) -> None:
-    """Where a number or a list is allowed, a list is not called a wrong number."""
+def test_union_error_mentions_only_the_alternative_that_matches_the_input_type(
+    confidence: object, message: str
+) -> None:
+    """If a field accepts a number or a list, an invalid list is not also reported as an invalid number."""
     with pytest.raises(ValidationError) as caught:
         JobHeaders.model_validate({"confidence": confidence})
     assert explain(caught.value, 5) == message

@@ -51,7 +51,7 @@ async def test_locate_returns_the_workers_result(amqp_url: str, worker: FakeWork
 
 
 async def test_call_from_another_event_loop_is_rejected(amqp_url: str, worker: FakeWorker) -> None:
-    """A call from another thread's loop is refused, and does not break the connection."""
+    """A call from another thread's loop is rejected, and does not break the connection."""
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(HeimdallError, match="another event loop"):
             await asyncio.to_thread(lambda: asyncio.run(client.locate(capture())))

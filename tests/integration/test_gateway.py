@@ -273,7 +273,7 @@ async def test_request_with_h2c_upgrade_header_keeps_its_body(http: httpx.AsyncC
     assert (await exchange(http, head[:90], head[90:] + sent[:50], sent[50:])).startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_http_1_0_head_and_root_requests_are_supported(http: httpx.AsyncClient) -> None:
+async def test_gateway_supports_old_http_clients_and_head_requests(http: httpx.AsyncClient) -> None:
     """HTTP/1.0 needs no Host header, HEAD works even on streams, and `/` redirects to the docs."""
     assert (await exchange(http, b"GET /health/live HTTP/1.0\r\n\r\n")).startswith(b"HTTP/1.1 200 OK")
     head, get = await http.head("/health/live"), await http.get("/health/live")

@@ -594,7 +594,7 @@ def test_a_version_from_a_file_has_no_training_run(run: Run, model: Path, tracki
     assert (set(first), set(second)) == ({"heimdall.digest"}, {"heimdall.digest", "heimdall.source"})
 
 
-def test_register_if_empty_skips_a_model_that_already_has_a_version(run, model, tracking_uri, name, nobody):
+def test_if_empty_option_skips_registration_when_a_version_exists(run, model, tracking_uri, name, nobody):
     """`--if-empty` counts versions without an alias, and does not treat an unreachable registry as empty."""
     first = ["register", model, "--no-check", "--if-empty"]
     assert run(*first, "--tracking-uri", f"http://{nobody}").exit_code == 2

@@ -82,7 +82,7 @@ def test_locate_and_doctor_use_the_routing_key_option(station, recording):
 
 
 @pytest.mark.slow
-def test_one_journal_publishes_a_recording_to_both_models(station, recording, tmp_path):
+def test_recording_can_be_published_to_two_models_with_one_journal(station, recording, tmp_path):
     """Publishing to a second model is neither skipped by the journal nor answered with the first's result."""
     for options in [(), ("--routing-key", KEY)]:
         ran = run(station, "publish", recording, "--journal", tmp_path / "journal", "--ask", PATIENCE_S, *options)

@@ -1,4 +1,4 @@
-"""Real child processes, one for each way to fail. Their work imports nothing, so that they start quickly."""
+"""Tests of each way in which a real child process can fail. The children import little, to start quickly."""
 
 import os
 import signal
@@ -24,7 +24,7 @@ WAITS = "tell({'pid': os.getpid()}); signal.pause()"
 
 @pytest.fixture(autouse=True)
 def modules(tmp_path, monkeypatch):
-    """A folder that children import from, with the module `obedient`, which executes its order."""
+    """Put a module `obedient` on the children's import path, which executes the code that it is sent."""
     (tmp_path / "obedient.py").write_text(WORK)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     return tmp_path
@@ -35,8 +35,8 @@ def run(code, limits=LIMITS, on_line=lambda _: None):
     return run_child("obedient", {"code": code}, limits, on_line)
 
 
-def test_lines_arrive_whatever_else_is_printed():
-    """Native libraries write to standard output."""
+def test_child_messages_are_unaffected_by_other_output():
+    """Text that native libraries print to standard output does not corrupt the child's messages."""
     seen = []
     ended = run("os.write(1, b'native: '); tell({'n': 1}); print('more'); tell({'n': 2})", on_line=seen.append)
     assert (ended.lines, seen, ended.death) == ([{"n": 1}, {"n": 2}], ended.lines, None)
@@ -52,8 +52,8 @@ def test_lines_arrive_whatever_else_is_printed():
         (f"bytearray({1024 * MIB})", "needs more than 512 MiB of memory"),
     ],
 )
-def test_a_death_is_named_and_loses_no_line(code, death):
-    """Also one after the work, and one with exit code 0."""
+def test_child_death_is_reported_with_its_earlier_messages(code, death):
+    """The cause is reported even for a crash at exit, or for a premature exit with code 0."""
     ended = run(f"tell({{'n': 1}}); {code}")
     assert (ended.lines, ended.death) == ([{"n": 1}], death)
 
@@ -61,8 +61,8 @@ def test_a_death_is_named_and_loses_no_line(code, death):
 @pytest.mark.parametrize(
     ("code", "share", "death"), [("while True: pass", 1e-4, "within 0.1 s of CPU time"), (WAITS, 0.5, "within 0.2 s")]
 )
-def test_work_that_takes_too_long_is_ended(monkeypatch, code, share, death):
-    """Whether it computes or waits for ever."""
+def test_child_is_killed_at_its_time_limit(monkeypatch, code, share, death):
+    """A busy loop hits the CPU time limit, and an endless wait hits the wall-clock limit."""
     monkeypatch.setattr(child, "_SHARE", share)
     before = psutil.Process().children()
     assert run(code, ChildLimits(0.1, LIMITS.data_bytes)).death == f"does not end {death}"
@@ -70,7 +70,7 @@ def test_work_that_takes_too_long_is_ended(monkeypatch, code, share, death):
 
 
 def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
-    """Other work on the machine may delay them. A child that never starts is no fault of its work."""
+    """Imports can be slow on a busy machine, so a startup timeout raises `Unavailable` instead."""
     (modules / "stuck.py").write_text("import signal\nsignal.pause()\n")
     monkeypatch.setattr(child, "START_S", 0.2)
     with closing(Child("stuck")) as stuck, pytest.raises(Unavailable, match=r"did not start within 0\.2 s"):
@@ -78,14 +78,14 @@ def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
 
 
 @pytest.mark.parametrize("end", [lambda _: end_all(), lambda line: os.kill(line["pid"], signal.SIGTERM)])
-def test_an_end_from_outside_is_no_fault_of_the_work(end):
-    """The worker stops, or a signal goes to the whole process group."""
+def test_child_killed_from_outside_raises_unavailable(end):
+    """A worker shutdown or an external SIGTERM is not blamed on the child's task."""
     with pytest.raises(Unavailable, match="killed from outside"):
         run(WAITS, on_line=end)
 
 
-def test_the_child_gives_way():
-    """While jobs are served, it has low priority, one thread and no core files."""
+def test_child_runs_at_low_priority_while_jobs_are_served():
+    """The child is niced, limited to one thread and writes no core dumps."""
     found = "[os.nice(0), resource.getrlimit(resource.RLIMIT_CORE), os.environ['OMP_NUM_THREADS']]"
     with giving_way(lambda: True):
         assert run(f"tell({{'found': {found}}})").lines == [{"found": [max(10, os.nice(0)), [0, 0], "1"]}]
@@ -100,18 +100,18 @@ def test_the_child_keeps_its_priority_until_jobs_are_served():
     assert (ended.lines, ended.death) == ([{"nice": os.nice(0)}], None)
 
 
-def test_one_child_takes_many_orders():
-    """Until it is killed, also from another thread."""
-    with closing(Child("obedient")) as one, ThreadPoolExecutor(1) as thread:
-        first, second = (one.run({"code": "tell({'pid': os.getpid()})"}, PATIENCE_S) for _ in range(2))
-        assert (first, one.alive) == (second, True)
+def test_child_process_handles_several_requests():
+    """A child is reused until it is killed, which another thread may do."""
+    with closing(Child("obedient")) as process, ThreadPoolExecutor(1) as thread:
+        first, second = (process.run({"code": "tell({'pid': os.getpid()})"}, PATIENCE_S) for _ in range(2))
+        assert (first, process.alive) == (second, True)
         with pytest.raises(Unavailable):
-            one.run({"code": WAITS}, PATIENCE_S, on_line=lambda _: thread.submit(one.kill))
-        assert not one.alive
+            process.run({"code": WAITS}, PATIENCE_S, on_line=lambda _: thread.submit(process.kill))
+        assert not process.alive
 
 
-def test_files_of_the_user_are_not_imported(tmp_path_factory, monkeypatch):
-    """Many projects have modules of these names."""
+def test_modules_in_the_working_directory_are_not_imported(tmp_path_factory, monkeypatch):
+    """A user's files named worker.py or json.py must not shadow the real modules."""
     monkeypatch.chdir(tmp_path_factory.mktemp("project"))
     for name in ("worker", "client", "schemas", "json"):
         Path(f"{name}.py").write_text("raise SystemExit('the file of the user')")

@@ -22,13 +22,13 @@ def _clean_environment(monkeypatch):
 
 
 def refusal(**changes):
-    """The error message for these settings."""
+    """Return the validation error that these settings raise."""
     with pytest.raises(ValidationError) as caught:
         Settings(**changes)
     return caught.value
 
 
-def test_the_defaults_fit_together():
+def test_default_settings_are_consistent():
     """A worker starts without any settings."""
     settings = Settings()
     assert settings.prefetch_count >= 4 * settings.max_batch_size
@@ -37,13 +37,13 @@ def test_the_defaults_fit_together():
     assert settings.control_users == ("operator",)
 
 
-def test_every_setting_says_what_it_is():
+def test_every_setting_has_a_description():
     """The documentation is generated from the descriptions of the fields."""
     assert all(field.description for field in Settings.model_fields.values())
 
 
-def test_a_line_break_at_the_end_of_a_secret_is_no_part_of_it(monkeypatch):
-    """Nor is a space: SQLite would create another file, and RabbitMQ look for a virtual host of that name."""
+def test_trailing_whitespace_is_stripped_from_urls_and_passwords(monkeypatch):
+    """Trailing whitespace would select a different SQLite file or RabbitMQ virtual host."""
     monkeypatch.setenv("HEIMDALL_AMQP_URL", "amqp://broker/ ")
     monkeypatch.setenv("HEIMDALL_MLFLOW_TRACKING_URI", "sqlite:////mlflow.db \n")
     monkeypatch.setenv("REDIS_HOST", "redis")
@@ -55,7 +55,7 @@ def test_a_line_break_at_the_end_of_a_secret_is_no_part_of_it(monkeypatch):
 
 
 def test_settings_come_from_the_environment(monkeypatch):
-    """Names are the prefix and the field in upper case; values are converted."""
+    """Each field is read from its upper-case, prefixed variable and converted to its type."""
     values = {
         "MAX_BATCH_SIZE": "8",
         "EAGER": "false",
@@ -77,15 +77,15 @@ def test_settings_come_from_the_environment(monkeypatch):
     assert settings.http_port == 0
 
 
-def test_nobody_may_command_where_the_list_is_empty(monkeypatch):
+def test_control_users_may_be_empty(monkeypatch):
     """An empty list of users is valid."""
     monkeypatch.setenv(ENV_PREFIX + "CONTROL_USERS", "")
     assert Settings().control_users == ()
 
 
 @pytest.mark.parametrize("value", ["", " \n"])
-def test_an_empty_folder_is_none(monkeypatch, value):
-    """As containers set a variable without a value. Models would be kept in the current directory."""
+def test_blank_state_directory_means_unset(monkeypatch, value):
+    """Containers often set empty variables, which must not select the current directory."""
     monkeypatch.setenv(ENV_PREFIX + "STATE_DIR", value)
     assert Settings().state_dir is None
 
@@ -120,13 +120,13 @@ def test_a_wrong_setting_is_named(changes, field):
 
 
 @pytest.mark.parametrize("url", ["redis://h/0", "rediss://h/0", "unix:///run/redis.sock"])
-def test_redis_has_three_schemes(url):
-    """Plain, TLS and a Unix socket."""
+def test_redis_url_may_be_plain_tls_or_a_unix_socket(url):
+    """The schemes `redis`, `rediss` and `unix` are accepted."""
     assert Settings(redis_url=url).redis_url.get_secret_value() == url
 
 
 @pytest.mark.parametrize("url", ["redis://h", "redis://h/", "redis://h/12?client_name=w", "unix:///x.sock?db=2"])
-def test_a_database_of_redis_is_a_number_or_left_out(url):
+def test_redis_database_number_is_optional(url):
     """Everything that the Redis client accepts is passed on."""
     assert Settings(redis_url=url).redis_url.get_secret_value() == url
 
@@ -142,8 +142,8 @@ def test_a_database_of_redis_is_a_number_or_left_out(url):
         ("redis://h/0?ssl_check_hostname=true", r"its parameters \(ssl_check_hostname\)"),
     ],
 )
-def test_a_url_that_the_redis_client_cannot_use(url, message):
-    """Detected at start; the client itself would fail at its first connection, or silently use database 0."""
+def test_unusable_redis_url_is_rejected(url, message):
+    """A bad database or parameter fails at startup, instead of later or by silently using database 0."""
     (error,) = refusal(redis_url=url).errors()
     assert error["loc"] == ("redis_url",)
     assert re.search(message, error["msg"])
@@ -159,8 +159,8 @@ def test_a_url_that_the_redis_client_cannot_use(url, message):
         "file:///mlruns",
     ],
 )
-def test_registries_that_mlflow_knows(uri):
-    """Servers, databases and folders."""
+def test_supported_registry_uris_are_accepted(uri):
+    """The registry may be an HTTP server, a database or a folder."""
     assert Settings(mlflow_tracking_uri=uri).mlflow_tracking_uri.get_secret_value() == uri
 
 
@@ -180,7 +180,7 @@ def test_registries_that_mlflow_knows(uri):
         (f"postgresql+nosuch://u:{SECRET}@h/db", "is not a database URL"),
     ],
 )
-def test_a_registry_that_mlflow_does_not_know(uri, message):
+def test_unsupported_registry_uri_is_rejected(uri, message):
     """An empty URL would create a database in the working directory; others would be retried for ever."""
     (error,) = refusal(mlflow_tracking_uri=uri).errors()
     assert error["loc"] == ("mlflow_tracking_uri",)
@@ -188,23 +188,23 @@ def test_a_registry_that_mlflow_does_not_know(uri, message):
     assert SECRET not in error["msg"]
 
 
-def test_a_database_without_its_driver(monkeypatch):
-    """Otherwise the worker would end with a traceback at its first request."""
+def test_registry_database_without_its_driver_is_rejected(monkeypatch):
+    """A missing database driver is reported at startup instead of as a traceback on first use."""
     monkeypatch.setitem(sys.modules, "pymysql", None)
     (error,) = refusal(mlflow_tracking_uri=f"mysql+pymysql://u:{SECRET}@h/db").errors()
     assert re.search("needs a driver that is not installed: .*pymysql", error["msg"])
     assert SECRET not in error["msg"]
 
 
-def test_prefetch_feeds_four_batches():
-    """With fewer jobs than four batches, stages would be idle; the error gives both numbers."""
+def test_prefetch_must_cover_four_batches():
+    """A smaller prefetch would leave pipeline stages idle. The error gives both numbers."""
     Settings(prefetch_count=128, max_batch_size=32)
     assert "HEIMDALL_PREFETCH_COUNT 127 is less than 4 x HEIMDALL_MAX_BATCH_SIZE 32" in str(
         refusal(prefetch_count=127, max_batch_size=32)
     )
 
 
-def test_what_is_held_fits_the_memory():
+def test_prefetched_jobs_must_fit_the_memory_budget():
     """The budget must hold the prefetched bodies and one decoded batch, to the byte."""
     fits = {"prefetch_count": 128, "max_body_bytes": 2**20, "memory_budget_bytes": 2**28}
     Settings(**fits)
@@ -225,7 +225,7 @@ def test_a_misspelt_variable_is_found(name, known):
     assert unknown_variables([name, "PATH", "HEIMDALL_AMQP_URL", "heimdall_eager"]) == {name: known}
 
 
-def test_variables_of_our_own_tools_are_none_of_it():
+def test_variables_of_test_tools_are_not_reported_as_unknown():
     """Tests, fault tests and local servers start workers with variables of their own."""
     tools = [value for value in vars(injection).values() if isinstance(value, str) and value.startswith(ENV_PREFIX)]
     assert len(tools) == 6
@@ -233,13 +233,13 @@ def test_variables_of_our_own_tools_are_none_of_it():
     assert unknown_variables(tools) == {}
 
 
-def test_settings_do_not_change():
+def test_settings_are_immutable():
     """Settings are validated together, so they are immutable."""
     with pytest.raises(ValidationError):
         Settings().max_batch_size = 1
 
 
-def test_urls_are_not_shown():
+def test_url_passwords_are_not_shown():
     """Neither repr nor str nor JSON contains a password."""
     settings = Settings(amqp_url=f"amqp://u:{SECRET}@h/", redis_url=f"redis://:{SECRET}@h/")
     assert SECRET not in repr(settings) + str(settings) + settings.model_dump_json()
@@ -253,12 +253,12 @@ def test_the_registrys_password_is_not_shown():
 
 @pytest.mark.parametrize("changes", [{"amqp_url": f"http://:{SECRET}@h"}, {"redis_url": f"x://:{SECRET}@h"}])
 def test_errors_do_not_show_urls(changes):
-    """The refused URL is not repeated."""
+    """A rejected URL is left out of the error, because it may contain a password."""
     assert SECRET not in str(refusal(**changes))
 
 
-def test_settings_by_the_names_of_the_system(monkeypatch):
-    """Standard names of the system apply if ours are not set; a URL may be given in parts."""
+def test_unprefixed_variables_are_used_as_fallbacks(monkeypatch):
+    """Variables such as REDIS_HOST apply unless the matching HEIMDALL_ variable is set."""
     given = {
         "REDIS_HOST": "cache",
         "REDIS_PORT": "6380",
@@ -286,7 +286,7 @@ def test_settings_by_the_names_of_the_system(monkeypatch):
     assert (Settings().model_name, Settings().cache_ttl_s) == ("own", 8)
 
 
-def test_what_kubernetes_says_of_a_service_is_no_port(monkeypatch):
+def test_kubernetes_service_address_in_redis_port_is_ignored(monkeypatch):
     """For a service named redis, Kubernetes sets REDIS_PORT to an address in every container."""
     monkeypatch.setenv("REDIS_PORT", "tcp://10.0.0.7:6379")
     assert Settings().redis_url == Settings.model_fields["redis_url"].default
@@ -304,8 +304,8 @@ def test_what_kubernetes_says_of_a_service_is_no_port(monkeypatch):
         ({"HEIMDALL_PREFETCH_COUNT": "1"}, "HEIMDALL_PREFETCH_COUNT 1 is less"),
     ],
 )
-def test_a_refusal_names_the_variable_that_was_set(monkeypatch, variables, message):
-    """The operator may not know the setting by another name."""
+def test_error_names_the_variable_that_was_set(monkeypatch, variables, message):
+    """The error uses the name that the operator set, even if it is a fallback variable."""
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     (explained,) = refusals(refusal())
@@ -313,8 +313,8 @@ def test_a_refusal_names_the_variable_that_was_set(monkeypatch, variables, messa
 
 
 @pytest.mark.parametrize(("name", "value"), [("MLFLOW_MODEL_STAGE", "Staging"), ("RABBITMQ_PORT", "x")])
-def test_a_wrong_value_of_such_a_name_is_named(monkeypatch, name, value):
-    """Otherwise a worker might serve the wrong stage."""
+def test_invalid_fallback_variable_is_named_in_the_error(monkeypatch, name, value):
+    """An unsupported stage or invalid port is rejected instead of being silently ignored."""
     monkeypatch.setenv("RABBITMQ_HOST", "h")
     monkeypatch.setenv(name, value)
     with pytest.raises(ValueError, match=name):
@@ -332,21 +332,21 @@ def test_a_slash_is_part_of_a_virtual_hosts_name(monkeypatch, vhost, path):
 @pytest.mark.parametrize(
     ("name", "scheme"), [("amqp_url", "amqp"), ("redis_url", "redis"), ("mlflow_tracking_uri", "http")]
 )
-def test_a_password_that_looks_like_port_and_path_is_refused_unseen(name, scheme):
-    """It would otherwise appear in the log and in `/health/ready` as the server's address."""
+def test_unescaped_slash_in_a_password_is_rejected_without_showing_it(name, scheme):
+    """Such a password would be parsed as port and path, and would leak into logs and `/health/ready`."""
     (explained,) = refusals(refusal(**{name: f"{scheme}://me:12345/{SECRET}@h/"}))
     assert "percent-encoded" in explained
     assert not [part for part in ("12345", SECRET) if part in explained]
 
 
 def test_a_path_in_a_parameter_may_hold_an_at_sign():
-    """As home directories of domain users do."""
+    """A certificate path may contain `@`, as the home directories of domain users do."""
     url = "amqps://host:5671/?cacertfile=/home/a@corp/ca.pem"
     assert Settings(amqp_url=url).amqp_url.get_secret_value() == url
 
 
 def read_from(monkeypatch, line):
-    """The settings of variables such as `A=1 B=2`."""
+    """Set the environment variables in a string such as `A=1 B=2`, and return the resulting settings."""
     for assignment in line.split():
         monkeypatch.setenv(*assignment.split("="))
     return Settings()
@@ -362,8 +362,8 @@ def read_from(monkeypatch, line):
         ("HEIMDALL_EAGER=false", False),
     ],
 )
-def test_setting_the_window_turns_it_on(monkeypatch, line, eager):
-    """Also at its default length; a stated HEIMDALL_EAGER decides."""
+def test_setting_max_wait_disables_eager_batching(monkeypatch, line, eager):
+    """Any explicit HEIMDALL_MAX_WAIT_MS turns eager batching off, unless HEIMDALL_EAGER is also set."""
     assert read_from(monkeypatch, line).eager is eager
 
 
@@ -387,7 +387,7 @@ def test_setting_the_window_turns_it_on(monkeypatch, line, eager):
     ],
 )
 def test_a_setting_without_effect_is_named_with_the_cause(monkeypatch, ignored, others, effective_with):
-    """Only if it is set, and only while the cause lasts."""
+    """A variable is reported as ignored only if it is set and another setting makes it ineffective."""
     assert ignored_variables(read_from(monkeypatch, others), os.environ) == {}
     ((variable, reason),) = ignored_variables(read_from(monkeypatch, ignored), os.environ).items()
     assert variable == ignored.partition("=")[0]

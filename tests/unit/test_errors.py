@@ -19,7 +19,7 @@ def test_every_code_has_its_exception():
 
 @pytest.mark.parametrize("error", JOB_ERRORS)
 @pytest.mark.parametrize("job_id", ["job-1", None])
-def test_a_problem_is_as_the_wire_describes_it(error, job_id):
+def test_problem_document_matches_the_wire_format(error, job_id):
     """Every error gives valid problem details with the title of its code."""
     particular = ProblemError(detail="d", pointer="global/core:sample_rate", expected=48_000.0)
     written = error("what was wrong", [particular]).problem(job_id)
@@ -31,13 +31,13 @@ def test_a_problem_is_as_the_wire_describes_it(error, job_id):
     assert problem.errors == [particular]
 
 
-def test_a_problem_without_particulars_has_no_list_of_them():
-    """An empty list is omitted."""
+def test_problem_without_field_errors_omits_the_errors_list():
+    """The `errors` field is left out instead of being an empty list."""
     assert "errors" not in InternalError("x").problem("j")
 
 
-def test_only_job_errors_are_answers():
-    """An unavailable server and a refused model do not end a job."""
+def test_outage_and_model_rejection_are_not_job_errors():
+    """`Unavailable` and `ModelRejected` are never sent as the outcome of a job."""
     for error in (Unavailable("x"), ModelRejected("x")):
         assert isinstance(error, HeimdallError)
         assert not isinstance(error, JobError)
@@ -52,7 +52,7 @@ def test_only_job_errors_are_answers():
         LocalizationError(Problem.model_validate(InternalError("what was wrong").problem("job-1"))),
     ],
 )
-def test_an_error_crosses_between_processes(error):
-    """As from a process pool."""
+def test_client_errors_can_be_pickled(error):
+    """An error keeps its type, message and attributes when it is returned from a process pool."""
     again = pickle.loads(pickle.dumps(error))
     assert (type(again), str(again), vars(again)) == (type(error), str(error), vars(error))

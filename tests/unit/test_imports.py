@@ -34,12 +34,15 @@ NOT_AT_A_START = {
         "typer",
     },
 }
-"""By module, what takes long to import: the clients of the registry are its child's, the commands have their own."""
+"""Slow-to-import packages that each entry module must not import at startup.
+
+Registry clients belong in the registry's child process, and CLI libraries in the commands.
+"""
 
 
 @pytest.mark.parametrize("module", NOT_AT_A_START)
-def test_a_start_imports_nothing_that_it_does_not_need(module):
-    """Workers are added when they are needed: each second of a start is a second of waiting jobs."""
+def test_startup_avoids_unneeded_heavy_imports(module):
+    """Workers are started on demand, so every second of startup delays the waiting jobs."""
     statement = f"import json, sys, {module}; print(json.dumps(list(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True)
     imported = set(json.loads(done.stdout))
@@ -48,13 +51,13 @@ def test_a_start_imports_nothing_that_it_does_not_need(module):
 
 
 def test_importing_starts_no_thread():
-    """ONNX Runtime would begin to send telemetry; and processes are forked from one that has imported everything."""
+    """Worker processes are forked after the imports, and ONNX Runtime must not start a telemetry thread."""
     statement = "import os, worker.__main__; print(len(os.listdir('/proc/self/task')))"
     done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True, env=_nowhere())
     assert done.stdout.strip() == "1"
 
 
 def _nowhere():
-    """Our environment without the variables that keep libraries from starting threads in tests."""
+    """Return the environment without the variables that stop libraries from starting threads in tests."""
     removed = {"CI", "OPENBLAS_NUM_THREADS", "ORT_DISABLE_TELEMETRY"}
     return {name: value for name, value in os.environ.items() if name not in removed}

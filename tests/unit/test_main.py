@@ -20,14 +20,14 @@ print("after SIGTERM")
 """
 
 
-def test_a_start():
-    """Garbage is collected, but for what was imported; tracing costs nothing; signals mean the same as later."""
+def test_startup_configures_garbage_collection_and_signals():
+    """Startup freezes imported objects, loads no trace exporter, ignores SIGHUP and exits on SIGTERM."""
     done = python(START)
     assert (done.returncode, done.stdout, done.stderr) == (0, "True True\n[]\nTrue\n", "")
 
 
-def test_without_its_extra_the_worker_says_what_to_install():
-    """In one line, without a traceback."""
+def test_missing_worker_extra_prints_an_install_hint():
+    """The worker prints a one-line hint instead of a traceback, and exits with code 2."""
     done = python("import sys; sys.modules['structlog'] = None; from worker.__main__ import main")
     (line,) = done.stderr.splitlines()
     assert (done.returncode, line.endswith('pip install ".[worker]"')) == (2, True)
@@ -56,7 +56,7 @@ sys.exit(main._serve(Settings()))
     ("executor", "code"), [("None", 0), pytest.param("ThreadPoolExecutor()", 1, marks=pytest.mark.slow)]
 )
 @pytest.mark.slow
-def test_a_thread_that_hangs_does_not_keep_a_stopped_worker(executor, code):
-    """A claimed file on a dead network drive, or a model's run, can be neither finished nor cancelled."""
+def test_hanging_thread_does_not_block_worker_exit(executor, code):
+    """A thread stuck on a dead network drive or in a model cannot be cancelled, so it is abandoned."""
     program = HANGING.format(executor=executor, code=code)
     assert subprocess.run([sys.executable, "-c", program], timeout=300, check=False).returncode == code

@@ -1,4 +1,4 @@
-"""Settings of the allocator."""
+"""Tests of the memory allocator tuning."""
 
 import platform
 import subprocess

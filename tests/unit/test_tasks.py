@@ -9,8 +9,8 @@ from worker import service
 from worker.amqp.connect import CLOSE_TIMEOUT_S
 
 
-async def test_a_task_that_forgets_its_cancellation_is_cancelled_again():
-    """As one does that connects while the broker refuses: SIGTERM at that moment would never end the worker."""
+async def test_task_that_swallows_cancellation_is_cancelled_again():
+    """A task that is connecting to the broker can swallow a cancellation, which would block shutdown."""
 
     async def forget():
         for _ in range(2):
@@ -25,13 +25,13 @@ async def test_a_task_that_forgets_its_cancellation_is_cancelled_again():
     assert task.cancelled()
 
 
-def test_a_session_has_its_time_to_close():
-    """Acknowledgements may still wait to be sent, and their jobs would be answered once more."""
+def test_second_cancellation_waits_for_the_session_close_timeout():
+    """Cancelling too early would drop pending acknowledgements, and their jobs would be answered twice."""
     assert service._CANCEL_AGAIN_S >= CLOSE_TIMEOUT_S
 
 
-async def test_a_shielded_failure_that_nobody_waits_for_is_no_traceback(caplog):
-    """`asyncio.shield` logs one in Python 3.14."""
+async def test_abandoned_shielded_failure_logs_no_traceback(caplog):
+    """Unlike `asyncio.shield` in Python 3.14, `shield` logs nothing if its waiter was cancelled."""
 
     async def fail():
         await asyncio.sleep(0)
@@ -48,8 +48,8 @@ async def test_a_shielded_failure_that_nobody_waits_for_is_no_traceback(caplog):
     assert caplog.text == ""
 
 
-async def test_who_waits_for_a_shielded_future_gets_its_end():
-    """Whether that is a result or a failure."""
+async def test_shield_passes_on_results_and_exceptions():
+    """Awaiting a shielded future returns its result or raises its exception."""
     ended, failed = asyncio.Future(), asyncio.Future()
     ended.set_result(1)
     failed.set_exception(OSError("away"))

@@ -9,14 +9,14 @@ from worker.tls import check_url, explain
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Path:
-    """An existing file."""
+    """Create an empty file that stands in for a CA certificate."""
     file = tmp_path / "ca.crt"
     file.write_text("")
     return file
 
 
 def test_urls_with_and_without_certificates_pass(authority: Path) -> None:
-    """Plain URLs, TLS with the system's authorities, and TLS with a private authority."""
+    """Plain URLs are accepted, as are TLS URLs with the system's or a private certificate authority."""
     for url in (
         "amqp://guest:guest@127.0.0.1/",
         "amqps://u:p@host/?heartbeat=10",
@@ -31,14 +31,14 @@ def test_urls_with_and_without_certificates_pass(authority: Path) -> None:
 @pytest.mark.parametrize(
     "query", ["no_verify_ssl=1", "no_verify_ssl=false", "ssl_cert_reqs=none", "ssl_check_hostname=false"]
 )
-def test_switching_the_check_off_is_refused(query: str) -> None:
+def test_disabling_certificate_verification_is_rejected(query: str) -> None:
     """TLS without verification does not protect; `no_verify_ssl=false` disables verification, too."""
     with pytest.raises(ValueError, match=f"^{query.partition('=')[0]} would trust any server"):
         check_url(f"amqps://u:p@host/?{query}")
 
 
 @pytest.mark.parametrize(("scheme", "name"), [("amqp", "cafile"), ("redis", "ssl_ca_certs")])
-def test_certificates_without_tls_are_refused(scheme: str, name: str, authority: Path) -> None:
+def test_certificate_options_without_tls_are_rejected(scheme: str, name: str, authority: Path) -> None:
     """With a missing s in the scheme, the password would be sent in plain text."""
     with pytest.raises(ValueError, match=f"^{name} has no effect without TLS"):
         check_url(f"{scheme}://u:p@host/?{name}={authority}")
@@ -50,7 +50,7 @@ def test_a_missing_file_is_named() -> None:
         check_url("amqps://u:p@host/?cafile=/nowhere/ca.crt")
 
 
-def test_a_broken_url_is_refused_without_its_password() -> None:
+def test_malformed_url_is_rejected_without_showing_its_password() -> None:
     """An unescaped slash in a password makes a part of it look like a port."""
     with pytest.raises(ValueError, match="percent-encode") as caught:
         check_url("amqp://user:canary/rest@host/")
@@ -75,8 +75,8 @@ def certificate_error(message: str) -> ssl.SSLCertVerificationError:
         (IncompleteReadError(b"", 131595), False, "does this port require TLS?"),  # Alert 10, unexpected message.
     ],
 )
-def test_what_a_failure_means_is_reported_after_it(*, cause: Exception, encrypted: bool, meaning: str) -> None:
-    """Also if a library has wrapped the error."""
+def test_tls_failure_gets_an_explanatory_hint(*, cause: Exception, encrypted: bool, meaning: str) -> None:
+    """The hint is appended to the message even if a library has wrapped the original error."""
     wrapped = ConnectionError("connecting failed")
     wrapped.__cause__ = cause
     assert explain(wrapped, encrypted=encrypted) == f"connecting failed - {meaning}"
@@ -86,6 +86,6 @@ def test_what_a_failure_means_is_reported_after_it(*, cause: Exception, encrypte
     ("error", "encrypted"),
     [(ConnectionRefusedError("nobody"), True), (TimeoutError("late"), False), (IncompleteReadError(b"", 7), False)],
 )
-def test_what_has_nothing_to_do_with_tls_is_left_alone(*, error: Exception, encrypted: bool) -> None:
-    """Other errors get no explanation."""
+def test_error_unrelated_to_tls_gets_no_hint(*, error: Exception, encrypted: bool) -> None:
+    """Ordinary connection errors are returned with their message unchanged."""
     assert explain(error, encrypted=encrypted) == str(error)

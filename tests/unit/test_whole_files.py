@@ -1,4 +1,4 @@
-"""A written file stays the same file to its other users."""
+"""Tests that `write_whole` preserves a file's links, owner, attributes and mounts."""
 
 import os
 import resource
@@ -16,14 +16,14 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a fi
 
 @pytest.fixture
 def file(tmp_path):
-    """A file that exists already."""
+    """Create a file with existing content."""
     path = tmp_path / "file"
     path.write_text("old content")
     return path
 
 
 def test_an_ordinary_file_is_replaced_atomically(file):
-    """A reader that has opened it keeps the whole old content."""
+    """A reader that opened the file earlier still sees the complete old content."""
     with file.open() as reader:
         write_whole(file, b"new")
         assert (reader.read(), file.read_text()) == ("old content", "new")
@@ -49,14 +49,14 @@ def test_a_failed_write_in_place_restores_the_old_content(file):
 
 @as_root
 def test_the_owner_is_kept(file):
-    """Otherwise its owner could no longer write to it."""
+    """A file rewritten by root keeps its owner, who could otherwise no longer write to it."""
     os.chown(file, 12345, 54321)
     write_whole(file, b"new")
     assert (file.stat().st_uid, file.stat().st_gid, file.read_text()) == (12345, 54321, "new")
 
 
 def test_extended_attributes_are_kept(file):
-    """Access control lists are stored in them."""
+    """Extended attributes must survive a rewrite, because they hold access control lists."""
     try:
         os.setxattr(file, "user.label", b"kept")
     except OSError:
@@ -67,7 +67,7 @@ def test_extended_attributes_are_kept(file):
 
 @as_root
 def test_a_bind_mounted_file_is_written_in_place(file):
-    """As with `docker run -v file:file`."""
+    """A file mounted as by `docker run -v file:file` cannot be replaced, so it is overwritten."""
     inside = file.with_name("inside")
     inside.touch()
     mounted = ["unshare", "-m", "sh", "-c", 'mount --bind "$1" "$2" && shift 2 && exec "$@"', "-", file, inside]
@@ -77,8 +77,8 @@ def test_a_bind_mounted_file_is_written_in_place(file):
     assert (file.read_text(), set(file.parent.iterdir())) == ("new" * 9, {file, inside})
 
 
-def test_a_log_behind_a_descriptor_is_appended_to(file):
-    """As with `--map /dev/stdout >> log`."""
+def test_file_opened_for_append_is_appended_to_through_its_descriptor(file):
+    """Writing to a descriptor path, as in `--map /dev/stdout >> log`, does not truncate the log."""
     with file.open("a") as log:
         file.with_name("stdout").symlink_to(f"/proc/self/fd/{log.fileno()}")
         write_whole(file.with_name("stdout"), b", first")

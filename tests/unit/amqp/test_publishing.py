@@ -72,7 +72,7 @@ async def test_unroutable_message_is_reported_as_dropped(channel, way):
 
 
 async def test_message_rejected_by_a_full_queue_is_reported_as_refused(channel, way):
-    """A queue that rejects publishes refuses only the messages beyond its length."""
+    """A full queue nacks only the messages that exceed its length limit."""
     full = {"x-max-length": 2, "x-overflow": "reject-publish"}
     queue = await channel.declare_queue(exclusive=True, arguments=full)
     taken = await way.publish([to(queue.name, bytes([n])) for n in range(4)])

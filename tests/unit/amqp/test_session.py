@@ -136,7 +136,7 @@ async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, mon
 
 @asynccontextmanager
 async def full_queue(url: str) -> AsyncIterator[aio_pika.abc.AbstractQueue]:
-    """Declare a queue that refuses all messages until it is purged."""
+    """Declare a queue that rejects all messages until it is purged."""
     async with await aio_pika.connect(url) as connection:
         channel = await connection.channel()
         full = {"x-max-length": 1, "x-overflow": "reject-publish"}

@@ -25,7 +25,7 @@ def stage():
         yield made
 
 
-async def test_an_endless_graph_is_stopped_and_its_session_stays_usable(stage, tmp_path):
+async def test_hanging_onnx_run_is_stopped_and_its_session_stays_usable(stage, tmp_path):
     """A hanging ONNX run is terminated, so that it neither occupies a core nor blocks shutdown."""
     session, errors = OnnxSession(hanging(tmp_path / "model.onnx"), SessionOptions()), []
 

@@ -218,7 +218,7 @@ async def test_production_answers_the_jobs_that_the_canary_fails_on(line, good, 
 
 
 @pytest.mark.parametrize("step", ["admission", "features", "run", "read"])
-async def test_production_answers_whichever_step_of_the_canary_raises(line, good, folder, monkeypatch, step):
+async def test_production_answers_if_any_canary_step_raises(line, good, folder, monkeypatch, step):
     """No job gets an error, and the canary is rolled back."""
     canary = load(folder(), version="9")
     model = canary.model
@@ -254,7 +254,7 @@ async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad,
 
 
 @pytest.mark.parametrize("previous", ["fails too", "refuses them", "does not exist"])
-async def test_jobs_that_no_version_locates_do_not_roll_production_back(line, bad, folder, previous):
+async def test_production_is_not_rolled_back_if_the_previous_version_also_fails(line, bad, folder, previous):
     """Jobs that the previous version cannot locate either just get errors, however many there are."""
     line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
     line.models.replace(Rollout(bad))
@@ -266,7 +266,12 @@ async def test_jobs_that_no_version_locates_do_not_roll_production_back(line, ba
 async def test_job_is_answered_by_production_when_the_canary_hangs(line, good, folder):
     """A job that needs several inference runs waits for the canary's timeout only once."""
     stuck, release, runs = load(folder(), version="9"), threading.Event(), []
-    stuck.model.session.run = lambda *_: runs.append(1) or release.wait(120)
+
+    def hang(*_):
+        runs.append(1)
+        return release.wait(120)
+
+    stuck.model.session.run = hang
     line.limit(canary_timeout_s=0.5, max_overlap=20)
     line.models.replace(Rollout(good, stuck, 100.0))
     try:

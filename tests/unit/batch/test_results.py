@@ -235,7 +235,7 @@ def test_non_finite_model_output_is_an_error(tmp_path):
 
 
 def test_each_job_in_a_micro_batch_gets_its_own_outcome(version):
-    """Located, refused and failed jobs of one batch each have their own outcome."""
+    """Located, rejected and failed jobs of one batch each have their own outcome."""
     failing = sigmf_message(1, message_id="a", body=np.full(256, np.nan, "<c8").tobytes())
     jobs = located(version, failing, Message(message_id="b"), sigmf_message(2, message_id="c"))
     assert [job.outcome.error for job in jobs] == ["non_finite_iq", "malformed_metadata", None]

@@ -74,7 +74,7 @@ async def test_divergence_from_production_is_measured(desk, production, candidat
     assert desk.value("heimdall_shadow_area_ratio_sum") == pytest.approx(2.0, rel=1e-3)
 
 
-async def test_a_version_does_not_differ_from_itself(desk, production):
+async def test_shadow_identical_to_production_shows_no_divergence(desk, production):
     """For the same model, the distance is zero and the area the same."""
     messages = [sigmf_message(1, seed=seed, message_id=f"j{seed}") for seed in range(4)]
     await desk.compare(answered(production, *messages), production)

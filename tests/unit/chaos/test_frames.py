@@ -1,4 +1,4 @@
-"""Finding AMQP frames in a stream, against frames made by the library."""
+"""Tests of the fault suite's AMQP frame scanner, using frames encoded by pamqp."""
 
 import pamqp.body
 import pamqp.frame
@@ -12,7 +12,7 @@ HEADER = b"AMQP\x00\x00\x09\x01"
 
 
 def marshalled(*methods: object) -> list[bytes]:
-    """Frames on channel 1."""
+    """Encode each object as a frame on channel 1."""
     return [pamqp.frame.marshal(method, 1) for method in methods]  # type: ignore[arg-type]
 
 
@@ -24,8 +24,8 @@ FRAMES = marshalled(
 )
 
 
-def test_methods_are_found() -> None:
-    """Whole frames are found with their places; what looks like one inside a body is not."""
+def test_scanner_finds_the_method_and_size_of_each_frame() -> None:
+    """Bytes inside a message body that resemble a method frame are not mistaken for one."""
     found = list(frames(b"".join(FRAMES)))
     assert [frame.method for frame in found] == [PUBLISH, None, ACK, CONSUME]
     assert [frame.size for frame in found] == [len(frame) for frame in FRAMES]
@@ -34,8 +34,8 @@ def test_methods_are_found() -> None:
 
 
 @given(st.lists(st.integers(1, 40), min_size=1, max_size=60))
-def test_pieces_of_any_size(sizes: list[int]) -> None:
-    """Cut into any pieces, a stream has the same frames at the same places."""
+def test_frames_are_found_however_the_stream_is_split(sizes: list[int]) -> None:
+    """Feeding a stream in arbitrary chunks gives the same frames at the same offsets."""
     whole = HEADER + b"".join(FRAMES)
     stream, found, at = FrameStream(), [], 0
     for size in [*sizes, len(whole)]:
@@ -45,14 +45,14 @@ def test_pieces_of_any_size(sizes: list[int]) -> None:
     assert stream.seen == len(whole)
 
 
-def test_what_is_no_frame() -> None:
-    """Bytes that are no frame, or not all of one, give none."""
+def test_non_amqp_or_incomplete_data_yields_no_frames() -> None:
+    """Neither Redis protocol data nor a truncated frame is reported as a frame."""
     assert list(frames(b"+OK\r\n$5\r\nhello")) == []
     assert list(frames(FRAMES[0][:-1])) == []
 
 
-def test_acknowledging_at_once() -> None:
-    """The consumer of the jobs asks for no acknowledgements, none is sent, and all else stays as it was."""
+def test_stream_can_be_rewritten_to_auto_acknowledge_jobs() -> None:
+    """The job consumer gets `no_ack`, ack frames are removed, and all other frames are unchanged."""
     other = marshalled(spec.Basic.Consume(queue="amq.gen-control", consumer_tag="two"))[0]
     changed = acknowledging_at_once(b"".join([*FRAMES, other]), "heimdall.inference")
     kept = list(frames(changed))

@@ -1,4 +1,4 @@
-"""What the fault suite recognises at the borders of a worker."""
+"""Tests of the hooks with which the fault suite observes a worker and kills it at chosen points."""
 
 import subprocess
 import sys
@@ -16,7 +16,7 @@ KEY = "heimdall:result:a"
 
 
 def packed(*commands: tuple[object, ...]) -> list[bytes]:
-    """Commands as they are sent."""
+    """Encode Redis commands in the wire protocol."""
     serializer = PythonRespSerializer(6000, Encoder("utf-8", "strict", False).encode)
     return [piece for command in commands for piece in serializer.pack(*command)]
 
@@ -32,20 +32,20 @@ def packed(*commands: tuple[object, ...]) -> list[bytes]:
     ],
     ids=["one by one", "script", "look-up", "probe", "another script"],
 )
-def test_commands_that_store_outcomes(commands: list[tuple[object, ...]], answers: int) -> None:
-    """Only what stores an outcome is waited for, however it is sent."""
+def test_only_commands_that_store_outcomes_are_counted(commands: list[tuple[object, ...]], answers: int) -> None:
+    """Both SET and script calls on result keys are counted, while other commands are not."""
     assert store_answers(packed(*commands)) == answers
 
 
-def test_items_that_are_jobs() -> None:
-    """Rows with exactly one receiver are jobs of the load; golden vectors and warm-up are not."""
+def test_only_single_receiver_rows_are_counted_as_jobs() -> None:
+    """Load jobs have exactly one receiver, which distinguishes them from golden vectors and warm-up runs."""
     mask = np.array([[1, 0, 0, 0], [0, 0, 0, 0], [1, 1, 0, 0], [0, 0, 1, 0]], bool)
     assert job_items({"mask": mask}) == 2
 
 
 @pytest.mark.parametrize(("named", "code"), [(Point.STORED, -9), (Point.INFERRED, 0)])
-def test_death_at_the_point_that_is_named(tmp_path: Path, named: Point, code: int) -> None:
-    """A process dies at the point the file names and removes the file; at any other point it goes on."""
+def test_process_is_killed_only_at_the_armed_point(tmp_path: Path, named: Point, code: int) -> None:
+    """The process dies at the point named in the trigger file, and deletes that file first."""
     armed = tmp_path / "armed"
     arm(armed, named)
     text = f"from tests.chaos.injection import Death, Point; Death({str(armed)!r}).at(Point.STORED)"
@@ -53,8 +53,8 @@ def test_death_at_the_point_that_is_named(tmp_path: Path, named: Point, code: in
     assert armed.exists() == (code == 0)
 
 
-def test_only_a_worker_is_changed(tmp_path: Path) -> None:
-    """A process that is no worker starts as ever, with the suite's folder on its path."""
+def test_only_worker_processes_are_patched(tmp_path: Path) -> None:
+    """Other Python processes are unaffected by having the injection folder on their path."""
     env = {"PYTHONPATH": f"{INJECTED}:{ROOT}", ARMED: str(tmp_path / "armed")}
     text = "import asyncio; print(asyncio.StreamWriter.write.__module__)"
     done = subprocess.run([sys.executable, "-c", text], env=env, check=True, capture_output=True, text=True)

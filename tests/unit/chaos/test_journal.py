@@ -1,4 +1,4 @@
-"""What the load writes down is what the oracle reads."""
+"""Tests of the journal in which the load generator records events for the test oracle."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -9,16 +9,16 @@ from tests.chaos.oracle import Answer
 ANSWER = Answer("0123", "expired", fits=False)
 
 
-def test_round_trip(tmp_path: Path) -> None:
-    """Everything noted is read again, over several journals, with times in order."""
-    one, two = Journal(tmp_path / "one"), Journal(tmp_path / "two")
-    one.note("published", "a-1", "1.0")
-    one.note("confirmed", "a-1", "2.0")
-    one.note("refused", "a-1")
-    two.reply("a-1", 9.0, ANSWER, again=False)
-    one.reply("a-1", 3.0, ANSWER, again=False)
-    one.note("events", "a-1", "3.5", "localization.failed")
-    for journal in (one, two):
+def test_journal_entries_are_read_back_and_merged(tmp_path: Path) -> None:
+    """Entries from several journals are combined, with reply times in ascending order."""
+    first, second = Journal(tmp_path / "one"), Journal(tmp_path / "two")
+    first.note("published", "a-1", "1.0")
+    first.note("confirmed", "a-1", "2.0")
+    first.note("refused", "a-1")
+    second.reply("a-1", 9.0, ANSWER, again=False)
+    first.reply("a-1", 3.0, ANSWER, again=False)
+    first.note("events", "a-1", "3.5", "localization.failed")
+    for journal in (first, second):
         journal.flush()
     record = read(tmp_path / "one", tmp_path / "two")
     assert (record.published, record.confirmed, record.refused) == ({"a-1": 1.0}, {"a-1": 2.0}, 1)
@@ -27,8 +27,8 @@ def test_round_trip(tmp_path: Path) -> None:
     assert record.events == {"a-1": frozenset({"localization.failed"})}
 
 
-def test_a_reply_that_the_broker_delivers_twice(tmp_path: Path) -> None:
-    """A reply that the recorder was given twice is one reply; it counts where the first never came."""
+def test_redelivered_reply_is_counted_once(tmp_path: Path) -> None:
+    """A redelivered reply is counted only if its first delivery was not recorded."""
     journal = Journal(tmp_path)
     journal.reply("a-1", 1.0, ANSWER, again=False)
     journal.reply("a-1", 2.0, ANSWER, again=True)
@@ -38,7 +38,7 @@ def test_a_reply_that_the_broker_delivers_twice(tmp_path: Path) -> None:
     assert answered(tmp_path) == {"a-1", "a-2"}
 
 
-def test_a_different_reply_is_kept_also_where_it_was_delivered_before(tmp_path: Path) -> None:
+def test_redelivered_reply_with_different_content_is_kept(tmp_path: Path) -> None:
     """The first delivery of a second reply may have been lost with the recorder's connection."""
     other = replace(ANSWER, digest="other")
     journal = Journal(tmp_path)
@@ -48,7 +48,7 @@ def test_a_different_reply_is_kept_also_where_it_was_delivered_before(tmp_path: 
     assert read(tmp_path).replies == {"a-1": [ANSWER, other]}
 
 
-def test_a_line_that_is_not_written_whole(tmp_path: Path) -> None:
-    """A last line without its end is not read yet."""
+def test_incomplete_last_line_is_ignored(tmp_path: Path) -> None:
+    """A line is not read until its newline has been written."""
     (tmp_path / "confirmed").write_text("a-1 2.0\na-2 3.")
     assert confirmed(tmp_path) == ["a-1"]

@@ -1,4 +1,4 @@
-"""The oracle of the fault suite, on evidence made by hand."""
+"""Tests of the oracle that checks delivery guarantees after a fault scenario, using constructed evidence."""
 
 from typing import Any
 
@@ -12,7 +12,10 @@ RESULT, OTHER = Answer("aa"), Answer("bb")
 
 
 def evidence(*jobs: str, **found: Any) -> Evidence:
-    """Evidence in which these jobs are confirmed, and whatever has an outcome is stored, answered, told, inferred."""
+    """Build evidence for the given confirmed jobs.
+
+    Unless overridden, every job with an outcome has a matching stored entry, reply, event and inference count.
+    """
     stored = found.setdefault("stored", {job: answers[0] for job, answers in found.get("replies", {}).items()})
     found.setdefault("replies", {job: [answer] for job, answer in stored.items()})
     outcomes = found.get("replies", {}) | {job: [answer] for job, answer in stored.items()}
@@ -31,53 +34,53 @@ def evidence(*jobs: str, **found: Any) -> Evidence:
     ],
     ids=["in Redis", "answered", "excluded"],
 )
-def test_one_trace_is_enough(found: Any) -> None:
-    """A job with an outcome in Redis, a reply, or an account of its own is not lost."""
+def test_job_with_any_recorded_outcome_is_not_lost(found: Any) -> None:
+    """A job is not lost if it has a stored outcome or a reply, or if the scenario excludes it."""
     assert judge(evidence("a", **found)).lost == ()
 
 
-def test_confirmed_without_a_trace_is_lost() -> None:
-    """A confirmed job that left no trace is lost, and one that was never confirmed is not."""
+def test_confirmed_job_without_an_outcome_is_lost() -> None:
+    """Only jobs that the broker confirmed can count as lost."""
     verdict = judge(evidence("a", "b", stored={"a": RESULT}, also_published=frozenset("c")))
     assert verdict.lost == ("b",)
     assert not verdict.clean
 
 
-def test_an_error_that_nobody_called_for() -> None:
-    """An error outcome is unexpected unless the scenario says that this job must end so."""
+def test_error_is_unexpected_unless_the_scenario_predicts_it() -> None:
+    """An error outcome is accepted only if the scenario expects that error code for the job."""
     found = evidence("a", stored={"a": Answer("aa", "internal")})
     assert judge(found).unexpected == ("a",)
     assert judge(found, {"a": "internal"}).clean
     assert judge(found, {"a": "expired"}).unexpected == ("a",)
 
 
-def test_a_dead_letter_that_nobody_called_for() -> None:
-    """A dead letter is no loss, but unexpected; so is one that the broker made, without a code."""
+def test_unpredicted_dead_letter_is_unexpected_but_not_lost() -> None:
+    """Dead letters from both the worker and the broker are reported as unexpected."""
     assert judge(evidence("a", dead=[("a", "internal")])).lost == ()
     assert judge(evidence("a", dead=[("a", "internal")])).unexpected == ("a",)
     assert judge(evidence("a", stored={"a": RESULT}, dead=[("a", None)])).unexpected == ("a",)
 
 
-def test_an_error_that_did_not_come() -> None:
-    """A job that must fail and has a result, or nothing, is unexpected."""
+def test_missing_expected_error_is_reported() -> None:
+    """A job that should fail is flagged if it gets a result or no outcome at all."""
     assert judge(evidence("a", stored={"a": RESULT}), {"a": "crashes_worker"}).unexpected == ("a",)
     assert judge(evidence("a"), {"a": "crashes_worker"}).unexpected == ("a",)
 
 
-def test_an_answer_of_another_job() -> None:
-    """An answer that does not fit its job, or is to none that was published, is unexpected."""
+def test_reply_for_the_wrong_job_is_unexpected() -> None:
+    """A reply is flagged if it does not match its job, or if that job was never published."""
     assert judge(evidence("a", replies={"a": [Answer("aa", fits=False)]})).unexpected == ("a",)
     assert judge(evidence("a", stored={"a": RESULT}, replies={"z": [RESULT]})).unexpected == ("z",)
 
 
-def test_events_say_the_same() -> None:
-    """An event that calls a result failed, or an error complete, is unexpected."""
+def test_event_that_contradicts_the_outcome_is_unexpected() -> None:
+    """A `failed` event for a job that has a result is flagged."""
     assert judge(evidence("a", stored={"a": RESULT}, events={"a": frozenset({COMPLETE})})).clean
     assert judge(evidence("a", stored={"a": RESULT}, events={"a": frozenset({COMPLETE, FAILED})})).unexpected == ("a",)
 
 
-def test_repeats_that_differ() -> None:
-    """A second reply, or what is stored, with other bytes than the first reply differs; the same bytes do not."""
+def test_duplicate_outcomes_must_be_byte_identical() -> None:
+    """A job is flagged if a second reply or the stored outcome differs from its first reply."""
     same = judge(evidence("a", stored={"a": RESULT}, replies={"a": [RESULT, RESULT]}))
     assert same.clean
     assert same.repeated == 1
@@ -85,15 +88,15 @@ def test_repeats_that_differ() -> None:
     assert judge(evidence("a", stored={"a": OTHER}, replies={"a": [RESULT]})).differing == ("a",)
 
 
-def test_answered_and_not_stored() -> None:
-    """A reply whose outcome is not in Redis breaks a promise, unless the scenario emptied Redis."""
+def test_reply_without_a_stored_outcome_is_a_violation() -> None:
+    """Every answered job must have an outcome in Redis, unless the scenario emptied Redis."""
     assert judge(evidence("a", "b", stored={"b": RESULT}, replies={"a": [RESULT]})).unstored == ("a",)
     assert not judge(evidence("a", stored={}, replies={"a": [RESULT]})).clean
     assert judge(evidence("a", stored={}, replies={"a": [RESULT]}, store_emptied=True)).clean
 
 
-def test_stored_and_not_answered() -> None:
-    """An outcome without its reply breaks a promise, unless the scenario lost replies or accounts for the job."""
+def test_stored_outcome_without_a_reply_is_a_violation() -> None:
+    """Every stored outcome needs a reply, unless the scenario loses replies or excludes the job."""
     found: Any = {"stored": {"a": RESULT, "b": RESULT}, "replies": {"b": [RESULT]}}
     assert judge(evidence("a", "b", **found)).unanswered == ("a",)
     assert not judge(evidence("a", "b", **found)).clean
@@ -101,36 +104,36 @@ def test_stored_and_not_answered() -> None:
     assert judge(evidence("a", "b", **found, excluded=frozenset("a"))).clean
 
 
-def test_events_that_never_came() -> None:
-    """An outcome without its event breaks a promise, unless the scenario lost what kept the events."""
+def test_outcome_without_an_event_is_a_violation() -> None:
+    """Every outcome needs an event, unless the scenario is expected to lose events."""
     found = judge(evidence("a", "b", stored={"a": RESULT, "b": RESULT}, events={"a": frozenset({COMPLETE})}))
     assert found.untold == ("b",)
     assert not found.clean
     assert judge(evidence("a", stored={"a": RESULT}, events={}, events_lost=True)).clean
 
 
-def test_results_that_nobody_inferred() -> None:
-    """Fewer items than results: an answer came from elsewhere. Items of others' jobs do not make up for it."""
+def test_result_without_an_inference_is_a_violation() -> None:
+    """There must be at least one inference per result, not counting inferences for unrelated jobs."""
     assert judge(evidence("a", "b", stored={"a": RESULT, "b": RESULT}, inferred=1)).not_inferred == 1
     found = judge(evidence("a", "b", stored={"a": RESULT, "b": RESULT}, inferred=5, foreign=4))
     assert (found.re_inferred, found.not_inferred) == (0, 1)
     assert not found.clean
 
 
-def test_inferences_beyond_one_per_job() -> None:
-    """Items of the model beyond one for each job with a result were inferred again."""
+def test_repeated_inferences_are_counted() -> None:
+    """Inferences beyond one per successful job are reported as `re_inferred`."""
     assert judge(evidence("a", "b", stored={"a": RESULT, "b": RESULT}, inferred=5)).re_inferred == 3
     assert judge(evidence("a", stored={"a": Answer("aa", "expired")}, inferred=0), {"a": "expired"}).re_inferred == 0
 
 
-def test_what_is_left_is_not_clean() -> None:
-    """A message left in the queue breaks the promise even where nothing is lost."""
+def test_message_left_in_the_queue_is_a_violation() -> None:
+    """A scenario fails if the queue is not empty at the end, even if no job was lost."""
     assert not judge(evidence("a", stored={"a": RESULT}, left=1)).clean
 
 
 @given(st.sets(st.text("abc", min_size=1, max_size=3)), st.data())
-def test_lost_is_exact(jobs: set[str], data: st.DataObject) -> None:
-    """Whatever is found where, exactly the confirmed jobs found nowhere are lost."""
+def test_lost_jobs_are_exactly_those_without_any_outcome(jobs: set[str], data: st.DataObject) -> None:
+    """For arbitrary evidence, a job is lost only if it is not stored, answered, dead-lettered or excluded."""
     some = st.sets(st.sampled_from(sorted(jobs))) if jobs else st.just(set())
     stored, replied, dead, excluded = (data.draw(some) for _ in range(4))
     found = evidence(
@@ -143,8 +146,8 @@ def test_lost_is_exact(jobs: set[str], data: st.DataObject) -> None:
     assert set(judge(found).lost) == jobs - stored - replied - dead - excluded
 
 
-def test_recovery_is_the_longest_wait() -> None:
-    """Recovery is the longest time from an end of a disturbance to the next answer; none where no answer came."""
+def test_recovery_time_is_the_longest_wait_after_a_fault() -> None:
+    """Recovery time runs from the end of a fault to the next reply, and is None if no reply follows."""
     answered = [1.0, 5.0, 9.0, 12.5]
     assert recovery_s([(2.0, 4.0), (6.0, 10.0)], answered) == 2.5
     assert recovery_s([(2.0, 13.0)], answered) is None

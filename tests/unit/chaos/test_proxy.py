@@ -1,4 +1,4 @@
-"""The proxy of the fault suite, between real sockets."""
+"""Tests of the fault suite's TCP proxy, using real sockets."""
 
 import socket
 import threading
@@ -17,7 +17,7 @@ GREETING = b"AMQP\x00\x00\x09\x01"
 
 
 class Server:
-    """Takes connections, remembers what it got, and answers each piece with as many bytes."""
+    """A TCP echo server that records the bytes it receives."""
 
     def __init__(self) -> None:
         self.listening = socket.create_server(("127.0.0.1", 0))
@@ -46,7 +46,7 @@ class Server:
 
 @pytest.fixture
 def server() -> Iterator[Server]:
-    """A server that echoes."""
+    """Run an echo server."""
     it = Server()
     yield it
     it.listening.close()
@@ -54,26 +54,26 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture
 def proxy(server: Server) -> Iterator[Proxy]:
-    """A proxy before it."""
+    """Run a proxy in front of the echo server."""
     with PortLease.take() as lease, Proxy(lease.port, [server.port]) as it:
         yield it
 
 
 def connected(proxy: Proxy) -> socket.socket:
-    """A connection through the proxy."""
+    """Open a connection through the proxy."""
     return socket.create_connection(("127.0.0.1", proxy.port), 5.0)
 
 
-def test_it_passes_on(proxy: Proxy) -> None:
-    """Undisturbed, bytes go both ways."""
+def test_proxy_forwards_data_in_both_directions(proxy: Proxy) -> None:
+    """Without an injected fault, the client receives the server's echo."""
     with connected(proxy) as client:
         client.sendall(b"hello")
         assert client.recv(100) == b"hello"
 
 
 @pytest.mark.parametrize("after", [0, 1, 7, 20, 21])
-def test_a_cut_inside_a_frame(proxy: Proxy, server: Server, after: int) -> None:
-    """Exactly the bytes before the cut arrive, then the connection is reset; the next one is whole."""
+def test_proxy_can_cut_a_connection_inside_a_frame(proxy: Proxy, server: Server, after: int) -> None:
+    """Only the bytes before the cut arrive, the connection is reset, and the next connection works."""
     acknowledgement = pamqp.frame.marshal(spec.Basic.Ack(1, False), 1)
     proxy.cut = Cut(ACK, after)
     with connected(proxy) as client, pytest.raises(ConnectionResetError):
@@ -86,8 +86,8 @@ def test_a_cut_inside_a_frame(proxy: Proxy, server: Server, after: int) -> None:
         assert client.recv(100)
 
 
-def test_a_black_hole(proxy: Proxy) -> None:
-    """In a black hole nothing arrives and nothing is closed; afterwards it arrives late."""
+def test_black_hole_mode_holds_data_until_it_is_restored(proxy: Proxy) -> None:
+    """In black-hole mode the connection stays open, and its data is delivered only afterwards."""
     with connected(proxy) as client:
         proxy.black_hole = True
         client.sendall(b"late")
@@ -99,8 +99,8 @@ def test_a_black_hole(proxy: Proxy) -> None:
         assert client.recv(100) == b"late"
 
 
-def test_resets(proxy: Proxy) -> None:
-    """Every open connection is reset, and counted."""
+def test_reset_all_resets_every_open_connection(proxy: Proxy) -> None:
+    """`reset_all` resets the open connections and returns their number."""
     with connected(proxy) as client:
         client.sendall(b"hello")
         client.recv(100)
@@ -109,8 +109,8 @@ def test_resets(proxy: Proxy) -> None:
             client.recv(100)
 
 
-def test_a_narrow_line(proxy: Proxy) -> None:
-    """At a rate, bytes take at least as long as they should."""
+def test_proxy_limits_the_bandwidth(proxy: Proxy) -> None:
+    """Sending 20 kB at a limit of 100 kB/s takes at least 0.2 s."""
     proxy.bytes_per_s = 100_000
     with connected(proxy) as client:
         began = time.monotonic()
@@ -122,14 +122,14 @@ def test_a_narrow_line(proxy: Proxy) -> None:
 
 
 def until_closed(client: socket.socket, data: bytes) -> None:
-    """Send, and read until the connection ends; it must be by a reset."""
+    """Send data, and then read until the connection is closed or reset."""
     client.sendall(data)
     while client.recv(100):
         pass
 
 
 def until(condition: object) -> None:
-    """Wait for something that another thread does."""
+    """Poll a condition until it is true, for at most 60 seconds."""
     ends = time.monotonic() + 60.0
     while not condition() and time.monotonic() < ends:  # type: ignore[operator]
         time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""The report: a row per scenario, one line, a table, and its place in the page."""
+"""Tests of the fault suite's report: its summary line, JSON, Markdown table and documentation section."""
 
 import json
 from dataclasses import asdict
@@ -19,7 +19,7 @@ ROW = Row(1, "kills", "few", 100, 0, 0, 0, 3, 2, 0, 1.5, 9.0, (CHECK,))
 
 
 def changed(**fields: Any) -> Row:
-    """The row with some fields changed."""
+    """Return a copy of `ROW` with the given fields replaced."""
     return Row(**{**{name: getattr(ROW, name) for name in Row.__dataclass_fields__}, **fields})
 
 
@@ -35,26 +35,26 @@ def changed(**fields: Any) -> Row:
     ],
     ids=str,
 )
-def test_what_is_not_clean(fields: dict[str, Any]) -> None:
-    """One lost job, one broken bound or one failure is enough; without any the row is clean."""
+def test_any_violation_fails_the_scenario(fields: dict[str, Any]) -> None:
+    """A single lost job, exceeded bound or exception marks a scenario's row as not clean."""
     assert ROW.clean
     assert not changed(**fields).clean
 
 
-def test_a_world_that_was_never_judged_is_not_clean() -> None:
-    """A scenario that broke off counts as failed, never as clean."""
+def test_scenario_without_a_verdict_counts_as_failed() -> None:
+    """A scenario that aborted before the oracle ran is never reported as clean."""
     world: Any = SimpleNamespace(verdict=None, checks=[], notes=[])
     assert not row(1, "kills", "few", world, 1.0).clean
 
 
-def test_the_line() -> None:
-    """The last line sums up all scenarios."""
+def test_summary_line_totals_all_scenarios() -> None:
+    """The summary line adds up the job and violation counts of all scenarios."""
     line = summary([ROW, changed(number=2, lost=4, left=1)])
     assert line == "chaos: scenarios=2 confirmed=200 lost=4 unexpected=0 differing=0 left=1"
 
 
-def test_the_files(tmp_path: Path) -> None:
-    """The JSON has every figure; the table is made of it and shows broken bounds."""
+def test_report_is_written_as_json_and_markdown(tmp_path: Path) -> None:
+    """Both files list every scenario, and the Markdown table highlights exceeded bounds."""
     rows = [ROW, changed(number=2, checks=(Check("recovery", "30 s", "≤ 10 s", holds=False),))]
     write(tmp_path, rows, "make chaos", Scale())
     document = json.loads((tmp_path / "report.json").read_text())
@@ -66,8 +66,10 @@ def test_the_files(tmp_path: Path) -> None:
     assert "`make chaos`" in text
 
 
-def test_a_run_is_resumed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clean rows are kept for the same commit and size; failed ones and those of changed files are not."""
+def test_resumed_run_reuses_only_passed_scenarios_of_the_same_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Results are not reused if they failed, had another scale, or came from a modified working tree."""
     monkeypatch.setattr(report, "_commit", lambda: "abc")
     assert finished(tmp_path, Scale()) == []
     write(tmp_path, [ROW, changed(number=2, lost=1)], "make chaos", Scale())
@@ -79,32 +81,32 @@ def test_a_run_is_resumed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_routine_checks_are_listed_only_if_they_fail() -> None:
-    """They would bury the scenario's own."""
+    """Passing routine checks are omitted, so that they do not bury the scenario-specific checks."""
     held, broken = (Check("without an event", "3", "0", holds=holds) for holds in (True, False))
     assert "without an event" not in table([changed(checks=(held,))])
     assert "without an event" in table([changed(checks=(broken,))])
 
 
 def part(number: int, commit: str = "abc") -> dict[str, Any]:
-    """A report of one scenario that took a minute."""
+    """Return the report of a single scenario that took one minute."""
     return {"command": f"run {number}", "commit": commit, "scenarios": [asdict(changed(number=number, took_s=60.0))]}
 
 
-def test_its_part_of_the_page() -> None:
-    """It starts with the release, the time that the scenarios took, the commands and their sum."""
+def test_docs_section_starts_with_release_duration_and_commands() -> None:
+    """The generated section names the release, the total duration, the commands and their summary."""
     text = section([part(2), part(1)])
     assert text.startswith(f"Measured with {release()}; the scenarios took 2 minutes in total:\n")
     assert "$ run 2\n$ run 1\nchaos: scenarios=2 confirmed=200 " in text
 
 
-def test_reports_of_two_commits_are_refused() -> None:
-    """The page shows one."""
+def test_reports_from_different_commits_cannot_be_merged() -> None:
+    """The documentation section must describe a single commit."""
     with pytest.raises(ValueError, match="one commit"):
         section([part(1), part(2, "def")])
 
 
-def test_a_repeat_does_not_hide_a_failure() -> None:
-    """The scenario counts once, and is named."""
+def test_rerun_does_not_hide_an_earlier_failure() -> None:
+    """A scenario that passes on its second run is counted once and listed as repeated."""
     text = section([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(1)])
     assert "scenarios=1 confirmed=100 lost=0" in text
     assert "Repeated after a failure: 1." in text

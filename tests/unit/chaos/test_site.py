@@ -1,4 +1,4 @@
-"""The servers that scenarios share."""
+"""Tests of the servers that fault scenarios share."""
 
 import pytest
 
@@ -7,8 +7,8 @@ from worker.stack import LocalStackError
 
 
 @pytest.mark.parametrize("variable", ["HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"])
-def test_given_servers_are_left_alone(variable: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenarios delete queues and keys, so they refuse servers that are given by URL."""
+def test_fault_suite_rejects_external_servers(variable: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scenarios delete queues and keys, so they do not run on servers named in the environment."""
     monkeypatch.setenv(variable, "any://127.0.0.1:1/")
     with pytest.raises(LocalStackError, match="unset"), site():
         pass

@@ -1,4 +1,4 @@
-"""Models that each fail one check, and the report on them."""
+"""Helpers that build deliberately faulty models and run `heimdall model check` on them."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -17,13 +17,13 @@ from worker.commands.model.inputs import Candidate
 from worker.rollout.plan import VersionRecord
 
 ABSOLUTE = {"rtol": 0.0, "atol": 1e-4}
-"""A tolerance in degrees that is worth something: 11 m."""
+"""Absolute tolerance for golden vectors: 1e-4 degrees, or about 11 m."""
 
 Change = Callable[[onnx.ModelProto], Any]
 
 
 def proven(shape: Shape = LINEAR, **changes: Any) -> dict[str, Any]:
-    """Build the contract of a shape, with golden vectors of both kinds that the model reproduces."""
+    """Build a contract with an IQ and a tensor golden vector that the `shape` test model reproduces."""
     document = contract(**changes)
     document["golden"] = [iq_golden(document, shape) | ABSOLUTE, tensor_golden(shape) | ABSOLUTE]
     return document
@@ -38,22 +38,22 @@ def report_on(
     version: VersionRecord | None = None,
     max_batch: int = 4,
 ) -> Report:
-    """Check a model of this shape with its contract.
+    """Write a test model and its contract, check them, and return the report.
 
     Args:
-        directory: for the files.
-        shape: of the graph.
-        document: the contract: a document, or text; by default one that it meets.
-        change: made to the graph.
-        version: what a registry says of it.
-        max_batch: largest batch.
+        directory: folder in which the files are written.
+        shape: description of the test model's graph.
+        document: the contract, as a dict or as text. Defaults to a contract that the model satisfies.
+        change: function that modifies the graph in place before the check.
+        version: registry record against which the model's digest is verified.
+        max_batch: largest batch size to check.
     """
     model = changed(directory, shape, document, change)
     return examined(Candidate(model.name, model, directory / "contract.json", version), max_batch)
 
 
 def changed(directory: Path, shape: Shape = LINEAR, document: Any = None, change: Change | None = None) -> Path:
-    """Write a model with its contract; the arguments are those of `report_on`."""
+    """Write a test model and its contract, and return the model's path. See `report_on` for the arguments."""
     write(directory, shape, beside=proven(shape) if document is None else document)
     model = directory / "model.onnx"
     if change is not None:
@@ -64,7 +64,7 @@ def changed(directory: Path, shape: Shape = LINEAR, document: Any = None, change
 
 
 def failures(report: Report) -> list[tuple[str, str]]:
-    """List (check, finding) of every failed check."""
+    """Return the name and message of every failed check."""
     return [(finding.what, finding.found) for finding in report.findings if finding.state is State.WRONG]
 
 
@@ -81,7 +81,7 @@ def statuses(report: Report) -> dict[str, str]:
 
 
 def against_the_batch(model: onnx.ModelProto) -> None:
-    """Let each position depend on the mean of its batch, like batch normalisation in training mode."""
+    """Make each position depend on the batch mean, like batch normalisation in training mode."""
     before_column(
         model,
         helper.make_node("ReduceMean", ["safe"], ["batch_mean"], axes=[0], keepdims=1),
@@ -91,7 +91,7 @@ def against_the_batch(model: onnx.ModelProto) -> None:
 
 
 def nan_in_silence(model: onnx.ModelProto) -> None:
-    """Let the position be NaN for items without power: the root of a negative number."""
+    """Make the position NaN for silent input, by taking the square root of a negative number."""
     add_constants(model, barely=np.float32(59.9), zero=np.float32(0))
     before_column(
         model,
@@ -104,7 +104,7 @@ def nan_in_silence(model: onnx.ModelProto) -> None:
 
 
 def unknown_operator(model: onnx.ModelProto) -> None:
-    """Add a node of an unknown domain."""
+    """Replace the first node's operator with one from an unknown domain."""
     model.graph.node[0].op_type = "Locate"
     model.graph.node[0].domain = "nobody"
     model.opset_import.append(helper.make_opsetid("nobody", 1))

@@ -1,4 +1,4 @@
-"""`heimdall demo` without servers; tests/acceptance/test_up.py has it with them."""
+"""Tests of `heimdall demo` without servers. See tests/acceptance/test_up.py for tests with servers."""
 
 import json
 import signal
@@ -15,14 +15,14 @@ from worker.stack import MissingProgram, Stack, StartFailed
 
 @pytest.fixture
 def demo(tmp_path, monkeypatch):
-    """Run the command with two jobs in an empty folder."""
+    """Return a function that runs the demo with two jobs in an empty folder."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     return lambda *options: CliRunner().invoke(app, ["demo", "--jobs", "2", *options])
 
 
 def failing_servers(monkeypatch, error):
-    """Let the start of the servers raise an error."""
+    """Make server startup raise `error`."""
 
     def running():
         raise error
@@ -30,8 +30,8 @@ def failing_servers(monkeypatch, error):
     monkeypatch.setattr(Stack, "running", running)
 
 
-def test_it_ends_with_its_figures_and_writes_the_fixes(demo, tmp_path):
-    """Both transmitters are found within 200 m."""
+def test_demo_prints_statistics_and_writes_the_fixes(demo, tmp_path):
+    """The demo locates both transmitters with a median error below 200 m."""
     ran = demo("--local")
     assert ran.exit_code == 0, ran.output
     last = ran.output.splitlines()[-1]
@@ -41,8 +41,8 @@ def test_it_ends_with_its_figures_and_writes_the_fixes(demo, tmp_path):
     assert "simulated scene 2" in (tmp_path / "out/demo/map.html").read_text()
 
 
-def test_without_servers_it_says_why_and_runs_locally(demo, monkeypatch):
-    """The reason is the one of the last source."""
+def test_demo_runs_locally_if_servers_are_not_installed(demo, monkeypatch):
+    """The demo prints why no servers are available and then locates the jobs in-process."""
     failing_servers(monkeypatch, MissingProgram("no way to conda-forge"))
     ran = demo()
     assert ran.exit_code == 0
@@ -50,16 +50,16 @@ def test_without_servers_it_says_why_and_runs_locally(demo, monkeypatch):
     assert "results=2" in ran.output
 
 
-def test_a_server_that_fails_is_not_covered_up(demo, monkeypatch):
-    """Only missing servers are a reason to run locally."""
+def test_demo_fails_if_a_server_does_not_start(demo, monkeypatch):
+    """The demo falls back to local mode only if the servers are missing, not if they crash."""
     failing_servers(monkeypatch, StartFailed("RabbitMQ ended with code 1"))
     ran = demo()
     assert ran.exit_code == 3
     assert "RabbitMQ ended with code 1\n--local needs no server" in ran.output
 
 
-def test_jobs_without_a_fix_fail_it(demo):
-    """The model knows other receivers."""
+def test_demo_fails_if_jobs_get_no_fix(demo):
+    """A model trained for different receivers locates nothing, so the demo exits with code 1."""
     ran = demo("northwest", "--local", "--model", str(TORINO_MODEL))
     assert ran.exit_code == 1
     assert "no result: " in ran.output
@@ -67,12 +67,12 @@ def test_jobs_without_a_fix_fail_it(demo):
 
 
 def test_a_missing_model_is_named(demo):
-    """Before any server is started."""
+    """A missing model file is reported before any server is started."""
     ran = demo("--model", "absent.onnx")
     assert ran.exit_code == 2
     assert "absent.onnx" in ran.output
 
 
 def test_every_network_can_be_chosen():
-    """The command lists them itself, because its help must work without the extra `local`."""
+    """The CLI keeps its own list of networks, because `--help` must work without the `local` extra."""
     assert set(NetworkName) == set(NETWORKS)

@@ -1,4 +1,4 @@
-"""`heimdall` finds the worker's commands by an entry point, and works without the worker's libraries."""
+"""Tests that the CLI loads worker commands as plugins, and works without the worker's dependencies."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ WORKER_ONLY += ("redis", "shapely", "sqlalchemy", "alembic", "structlog", "uvloo
 
 
 def in_a_new_interpreter(before: str, commands: list[list[str]], after: str = "") -> subprocess.CompletedProcess[str]:
-    """Run commands one after another, and print the exit code of each."""
+    """Run CLI commands in a fresh interpreter, which prints the exit code of each."""
     program = (
         f"import sys\n{before}\nfrom heimdall.cli import app\n"
         f"for command in {commands!r}:\n"
@@ -29,8 +29,8 @@ def in_a_new_interpreter(before: str, commands: list[list[str]], after: str = ""
 
 
 @pytest.mark.slow
-def test_without_the_extras_the_client_works_and_the_others_name_theirs() -> None:
-    """The worker's code is there, but not its libraries, as after a plain installation."""
+def test_commands_with_missing_dependencies_name_the_extra_to_install() -> None:
+    """After a plain installation, client commands work and the rest print a `pip install` hint."""
     absent = f"sys.modules.update(dict.fromkeys({WORKER_ONLY!r}))"
     working = [["--help"], ["locate", "--help"], ["demo", "--help"]]
     ran = in_a_new_interpreter(absent, [*working, ["model", "check", "x.onnx", "--json"], ["up"], ["demo"]])
@@ -40,15 +40,15 @@ def test_without_the_extras_the_client_works_and_the_others_name_theirs() -> Non
 
 
 def test_the_clients_commands_load_without_the_extras() -> None:
-    """None of them imports a library of the worker on its way."""
+    """No client command imports a worker-only dependency."""
     absent = f"sys.modules.update(dict.fromkeys({WORKER_ONLY!r}))"
     commands = [[name, "--help"] for name in ("calibrate", "follow", "formats", "publish", "result")]
     ran = in_a_new_interpreter(absent, commands)
     assert [line for line in ran.stdout.splitlines() if line.startswith("exit ")] == ["exit 0"] * len(commands)
 
 
-def test_a_plugin_that_is_absent_is_marked_in_the_list(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other commands are listed as usual."""
+def test_unavailable_plugin_is_marked_in_the_help(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`--help` marks a command that cannot be imported, and lists the other commands as usual."""
     monkeypatch.setitem(sys.modules, "worker.commands.top.cli", None)
     listed = CliRunner().invoke(app, ["--help"]).output
     assert listed.count("Not available here") == 1
@@ -77,15 +77,15 @@ NOWHERE = ["--url", "amqp://127.0.0.1:1/"]
     ids=["start", "help", "operating"],
 )
 @pytest.mark.slow
-def test_a_command_imports_what_it_needs(commands: list[list[str]], absent: set[str]) -> None:
-    """Libraries of single commands are not imported by the others."""
+def test_commands_do_not_import_libraries_they_do_not_need(commands: list[list[str]], absent: set[str]) -> None:
+    """Heavy libraries are imported only by the commands that use them."""
     ran = in_a_new_interpreter("", commands, f"print('imported:', sorted({absent!r} & set(sys.modules)))")
     assert ran.stdout.rstrip().endswith("imported: []")
 
 
 @pytest.mark.parametrize("command", ["locate", "model", "up"])
-def test_completion_is_offered_once(command: str) -> None:
-    """The installed package has the plugins' entry points, and no command's help repeats these options."""
+def test_subcommand_help_omits_shell_completion_options(command: str) -> None:
+    """Built-in and plugin commands load, and their help does not repeat the top-level completion options."""
     ran = CliRunner().invoke(app, [command, "--help"])
     assert ran.exit_code == 0
     assert f" {command} [OPTIONS]" in ran.output

@@ -18,7 +18,7 @@ from worker.commands.doctor.members import judge_members
     ],
 )
 def test_a_queue_in_a_cluster_must_survive_the_loss_of_a_member(kind, members, online, nodes, state, said):
-    """A single broker is no fault, but a cluster whose queue depends on one node is."""
+    """A single broker passes the check, but a cluster fails it if the queue depends on one node."""
     finding = judge_members({"name": "jobs", "type": kind, "members": list(members), "online": list(online)}, nodes)
     assert finding.state is state
     assert said in str(finding)

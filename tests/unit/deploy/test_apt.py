@@ -6,7 +6,7 @@ from pathlib import Path
 from deploy.local import apt
 
 
-def test_services_are_denied_only_while_installing(tmp_path: Path) -> None:
+def test_service_startup_is_blocked_only_during_installation(tmp_path: Path) -> None:
     """policy-rc.d returns 101 inside the block, and is removed afterwards."""
     policy = tmp_path / "policy-rc.d"
     with apt.services_denied(policy):
@@ -15,7 +15,7 @@ def test_services_are_denied_only_while_installing(tmp_path: Path) -> None:
     assert not policy.exists()
 
 
-def test_a_policy_of_the_machine_is_left_alone(tmp_path: Path) -> None:
+def test_existing_policy_file_is_left_unchanged(tmp_path: Path) -> None:
     """An existing policy-rc.d is not changed."""
     policy = tmp_path / "policy-rc.d"
     policy.write_text("#!/bin/sh\nexit 101\n")
@@ -24,8 +24,8 @@ def test_a_policy_of_the_machine_is_left_alone(tmp_path: Path) -> None:
     assert policy.read_text() == "#!/bin/sh\nexit 101\n"
 
 
-def test_strays_of_an_installation_are_ended_by_their_mark() -> None:
-    """Only processes that inherited the installation's mark are killed."""
+def test_leftover_installer_processes_are_killed() -> None:
+    """Only processes that inherited the installation's marker variable are killed."""
     code = "import time; print('up', flush=True); time.sleep(60)"
     command, pipe = [sys.executable, "-c", code], subprocess.PIPE
     with (

@@ -19,14 +19,14 @@ def _handlers() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def test_its_own_exit_code_counts() -> None:
-    """The exit code is passed on."""
+def test_exit_code_of_the_command_is_returned() -> None:
+    """`run_command` returns the exit code of the function that it wraps."""
     assert [run_command(lambda code=code: code) for code in (0, 3)] == [0, 3]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_unwinds_it(number: signal.Signals, capsys: pytest.CaptureFixture[str]) -> None:
-    """Everything it opened is closed, even if the shell ignores the signal."""
+def test_signal_runs_cleanup_and_exits_with_130(number: signal.Signals, capsys: pytest.CaptureFixture[str]) -> None:
+    """SIGINT and SIGTERM unwind the command, even if the parent shell had set them to be ignored."""
     signal.signal(number, signal.SIG_IGN)
     closed = []
 
@@ -43,7 +43,7 @@ def test_a_signal_unwinds_it(number: signal.Signals, capsys: pytest.CaptureFixtu
 
 
 def test_a_server_that_fails_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    """There is one line, without a traceback."""
+    """A `LocalStackError` is printed as one line, without a traceback."""
 
     def command() -> int:
         raise LocalStackError("no RabbitMQ here")

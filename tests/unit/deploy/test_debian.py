@@ -1,4 +1,4 @@
-"""Sources of Debian's root file systems, for any release of this machine."""
+"""Tests of choosing the Debian mirror from which root file systems are built."""
 
 from pathlib import Path
 
@@ -15,31 +15,33 @@ TRIXIE = "http://mirror.example/debian Debian Debian"
 
 @pytest.fixture
 def fetched(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Record how lists are fetched, without fetching them."""
+    """Record calls to `apt.update` instead of running it."""
     done: list[str] = []
     monkeypatch.setattr(apt, "update", lambda: done.append("update"))
     return done
 
 
 def listing(lines: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replace the output of apt-get."""
+    """Put a fake apt-get on the PATH that prints the given lines."""
     program = tmp_path / "apt-get"
     program.write_text("#!/bin/sh\n" + "".join(f"echo '{line}'\n" for line in lines))
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
 
 
-def test_a_mirror_of_any_release_will_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fetched: list[str]) -> None:
-    """Any release's mirror will do, though the images use bookworm; except for security updates and backports."""
+def test_main_debian_mirror_of_any_release_is_chosen(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fetched: list[str]
+) -> None:
+    """Security, backports and third-party sources are skipped, but the release does not matter."""
     listing([OTHER, SECURITY, BACKPORTS, TRIXIE], tmp_path, monkeypatch)
     assert debian.mirror() == "http://mirror.example/debian"
     assert fetched == []
 
 
-def test_without_lists_they_are_fetched_first(
+def test_package_lists_are_updated_if_no_mirror_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fetched: list[str]
 ) -> None:
-    """A new system's lists do not name their origin; without a Debian source there is an error."""
+    """A fresh system needs `apt-get update` first. If there is still no Debian mirror, an error is raised."""
     listing([OTHER], tmp_path, monkeypatch)
     with pytest.raises(LocalStackError, match="no mirror of Debian"):
         debian.mirror()

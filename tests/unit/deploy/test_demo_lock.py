@@ -1,4 +1,4 @@
-"""`make demo` installs from its own lock without resolving, into the environment that `make test` uses too."""
+"""Tests of the lock file that `make demo` installs, without resolving, into the test environment."""
 
 import tomllib
 from pathlib import Path
@@ -13,12 +13,12 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 
 def locked(name):
-    """Names and versions in a lock file."""
+    """Return the (name, version) pairs in a lock file."""
     return {(pin.name, pin.version) for pin in pins((ROOT / "requirements" / name).read_text())}
 
 
 def needed(lines):
-    """The packages in these requirements, with those of the project's own extras."""
+    """Yield the package names in these requirements, expanding the project's own extras."""
     for requirement in map(Requirement, lines):
         if requirement.name == PROJECT["name"]:
             for extra in requirement.extras:
@@ -27,13 +27,13 @@ def needed(lines):
             yield canonicalize_name(requirement.name)
 
 
-def test_it_has_what_the_extra_needs_and_no_tools():
-    """Otherwise, run `make lock`."""
+def test_demo_lock_has_runtime_dependencies_but_no_dev_tools():
+    """The demo lock file covers the `up` extra. Run `make lock` if this test fails."""
     names = {name for name, _ in locked("demo.lock")}
     assert set(needed([*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["up"]])) <= names
     assert not names & {"pytest", "mypy", "ruff"}
 
 
-def test_its_versions_are_those_of_the_development_lock():
-    """Neither installation replaces a package of the other."""
+def test_demo_lock_versions_match_the_development_lock():
+    """Installing one lock file never replaces a package that the other installed."""
     assert locked("demo.lock") <= locked("dev.lock")

@@ -11,8 +11,8 @@ DEFINITIONS = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text()
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 
 
-def test_every_binding_joins_what_is_declared() -> None:
-    """All exchanges and queues are in the definitions."""
+def test_bindings_refer_only_to_declared_exchanges_and_queues() -> None:
+    """Every exchange and queue that the RabbitMQ definitions refer to is also declared in them."""
     exchanges = {exchange["name"] for exchange in DEFINITIONS["exchanges"]}
     queues = {queue["name"] for queue in DEFINITIONS["queues"]}
     assert {binding["source"] for binding in DEFINITIONS["bindings"]} <= exchanges
@@ -24,7 +24,7 @@ def test_every_binding_joins_what_is_declared() -> None:
 
 
 def test_every_queue_is_bounded_and_replicated() -> None:
-    """A full broker refuses new jobs and drops the oldest dead letters; no queue grows without limit."""
+    """A full job queue rejects new jobs, while the other queues drop their oldest messages."""
     overflow = {queue["name"]: queue["arguments"]["x-overflow"] for queue in DEFINITIONS["queues"]}
     assert overflow.pop("heimdall.inference") == "reject-publish"
     assert set(overflow.values()) == {"drop-head"}
@@ -34,14 +34,14 @@ def test_every_queue_is_bounded_and_replicated() -> None:
 
 
 def test_no_port_is_published_beyond_loopback() -> None:
-    """The stack on a laptop is not reachable from its network."""
+    """The Compose stack is not reachable from other machines on the network."""
     ports = [port for service in COMPOSE["services"].values() for port in service.get("ports", [])]
     assert ports
     assert all(port.startswith("127.0.0.1:") for port in ports)
 
 
 def test_every_image_is_pinned_and_every_mount_exists() -> None:
-    """Images have at least a minor version, and mounted paths exist, because Docker would create directories."""
+    """Image tags include a minor version, and bind-mount sources exist so that Docker does not create them."""
     for service in COMPOSE["services"].values():
         assert re.search(r":v?\d+\.\d+", service.get("image", ":1.0"))
         for volume in service.get("volumes", []):
@@ -49,7 +49,7 @@ def test_every_image_is_pinned_and_every_mount_exists() -> None:
             assert source in COMPOSE["volumes"] or (ROOT / source).exists(), source
 
 
-def test_the_dashboard_and_alerts_ask_for_known_metrics() -> None:
+def test_dashboard_and_alerts_use_only_defined_metrics() -> None:
     """Each `heimdall_*` name in a query is in the worker's catalogue."""
     catalogue = set(re.findall(r'"(heimdall_\w+)"', (ROOT / "worker/telemetry/metrics.py").read_text()))
     for file in ("deploy/grafana/dashboards/worker.json", "deploy/prometheus/alerts.yml"):

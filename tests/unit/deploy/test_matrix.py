@@ -1,4 +1,4 @@
-"""`make matrix` without its roots: what is chosen, run, counted and written down."""
+"""Tests of `make matrix`, which runs the test suite on several Debian releases, without building them."""
 
 import json
 import os
@@ -21,48 +21,48 @@ JUNIT = """<testsuites><testsuite><testcase name="a"/><testcase name="b"><failur
 
 @pytest.fixture
 def namespaces() -> None:
-    """Skip where this user may not mount."""
+    """Skip the test unless it runs as root, which mounting requires."""
     if os.geteuid() != 0:
         pytest.skip("only root enters another system's files")
 
 
 def result(code: int | None = 0, **changes: object) -> RowResult:
-    """Of a row in which tests were skipped."""
+    """Build the result of a matrix row with seven passed and two skipped tests."""
     test = StepResult("test", code, 1.0, 7, 0, {"no kubectl": 2})
     fields = {"row": "trixie", "commit": "c0ffee", "partial": "", "versions": {"RabbitMQ": "4.0.5"}, "steps": (test,)}
     return RowResult(**fields | changes)
 
 
 def test_rows_are_chosen_by_name() -> None:
-    """All without a name; an unknown one is refused with those that there are."""
+    """All rows are selected by default, and an unknown name is rejected with a list of the valid names."""
     assert chosen([]) == list(ROWS)
     assert [row.suite for row in chosen(["forky-valkey"])] == ["forky"]
     with pytest.raises(LocalStackError, match=r"'sid' must be one of bookworm, trixie"):
         chosen(["sid"])
 
 
-def test_chosen_tests_are_run_alone() -> None:
-    """Without lint and types, which say the same in each row; the steps are those that can be asked for."""
+def test_pytest_arguments_run_pytest_instead_of_make_test() -> None:
+    """With a test selection, lint and type checks are skipped because they are the same in every row."""
     commands = {step.name: step.command for step in steps(ROWS[1], "-k 'a or b'")}
     assert commands["test"].endswith(".venv/bin/pytest -q --junitxml=out/matrix/test.xml -k 'a or b'")
     assert tuple(commands) == STEPS
     assert next(step for step in steps(ROWS[1], "") if step.name == "test").command.startswith("make test ")
 
 
-def test_a_step_that_is_run_again_takes_the_place_of_what_it_was() -> None:
-    """The others stay, also those that failed."""
+def test_rerun_step_replaces_its_earlier_result() -> None:
+    """Recording a step again overwrites its result and keeps the results of the other steps."""
     failed = StepResult("test", 1, 1.0, 0, 1, {})
     demo = StepResult("demo", 0, 1.0, 1, 0, {})
     assert result().having(demo).having(failed).steps == (failed, demo)
 
 
-def test_amqp_1_0_is_tested_where_it_is_spoken() -> None:
-    """RabbitMQ 4 does."""
+def test_amqp_1_0_step_runs_only_with_rabbitmq_4() -> None:
+    """Bookworm, which ships RabbitMQ 3, is the only release without the AMQP 1.0 step."""
     assert [row.suite for row in ROWS if "amqp10" not in {step.name for step in steps(row, "")}] == ["bookworm"]
 
 
-def test_what_is_not_valkey_is_redis(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The program of a row is the one that the local stack starts there."""
+def test_row_environment_selects_redis_or_valkey(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a row's environment, the local stack starts the server program that the row names."""
     for row in ROWS:
         monkeypatch.delenv(store.PROGRAM_VARIABLE, raising=False)
         for name, value in row.env.items():
@@ -70,33 +70,33 @@ def test_what_is_not_valkey_is_redis(monkeypatch: pytest.MonkeyPatch) -> None:
         assert store.program() == row.store_program
 
 
-def test_tests_are_counted_with_the_reasons_of_skips(tmp_path: Path) -> None:
-    """From what pytest writes."""
+def test_test_counts_and_skip_reasons_are_read_from_junit_xml(tmp_path: Path) -> None:
+    """Passes, failures and skips are counted from pytest's JUnit report."""
     (tmp_path / "test.xml").write_text(JUNIT)
     assert step_result("test", 1, 2.0, tmp_path / "test.xml") == StepResult("test", 1, 2.0, 1, 2, {"no kubectl": 2})
 
 
-def test_scenarios_are_counted(tmp_path: Path) -> None:
-    """From what the faults write."""
+def test_fault_scenarios_are_counted_from_their_report(tmp_path: Path) -> None:
+    """Passed and failed scenarios are counted from the fault suite's JSON report."""
     (tmp_path / "report.json").write_text(json.dumps({"scenarios": [{"clean": True}, {"clean": False}]}))
     assert step_result("cluster", 1, 2.0, tmp_path / "report.json") == StepResult("cluster", 1, 2.0, 1, 1, {})
 
 
 @pytest.mark.parametrize(("code", "failed"), [(0, 0), (2, 1), (None, 1)])
 def test_without_a_report_the_exit_code_decides(tmp_path: Path, code: int | None, failed: int) -> None:
-    """Also where tests never began."""
+    """A step that wrote no report counts as one failure if it exited with an error or timed out."""
     assert step_result("test", code, 0.0, tmp_path / "missing.xml").failed == failed
 
 
-def test_a_row_is_what_it_was_when_it_is_read_again(tmp_path: Path) -> None:
-    """Kept between runs."""
+def test_row_result_round_trips_through_json(tmp_path: Path) -> None:
+    """A row's result can be saved and loaded again in a later run."""
     result().write(tmp_path)
     assert RowResult.read(tmp_path / "trixie.json") == result()
 
 
 @pytest.mark.parametrize("broken", [result(1), result(None), result(steps=())])
-def test_a_row_that_failed_did_not_pass(broken: RowResult) -> None:
-    """By exit code, by time, or because nothing was run."""
+def test_row_fails_on_an_error_a_timeout_or_no_steps(broken: RowResult) -> None:
+    """A row passes only if it ran at least one step and all its steps succeeded."""
     assert result().passed
     assert not broken.passed
 
@@ -104,20 +104,20 @@ def test_a_row_that_failed_did_not_pass(broken: RowResult) -> None:
 @pytest.mark.parametrize(
     ("message", "version"), [("4.3.6\n", "4.3.6"), ("Redis server v=8.0.2 sha=0", "8.0.2"), ("not found", "?")]
 )
-def test_versions_are_found(message: str, version: str) -> None:
-    """In what programs say of themselves."""
+def test_version_is_extracted_from_program_output(message: str, version: str) -> None:
+    """The version number is parsed from a program's output, and is "?" if there is none."""
     assert version_in(message) == version
 
 
-def test_the_table() -> None:
-    """It shows rows and counts; a step that was not run or ran out of time says so."""
+def test_table_shows_versions_counts_and_incomplete_steps() -> None:
+    """The results table marks steps that were not run, timed out or ran only some tests."""
     found = page.table([result(None, partial="-k a")])
     assert found.startswith("| root |")
     assert "| trixie | 4.0.5 | ? | ? | not run | 7 passed, 2 skipped, timed out; only `-k a` | not run |" in found
 
 
-def test_roots_lie_in_the_cache_unless_told_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Never in the project."""
+def test_root_file_systems_default_to_the_user_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Root file systems are stored outside the project, in a folder that a variable can override."""
     monkeypatch.setenv("XDG_CACHE_HOME", "/var/cache")
     monkeypatch.delenv(roots.FOLDER_VARIABLE, raising=False)
     assert roots.folder() == Path("/var/cache/heimdall/roots")
@@ -125,8 +125,10 @@ def test_roots_lie_in_the_cache_unless_told_otherwise(monkeypatch: pytest.Monkey
     assert roots.folder() == Path("/elsewhere")
 
 
-def test_a_root_trusts_the_mirror_as_this_machine_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where this machine takes a frozen mirror, so does the root; hooks and the like are not copied."""
+def test_root_file_system_inherits_the_hosts_apt_download_settings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Proxy and validity settings are copied from the host, but dpkg hooks are not."""
     program = tmp_path / "apt-config"
     lines = ['Acquire::http::Proxy "http://proxy:3128";', 'Acquire::Check-Valid-Until "false";', 'DPkg::Tools "x";']
     program.write_text("#!/bin/sh\n" + "".join(f"echo '{line}'\n" for line in lines))
@@ -139,8 +141,8 @@ def test_a_root_trusts_the_mirror_as_this_machine_does(tmp_path: Path, monkeypat
     assert own.read_text().splitlines() == lines[:2]
 
 
-def test_a_root_is_entered_and_left_without_a_trace(namespaces: None, tmp_path: Path) -> None:
-    """Its process numbers are its own, and its mounts are not seen outside."""
+def test_command_runs_in_its_own_pid_and_mount_namespaces(namespaces: None, tmp_path: Path) -> None:
+    """The command sees its own process ids, and its mounts are invisible to the host."""
     before = Path("/proc/mounts").read_text()
     command = 'test "$(cat /proc/self/comm)" = cat && echo pid $$ $WORD && exit 7'
     log = tmp_path / "log"
@@ -150,8 +152,8 @@ def test_a_root_is_entered_and_left_without_a_trace(namespaces: None, tmp_path: 
     assert Path("/proc/mounts").read_text() == before
 
 
-def test_what_takes_too_long_is_ended_with_all_that_it_started(namespaces: None, tmp_path: Path) -> None:
-    """Also what it put into a session of its own."""
+def test_timeout_kills_the_command_and_all_its_children(namespaces: None, tmp_path: Path) -> None:
+    """Even a child that started its own session is killed when the time limit expires."""
     mark = uuid.uuid4().hex
     command = f"setsid sh -c 'while :; do sleep 1; done' {mark} & touch begun; wait"
     code, _ = inside.run(Path("/"), str(tmp_path), command, {}, log=tmp_path / "log", limit_s=2)

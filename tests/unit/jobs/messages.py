@@ -28,7 +28,7 @@ class Message:
 
 
 def sigmf_message(channels: int = 1, *, seed: int = 0, info: dict[str, Any] | None = None, **changes: Any) -> Message:
-    """Build a job with a tone, with changes to the global object of its metadata."""
+    """Build a SigMF job message that contains a tone. `info` overrides fields of the global metadata."""
     headers = {"sigmf": json.dumps(metadata(channels, **(info or {})))} | changes.pop("headers", {})
     body = changes.pop("body", tone(seed, channels=channels))
     return Message(body=body, headers=headers, **changes)

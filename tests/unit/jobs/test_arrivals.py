@@ -1,4 +1,4 @@
-"""Jobs of arrival times, and what a job states about its transmitter."""
+"""Tests of time-of-arrival jobs and of the transmitter options that a job can specify."""
 
 import json
 
@@ -19,14 +19,14 @@ EXTENSION = {"name": "heimdall", "version": "1.0.0", "optional": False}
 
 
 def document(*stamps, **fields):
-    """A job with these stamps."""
+    """Return a JSON job with one arrival timestamp per receiver."""
     return {
-        "receivers": [one | {"arrival_ns": at} for one, at in zip(LAYOUT.receivers(), stamps, strict=False)]
+        "receivers": [receiver | {"arrival_ns": at} for receiver, at in zip(LAYOUT.receivers(), stamps, strict=False)]
     } | fields
 
 
 def sigmf(*edges, frequency=145e6, transmitter=None):
-    """A recording at 48 kHz with an annotation for each pair of edges."""
+    """Return a 48 kHz recording with one annotation per (lower, upper) pair of frequency edges."""
     described = {"core:datatype": "ci8", "core:sample_rate": 48_000, "core:extensions": [EXTENSION]}
     metadata = {
         "global": described | {"heimdall:transmitter": transmitter},
@@ -40,8 +40,8 @@ def sigmf(*edges, frequency=145e6, transmitter=None):
     ("stamps", "delays"),
     [((UNIX_NS + 1, UNIX_NS + 4, UNIX_NS), (0, 3, -1)), ((10.5, 7, -0.25), (0.5, -3, -10.25))],
 )
-def test_stamps_are_not_rounded(stamps, delays):
-    """Unix time has more digits than a float."""
+def test_arrival_timestamps_are_not_rounded(stamps, delays):
+    """Unix time in nanoseconds has more digits than a float can hold, and none of them is lost."""
     recording = read_json(json.dumps(document(*stamps, capture_time="2026-01-02T03:04:05Z")).encode())
     assert recording.arrivals.delay_ns == delays
     assert recording.capture_time == "2026-01-02T03:04:05Z"
@@ -51,15 +51,15 @@ def test_stamps_are_not_rounded(stamps, delays):
     ("stamp", "cause"),
     [(1.7e18, "rounded as a float"), (2**64, "rounded as a float"), (True, "must be a number"), (None, "arrival_ns")],
 )
-def test_a_stamp_that_is_not_exact_is_refused(stamp, cause):
-    """The error names its place."""
+def test_inexact_or_non_numeric_timestamp_is_rejected(stamp, cause):
+    """The error gives the JSON path of the invalid timestamp."""
     with pytest.raises(MalformedMetadata, match=cause) as refusal:
         read_json(json.dumps(document(UNIX_NS, stamp, UNIX_NS)).encode())
     assert refusal.value.errors[0].pointer.startswith("receivers/1/arrival_ns")
 
 
-def test_a_clock_error_that_is_not_exact_is_refused():
-    """A counter's offset from Unix time would be rounded to 256 ns."""
+def test_clock_error_too_large_for_a_float_is_rejected():
+    """A clock offset as large as Unix time would be rounded to a multiple of 256 ns."""
     job = document(UNIX_NS, 5, UNIX_NS)
     job["receivers"][1]["time_error_ns"] = -UNIX_NS
     with pytest.raises(MalformedMetadata, match="subtract it from arrival_ns"):
@@ -67,14 +67,16 @@ def test_a_clock_error_that_is_not_exact_is_refused():
 
 
 def test_known_clock_errors_and_sigmas_apply():
-    """True time is the stamp minus the error; a stamp's sigma adds to the clock's."""
+    """The clock error is subtracted from each timestamp, and timestamp and clock variances are added."""
     job = document(*(UNIX_NS + round(length * NS_PER_M) for length in LAYOUT.ground_m()))
     job["receivers"][2]["arrival_ns"] += 5_000_000
     job["receivers"][2]["time_error_ns"] = 5e6
     fix = builtin().request(Arrivals(**job))
     assert LAYOUT.error_m(fix) < 0.5
     assert (fix.signal, fix.arrivals[0].coherence) == (None, None)
-    noisy = builtin().request(Arrivals(receivers=[one | {"arrival_sigma_ns": 100} for one in job["receivers"]]))
+    noisy = builtin().request(
+        Arrivals(receivers=[receiver | {"arrival_sigma_ns": 100} for receiver in job["receivers"]])
+    )
     assert noisy.ellipse.semi_major_m == pytest.approx(fix.ellipse.semi_major_m * np.sqrt(2), rel=0.01)
 
 
@@ -82,8 +84,8 @@ def test_known_clock_errors_and_sigmas_apply():
     ("model", "count", "cause"),
     [("powder.onnx", 4, "needs IQ for the feature log_mel"), (None, 33, "takes 32, and needs IQ to choose")],
 )
-def test_a_model_that_needs_iq_says_why(model, count, cause):
-    """It has a released code."""
+def test_model_that_needs_iq_rejects_arrival_times_with_a_reason(model, count, cause):
+    """The error uses the existing code `receiver_mismatch`, with the reason `needs_iq`."""
     layout = Layout.random(np.random.default_rng(1), count, 20e3)
     with pytest.raises(LocalizationError, match=cause) as refusal:
         (Locator(MODELS / model) if model else builtin()).request(layout.arrivals(layout.ground_m()))
@@ -101,26 +103,26 @@ def test_a_model_that_needs_iq_says_why(model, count, cause):
         ([(146e6, 147e6), ("low", None), (145.015e6, 145.010e6)], 145e6, None),
     ],
 )
-def test_annotations_state_the_band(edges, frequency, band):
-    """Those of separate signals, and those that make no sense, leave it to the model."""
+def test_sigmf_annotations_determine_the_band(edges, frequency, band):
+    """Overlapping annotations give the band. Disjoint or invalid ones leave the choice to the model."""
     assert sigmf(*edges, frequency=frequency).transmitter == (band and Transmitter(band_hz=band))
 
 
-def test_a_stated_band_precedes_annotations():
-    """Without one, they complete the statement."""
+def test_explicit_band_overrides_annotations():
+    """Annotations supply the band only if the transmitter options do not."""
     assert sigmf((1, 2), transmitter={"band_hz": [3, 4]}).transmitter == Transmitter(band_hz=(3, 4))
     assert sigmf((1, 2), transmitter={"height_m": 5}).transmitter == Transmitter(band_hz=(1, 2), height_m=5)
 
 
-def test_a_band_outside_the_recording_is_refused():
-    """A radio frequency instead of an offset is the likely cause."""
+def test_band_outside_the_recording_is_rejected():
+    """The error hints that the band is an offset from the centre frequency, not an absolute frequency."""
     capture = LAYOUT.capture(LAYOUT.ground_m(), transmitter=Transmitter(band_hz=(145.001e6, 145.002e6)))
     with pytest.raises(LocalizationError, match="counts from the centre frequency"):
         builtin().request(capture)
 
 
 def test_the_transmitter_is_part_of_the_cache_key():
-    """The key of a job without one is that of eab9504."""
+    """Each set of transmitter options has its own key, and jobs without them keep their earlier key."""
     statements = [None, {"height_m": 5}, {"height_m": 6}, {"propagation": "sky"}, {"band_hz": [1, 2]}]
     keys = [sigmf(transmitter=stated).describe() for stated in statements]
     assert len(set(keys)) == len(keys)

@@ -1,4 +1,4 @@
-"""Claims without a broker: what is allowed, what is read, how much at once; nobody waits for another's fetch."""
+"""Tests of claim-check downloads without a broker: allowed URLs, validation, limits and concurrency."""
 
 import asyncio
 import errno
@@ -33,23 +33,23 @@ BODY = b"\x01\x02" * 500
 
 
 class Session:
-    """Holds every message until it is lost."""
+    """A fake AMQP session that can be marked as lost."""
 
     def __init__(self) -> None:
         self.lost = asyncio.Event()
 
     def holds(self, _: object) -> bool:
-        """Nothing is settled."""
+        """Report every message as still unacknowledged."""
         return True
 
 
 def with_headers(headers: dict[str, str], **message: object) -> Delivery:
-    """A delivery without a body."""
+    """Build a delivery with the given headers and, by default, an empty body."""
     return delivered(Message(**{"body": b"", "headers": headers} | message), Session())
 
 
 async def redeemed(under_test: Claims, delivery: Delivery) -> Delivery:
-    """The delivery as it is passed on."""
+    """Fetch a delivery's claim, and return the delivery with its data or its error."""
     done: list[Delivery] = []
     under_test.take(delivery, done.append)
     await under_test.drain()
@@ -58,7 +58,7 @@ async def redeemed(under_test: Claims, delivery: Delivery) -> Delivery:
 
 @dataclass
 class SlowStore:
-    """Gives what it has, after a while."""
+    """A fake object store that returns a fixed body, optionally after a delay or once `gate` is set."""
 
     body: bytes = BODY
     delay_s: float = 0.0
@@ -67,7 +67,7 @@ class SlowStore:
 
     @contextmanager
     def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """The body, after a while."""
+        """Record the request, wait as configured, and yield the body's size and chunks."""
         self.requested.append(url)
         time.sleep(self.delay_s)
         if self.gate is not None:
@@ -76,20 +76,20 @@ class SlowStore:
 
 
 def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object) -> Delivery:
-    """A delivery with a claim."""
+    """Build a delivery whose claim header refers to `body` at `url`."""
     stated = Claim.model_validate({"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes)
     return with_headers({"claim": stated.model_dump_json()})
 
 
 def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 60.0) -> Claims:
-    """Claims whose `s3://jobs/iq/` is the given store."""
+    """Return a `Claims` fetcher that reads `s3://jobs/iq/` from the given store."""
     stores = ClaimStores(("s3://jobs/iq/",), {"s3://": store})  # type: ignore[dict-item]
     return Claims(stores, max_bytes=memory_bytes, memory_bytes=memory_bytes, timeout_s=timeout_s)
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """An allowed folder with a file, beside one that is not allowed; and ways out of it."""
+    """Create an allowed and a forbidden folder, plus a FIFO and symlinks that escape the allowed one."""
     for name in ("iq", "iq-secret"):
         (tmp_path / name / "deep").mkdir(parents=True)
         (tmp_path / name / "deep" / "x").write_bytes(BODY)
@@ -115,16 +115,16 @@ def folder(tmp_path: Path) -> Path:
         ("{0}/iq/deep/y", ClaimMissing),
     ],
 )
-def test_files_that_are_not_read(url: str, error: type[JobError], folder: Path) -> None:
-    """No dot segment, encoded or not, no link, no pipe and no folder leads to bytes; each says so."""
+def test_unsafe_or_missing_file_is_not_read(url: str, error: type[JobError], folder: Path) -> None:
+    """Dot segments, symlinks, FIFOs and directories are rejected, and a missing file has its own error."""
     stores = ClaimStores.of([f"file://{folder}/iq"])
     claim = Claim(url="file://" + url.format(folder), size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     with pytest.raises(error):
         stores.read(claim, None, time.monotonic() + 60)
 
 
-def test_a_file_below_a_linked_folder_is_read(folder: Path) -> None:
-    """The allowed folder itself may be a link, which is the operator's own; names may be percent-encoded."""
+def test_allowed_folder_may_itself_be_a_symlink(folder: Path) -> None:
+    """The operator's configured folder may be a symlink, and its name may be percent-encoded."""
     (folder / "data store").symlink_to(folder / "iq")
     stores = ClaimStores.of([f"file://{folder}/data%20store"])
     url = f"file://{folder}/data%20store/deep/x"
@@ -133,8 +133,10 @@ def test_a_file_below_a_linked_folder_is_read(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(("source", "code"), [("iq/deep", None), ("iq/other", ErrorCode.CLAIM_REFUSED)])
-async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, folder: Path) -> None:
-    """Where the operator says that nothing changes, the URL is enough; elsewhere size and digest are asked for."""
+async def test_claim_without_a_digest_needs_an_immutable_source(
+    source: str, code: ErrorCode | None, folder: Path
+) -> None:
+    """A URL alone is accepted only under a prefix that the operator has declared immutable."""
     stores = ClaimStores.of([f"file://{folder}/iq"], [f"file://{folder}/{source}"])
     under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
     stated = json.dumps({"url": f"file://{folder}/iq/deep/x"})
@@ -144,8 +146,8 @@ async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, fol
     assert delivery.fetched == (None if code else BODY)
 
 
-async def test_a_claim_without_a_size_keeps_to_the_limit(folder: Path) -> None:
-    """What the store says of the size counts as if it were claimed."""
+async def test_size_limit_applies_to_a_claim_without_a_size(folder: Path) -> None:
+    """The size that the store reports is checked against the limit."""
     where = f"file://{folder}/iq"
     under_test = Claims(ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=60.0)
     delivery = with_headers({"claim": json.dumps({"url": f"{where}/deep/x"})})
@@ -154,14 +156,14 @@ async def test_a_claim_without_a_size_keeps_to_the_limit(folder: Path) -> None:
     assert delivery.error.code is ErrorCode.TOO_LARGE
 
 
-def test_half_a_claim_is_none() -> None:
-    """Size and digest go together."""
+def test_claim_with_size_but_no_digest_is_invalid() -> None:
+    """A claim must give both its size and its digest, or neither."""
     with pytest.raises(ValidationError, match="give both size and sha256"):
         Claim(url="s3://jobs/iq/x", size=3)
 
 
-async def test_files_of_a_job_are_fetched_together() -> None:
-    """Each of seven files is asked for before the first has come."""
+async def test_files_of_a_job_are_fetched_concurrently() -> None:
+    """All seven files are requested before the first has arrived."""
     everybody = Barrier(7, timeout=60)
 
     class Meeting(SlowStore):
@@ -171,16 +173,16 @@ async def test_files_of_a_job_are_fetched_together() -> None:
             with super().opened(url) as found:
                 yield found
 
-    one = json.loads(referring().headers.claim.model_dump_json())  # type: ignore[union-attr]
+    entry = json.loads(referring().headers.claim.model_dump_json())  # type: ignore[union-attr]
     sigmf = json.dumps({"global": {"core:datatype": "ci8", "core:num_channels": 7}})
-    delivery = with_headers({"claim": json.dumps([one] * 7), "sigmf": sigmf})
+    delivery = with_headers({"claim": json.dumps([entry] * 7), "sigmf": sigmf})
     delivery = await redeemed(claims(Meeting()), delivery)
     assert delivery.error is None
     assert len(delivery.fetched or b"") == 7 * len(BODY)
 
 
-def test_a_disk_that_fails_while_it_is_read_is_unavailable(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tried again it may be read: such a job must not end for good, as one that the worker has a bug with."""
+def test_disk_read_error_raises_claim_unavailable(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An I/O error is reported as retriable instead of as an internal error."""
 
     def read(*_: object) -> bytes:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -195,8 +197,8 @@ def test_a_disk_that_fails_while_it_is_read_is_unavailable(folder: Path, monkeyp
 @pytest.mark.parametrize(
     "url", ["s3://jobs/iq-secret/x", "s3://jobs/iq/../x", "s3://jobs/iq/./x", "s3://jobs/iq//x", "s3://other/iq/x"]
 )
-async def test_objects_that_are_not_requested(url: str) -> None:
-    """A key outside the prefix, or one that a proxy could shorten, is refused before the store hears of it."""
+async def test_unsafe_s3_key_is_rejected_without_a_request(url: str) -> None:
+    """Keys outside the allowed prefix, or with segments that a proxy could normalise, never reach the store."""
     store = SlowStore()
     delivery = referring(url)
     delivery = await redeemed(claims(store), delivery)
@@ -215,8 +217,8 @@ async def test_objects_that_are_not_requested(url: str) -> None:
         (with_headers(referring().message.headers, content_type="application/json"), ErrorCode.MALFORMED_ENVELOPE),
     ],
 )
-async def test_what_becomes_of_a_claim(delivery: Delivery, code: ErrorCode | None) -> None:
-    """The dataset is there, or the problem has its code."""
+async def test_claim_is_fetched_or_fails_with_the_matching_code(delivery: Delivery, code: ErrorCode | None) -> None:
+    """A valid claim yields its dataset, and each kind of invalid claim yields its error code."""
     delivery = await redeemed(claims(SlowStore()), delivery)
     if code is None:
         assert delivery.fetched == BODY
@@ -225,8 +227,8 @@ async def test_what_becomes_of_a_claim(delivery: Delivery, code: ErrorCode | Non
         assert delivery.error.code is code
 
 
-async def test_who_guesses_a_reference_learns_nothing() -> None:
-    """A wrong size and a wrong digest get the same answer, which says nothing of what lies there."""
+async def test_mismatch_error_reveals_nothing_about_the_object() -> None:
+    """A wrong size and a wrong digest give the same message, which omits the actual values."""
     wrong = referring(size=999), referring(sha256="0" * 64)
     reported = [(await redeemed(claims(SlowStore()), delivery)).error.detail for delivery in wrong]
     assert len(reported) == 2
@@ -252,8 +254,10 @@ async def test_who_guesses_a_reference_learns_nothing() -> None:
         ("{0}/shared/x", None, True),
     ],
 )
-def test_each_publisher_has_a_prefix(url: str, publisher: str | None, followed: bool, tmp_path: Path) -> None:  # noqa: FBT001
-    """`{user}` is whom the broker has checked: nobody reads another's, and who states no name reads what is for all."""
+def test_user_placeholder_restricts_each_publisher_to_its_own_prefix(
+    url: str, publisher: str | None, tmp_path: Path, *, followed: bool
+) -> None:
+    """`{user}` expands to the broker-validated user. Anonymous jobs can read only shared prefixes."""
     for folder in ("iq/ann/deep", "shared"):
         (tmp_path / folder).mkdir(parents=True)
     for name in ("iq/ann/x", "iq/ann/deep/x", "iq/x", "shared/x"):
@@ -267,8 +271,8 @@ def test_each_publisher_has_a_prefix(url: str, publisher: str | None, followed: 
             stores.read(claim, publisher, time.monotonic() + 60)
 
 
-async def test_without_an_allow_list_nothing_is_followed() -> None:
-    """The default refuses every reference, and names the setting."""
+async def test_all_claims_are_rejected_without_an_allow_list() -> None:
+    """By default every claim is rejected, and the error names the setting that enables claims."""
     delivery = referring()
     nothing = Claims(ClaimStores.of([]), max_bytes=10_000, memory_bytes=10_000, timeout_s=1)
     delivery = await redeemed(nothing, delivery)
@@ -276,8 +280,8 @@ async def test_without_an_allow_list_nothing_is_followed() -> None:
     assert "HEIMDALL_CLAIM_SOURCES" in delivery.error.detail
 
 
-async def test_a_slow_fetch_delays_nobody_else() -> None:
-    """What has its body is handed on at once, while a fetch before it is still under way."""
+async def test_slow_fetch_does_not_delay_other_jobs() -> None:
+    """A job with an inline body is passed on at once, ahead of an earlier job that is still downloading."""
     order: list[Delivery] = []
     slow, plain = referring(), with_headers({})
     under_test = claims(SlowStore())
@@ -288,8 +292,8 @@ async def test_a_slow_fetch_delays_nobody_else() -> None:
     assert order == [plain, replace(slow, fetched=BODY)]
 
 
-async def test_a_store_that_hangs_ends_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The job is answered when its time is over, not when the store's is; and that is progress."""
+async def test_hanging_store_times_out_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The job fails at its own timeout, which counts as progress for the liveness check."""
     monkeypatch.setattr("worker.jobs.claims._MARGIN_S", 0.0)
     gate = Event()
     under_test = claims(SlowStore(gate=gate), timeout_s=0.01)
@@ -300,8 +304,8 @@ async def test_a_store_that_hangs_ends_as_unavailable(monkeypatch: pytest.Monkey
     assert under_test.progress_at > before
 
 
-async def test_a_silent_s3_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server that takes the connection and says nothing holds a job no longer than its time."""
+async def test_unresponsive_s3_server_times_out_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A server that accepts the connection but never responds delays a job only until its timeout."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
         for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{port}"}).items():
@@ -313,8 +317,8 @@ async def test_a_silent_s3_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> No
     assert isinstance(delivery.error, ClaimUnavailable)
 
 
-async def test_a_size_that_was_requested_is_progress() -> None:
-    """A claim without its size asks the store twice, and each time may take as long as one fetch."""
+async def test_size_lookup_counts_as_progress() -> None:
+    """A claim without a size needs two requests, each of which may use the full timeout."""
     store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
     stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
     under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
@@ -325,8 +329,8 @@ async def test_a_size_that_was_requested_is_progress() -> None:
     assert (await fetching).fetched == BODY
 
 
-async def test_the_budget_holds_back_what_does_not_fit() -> None:
-    """A claim waits until the job fetched before it has left. One that failed, or was lost meanwhile, takes nothing."""
+async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
+    """A fetch waits until an earlier job frees its memory. Failed and lost claims hold no memory."""
     store, done = SlowStore(), []
     under_test = claims(store, memory_bytes=1500)
     assert (await redeemed(under_test, referring(size=999))).error is not None
@@ -342,8 +346,8 @@ async def test_the_budget_holds_back_what_does_not_fit() -> None:
 
 @pytest.mark.usefixtures("no_garbage_collector")
 @pytest.mark.parametrize("body", [BODY, b"not what was claimed"])
-async def test_a_delivery_goes_with_who_held_it(body: bytes) -> None:
-    """Neither the budget nor a refusal keeps it, and what was fetched for it, until the garbage collector comes by."""
+async def test_fetched_delivery_is_freed_without_garbage_collection(body: bytes) -> None:
+    """Neither a successful nor a rejected fetch creates a reference cycle that keeps the delivery alive."""
     under_test, delivery = claims(SlowStore(body)), referring()
     delivery = await redeemed(under_test, delivery)
     assert (delivery.error is None) == (body == BODY)
@@ -352,8 +356,8 @@ async def test_a_delivery_goes_with_who_held_it(body: bytes) -> None:
     assert kept() is None
 
 
-async def test_what_was_lost_is_not_fetched() -> None:
-    """Deliveries of a lost connection come again by another one; what they refer to is not asked for twice."""
+async def test_claims_of_a_lost_session_are_not_fetched() -> None:
+    """The broker will redeliver these jobs, so fetching them now would download their data twice."""
     store = SlowStore(gate=Event())
     under_test, done = claims(store, memory_bytes=40 * len(BODY)), []
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
@@ -368,10 +372,15 @@ async def test_what_was_lost_is_not_fetched() -> None:
     assert sum(isinstance(delivery.error, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
 
 
-async def test_waiting_for_a_thread_is_not_the_stores_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fetch_timeout_excludes_time_spent_waiting_for_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """The time limit of a fetch starts when it gets a thread."""
     store, limits, read = SlowStore(gate=Event()), [], ClaimStores.read
-    monkeypatch.setattr(ClaimStores, "read", lambda *arguments: limits.append(arguments[-1]) or read(*arguments))
+
+    def read_and_record_limit(*arguments):
+        limits.append(arguments[-1])
+        return read(*arguments)
+
+    monkeypatch.setattr(ClaimStores, "read", read_and_record_limit)
     under_test, done = claims(store, timeout_s=60.0), []
     for _ in range(2 * FETCHES_AT_ONCE):
         under_test.take(referring(), done.append)
@@ -383,16 +392,16 @@ async def test_waiting_for_a_thread_is_not_the_stores_fault(monkeypatch: pytest.
     assert min(limits[FETCHES_AT_ONCE:]) >= freed + 60.0
 
 
-async def test_a_drain_ends_when_all_is_handed_on() -> None:
-    """Not before: what is being fetched counts as held."""
+async def test_drain_waits_for_fetches_in_progress() -> None:
+    """`drain` returns only after every pending delivery has been passed on."""
     under_test, done = claims(SlowStore()), []
     under_test.take(referring(), done.append)
     await under_test.drain()
     assert len(done) == 1
 
 
-async def test_what_is_withdrawn_is_not_handed_on() -> None:
-    """At the end of a drain, deliveries that still wait come back to be released."""
+async def test_withdrawn_delivery_is_not_passed_on() -> None:
+    """`withdraw` returns the pending deliveries for requeueing, and their memory is freed."""
     order: list[Delivery] = []
     slow = referring()
     gate = Event()
@@ -411,7 +420,7 @@ SOURCE = {"claim_sources": "s3://jobs/iq, file:///data/iq/", "memory_budget_byte
 
 
 def test_the_allow_list_is_read_as_prefixes() -> None:
-    """Comma-separated, each with a slash at its end; empty by default."""
+    """The setting is a comma-separated list, empty by default, and each entry gets a trailing slash."""
     assert Settings().claim_sources == ()
     assert Settings.model_validate(SOURCE).claim_sources == ("s3://jobs/iq/", "file:///data/iq/")
 
@@ -429,14 +438,14 @@ def test_the_allow_list_is_read_as_prefixes() -> None:
         ({"memory_budget_bytes": 2**30}, "HEIMDALL_CLAIM_MEMORY_BYTES"),
     ],
 )
-def test_claim_settings_that_do_not_fit(changes: dict[str, object], message: str) -> None:
-    """The start fails, and the message says what would fit."""
+def test_invalid_claim_settings_are_rejected(changes: dict[str, object], message: str) -> None:
+    """Invalid sources and inconsistent limits fail validation with an explanation."""
     with pytest.raises(ValidationError, match=message):
         Settings.model_validate(SOURCE | changes)
 
 
-async def test_a_fetch_after_a_pause_does_not_count_from_before_it() -> None:
-    """A worker that had nothing to do for an hour would otherwise look dead while it fetches."""
+async def test_first_fetch_after_an_idle_period_resets_the_progress_time() -> None:
+    """Without the reset, a worker that had been idle for an hour would look stalled while it fetches."""
     under_test, order = claims(SlowStore(delay_s=0.1)), list[Delivery]()
     under_test.progress_at -= 3600
     under_test.take(referring(), order.append)
@@ -447,8 +456,8 @@ async def test_a_fetch_after_a_pause_does_not_count_from_before_it() -> None:
     await until(lambda: len(order) == 2)
 
 
-def test_s3_is_asked_for_checksums_only_where_it_requires_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Unless the operator says otherwise."""
+def test_s3_checksums_default_to_when_required(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The S3 client uses checksums only when required, unless an environment variable overrides this."""
     for name, value in (LOGIN | {"AWS_REQUEST_CHECKSUM_CALCULATION": "WHEN_SUPPORTED"}).items():
         monkeypatch.setenv(name, value)
     config = S3Store()._connected().meta.config

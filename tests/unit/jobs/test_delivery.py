@@ -54,7 +54,7 @@ def read(message):
     return read_delivery(SESSION, message, MAX_BODY)
 
 
-def test_a_sound_envelope_is_read():
+def test_valid_envelope_is_read():
     """Properties and headers are read without an error."""
     message = Message(
         message_id="a.B-9_",
@@ -80,7 +80,7 @@ def test_a_sound_envelope_is_read():
 
 
 @pytest.mark.parametrize("message_id", [None, "", "a b", "a/b", "a" * 129, "heimdall:result:x", "a\n", "é"])
-def test_a_job_needs_a_plain_id(message_id):
+def test_invalid_job_id_is_rejected(message_id):
     """Without a valid id nothing can be stored; the error describes valid ids."""
     job = read(Message(message_id=message_id))
     assert job.job_id is None
@@ -92,8 +92,8 @@ def test_a_job_needs_a_plain_id(message_id):
 @pytest.mark.parametrize(
     "content_type", [None, "", "text/plain", "application/json; charset=latin-1", "application/json+x"]
 )
-def test_the_content_type_is_one_of_two(content_type):
-    """The content type selects the format of the body; others are refused, and the job's id is kept."""
+def test_unsupported_content_type_is_rejected(content_type):
+    """Only the JSON and binary content types are accepted. A rejected job keeps its id."""
     job = read(Message(content_type=content_type))
     assert job.job_id == "job-1"
     assert job.error is not None
@@ -103,14 +103,14 @@ def test_the_content_type_is_one_of_two(content_type):
 @pytest.mark.parametrize(
     "content_type", ["application/json; charset=utf-8", 'application/json;charset="UTF-8"', "Application/JSON"]
 )
-def test_the_content_type_may_say_that_json_is_utf_8(content_type):
-    """Many HTTP libraries add it; the job has the same digest."""
+def test_json_content_type_may_include_a_utf8_charset(content_type):
+    """Many HTTP libraries add a charset, so the content type is normalised to `application/json`."""
     stated, plain = read(Message(content_type=content_type)), read(Message(content_type="application/json"))
     assert stated.content_type == plain.content_type == "application/json"
     assert "content_type" not in (stated.error.detail if stated.error else "")
 
 
-def test_long_texts_of_a_publisher_are_cut():
+def test_long_values_are_truncated_in_error_messages():
     """The error quotes only the beginning of long values."""
     for message in (Message(message_id="!" * 255), Message(content_type="!" * 255), Message(reply_to="!" * 255)):
         problem = read(message).error
@@ -118,7 +118,7 @@ def test_long_texts_of_a_publisher_are_cut():
         assert len(problem.detail) < 400
 
 
-def test_a_long_correlation_id_is_refused():
+def test_overlong_correlation_id_is_rejected():
     """255 characters are accepted, 256 are not."""
     assert read(Message(correlation_id="c" * 255)).error is None
     problem = read(Message(correlation_id="c" * 256)).error
@@ -126,8 +126,8 @@ def test_a_long_correlation_id_is_refused():
     assert "correlation_id" in problem.detail
 
 
-def test_a_large_body_is_refused_unread():
-    """The limit is inclusive, in bytes."""
+def test_oversized_body_is_rejected():
+    """A body of exactly the size limit is accepted, and one byte more is rejected."""
     assert read(Message(body=b"x" * MAX_BODY)).error is None
     problem = read(Message(body=b"x" * (MAX_BODY + 1))).error
     assert problem is not None
@@ -135,7 +135,7 @@ def test_a_large_body_is_refused_unread():
     assert "1001 bytes; the limit is 1000" in problem.detail
 
 
-def test_metadata_over_64_kib_are_refused():
+def test_metadata_over_64_kib_is_rejected():
     """The header `sigmf` has its own limit and error."""
     assert read(Message(headers={"sigmf": "x" * 65_536})).error is None
     for text in ("x" * 65_537, b"x" * 65_537):
@@ -144,8 +144,8 @@ def test_metadata_over_64_kib_are_refused():
         assert problem.code is ErrorCode.TOO_LARGE
 
 
-def test_metadata_are_counted_in_bytes():
-    """64 KiB are bytes in any alphabet."""
+def test_metadata_size_is_measured_in_bytes():
+    """The 64 KiB limit applies to the UTF-8 bytes, not to the number of characters."""
     problem = read(Message(headers={"sigmf": "é" * 40_000})).error
     assert problem is not None
 
@@ -165,8 +165,8 @@ def test_metadata_are_counted_in_bytes():
         ({"sigmf": {"global": {}}}, "headers/sigmf"),
     ],
 )
-def test_a_wrong_header_is_named(headers, pointer):
-    """The error points to the header, and defaults replace all headers."""
+def test_error_names_the_invalid_header(headers, pointer):
+    """The error points to the invalid header, and all header options fall back to their defaults."""
     job = read(Message(headers=headers))
     assert job.error is not None
     assert job.error.code is ErrorCode.MALFORMED_ENVELOPE
@@ -174,8 +174,8 @@ def test_a_wrong_header_is_named(headers, pointer):
     assert job.headers.confidences == (0.68, 0.95)
 
 
-def test_text_may_come_as_bytes():
-    """Some clients send text as byte arrays; invalid UTF-8 is refused."""
+def test_text_headers_may_be_sent_as_bytes():
+    """Byte arrays are decoded as UTF-8, and invalid UTF-8 is rejected."""
     job = read(Message(headers={"session_id": "Zürich".encode(), "confidence": b"0.5", "sigmf": b"{}"}))
     assert job.error is None
     assert job.headers.session_id == "Zürich"
@@ -186,15 +186,15 @@ def test_text_may_come_as_bytes():
     assert "session_id is not UTF-8" in problem.detail
 
 
-def test_single_precision_means_the_number_that_was_written():
+def test_float32_header_is_read_as_its_shortest_decimal():
     """0.95 sent as a four-byte float is read as 0.95, not 0.94999998; a double keeps every digit."""
     job = read(Message(headers={"confidence": [0.949999988079071, 0.123456789012345, Decimal("0.5")]}))
     assert job.headers.confidences == (0.95, 0.123456789012345, 0.5)
 
 
 @pytest.mark.parametrize("deadline_ms", [1_797_828_400_000, 1_797_828_465_537, 2**41 + 1])
-def test_a_deadline_in_single_precision_is_never_early(deadline_ms):
-    """Single precision rounds the time to about two minutes; the job gets the benefit of the doubt."""
+def test_float32_deadline_is_rounded_up(deadline_ms):
+    """A float32 timestamp has a resolution of about two minutes, so the deadline is rounded up."""
     (received,) = struct.unpack("f", struct.pack("f", deadline_ms))
     job = read(Message(headers={"deadline_ms": received}))
     assert deadline_ms <= job.headers.deadline_ms <= deadline_ms + 2**18
@@ -202,15 +202,15 @@ def test_a_deadline_in_single_precision_is_never_early(deadline_ms):
 
 
 @pytest.mark.parametrize(("value", "confidence"), [(0.5, 0.5), ("0.5", 0.5), (Decimal("0.5"), 0.5)])
-def test_a_number_is_a_number_in_any_type(value, confidence):
-    """AMQP has several numeric types; all are accepted."""
+def test_numeric_header_may_be_a_float_string_or_decimal(value, confidence):
+    """A confidence level is accepted in any of the types in which AMQP clients send numbers."""
     assert read(Message(headers={"confidence": value})).headers.confidences == (confidence,)
 
 
 @given(st.dictionaries(names, values, max_size=5))
 @settings(max_examples=60, deadline=None)
-def test_no_header_of_any_type_raises(headers):
-    """Any AMQP table is read, and faults are in the error."""
+def test_arbitrary_headers_never_raise(headers):
+    """An invalid header table is reported as the job's error instead of raising an exception."""
     if isinstance(headers.get("sigmf"), str | bytes | list | dict | None):
         job = read(Message(headers=headers))
         assert job.error is None or job.error.code in {
@@ -221,15 +221,15 @@ def test_no_header_of_any_type_raises(headers):
 
 
 @pytest.mark.parametrize("value", [v for v in NOT_TEXT if not isinstance(v, list | dict)])
-def test_metadata_of_another_type_are_refused(value):
+def test_non_text_sigmf_header_is_rejected(value):
     """A number, boolean or timestamp as header `sigmf` is a malformed envelope."""
     problem = read(Message(headers={"sigmf": value})).error
     assert problem is not None
     assert problem.code is ErrorCode.MALFORMED_ENVELOPE
 
 
-def test_no_headers_are_the_defaults():
-    """A message without headers is valid."""
+def test_message_without_headers_is_valid():
+    """All headers are optional at the envelope level."""
     assert read(replace(Message(), headers={})).error is None
 
 
@@ -260,8 +260,8 @@ HOSTILE = [
 
 @pytest.mark.parametrize("address", HOSTILE)
 @pytest.mark.parametrize("user", ["alice", None])
-def test_known_tricks_are_refused(address, user):
-    """Job queues, queues of other users and similar names get no reply, and are not kept."""
+def test_forbidden_reply_addresses_are_rejected(address, user):
+    """Service queues, other users' queues and lookalike names cannot be used as `reply_to`."""
     job = read(Message(reply_to=address, user_id=user))
     assert job.reply_to is None
     assert job.error is not None
@@ -277,7 +277,7 @@ def test_known_tricks_are_refused(address, user):
         ("heimdall.reply.alice.q", "alice"),
     ],
 )
-def test_proper_addresses_are_kept(address, user):
+def test_valid_reply_addresses_are_accepted(address, user):
     """The addresses of real clients are accepted."""
     job = read(Message(reply_to=address, user_id=user))
     assert job.error is None
@@ -295,18 +295,18 @@ def test_proper_addresses_are_kept(address, user):
         (True, {"x-delivery-count": "many"}, 0, False),
     ],
 )
-def test_a_job_seen_twice_before_is_suspect(redelivered, headers, crashes, suspect):
-    """The broker's count decides; without a count, only the redelivered flag is known."""
+def test_job_delivered_twice_before_is_a_suspected_poison_message(redelivered, headers, crashes, suspect):
+    """The broker's delivery count is used if present. Otherwise the redelivered flag counts as one."""
     job = read(Message(redelivered=redelivered, headers=headers))
     assert (earlier_deliveries(job.message), job.suspect, job.message.redelivered) == (crashes, suspect, redelivered)
 
 
-def test_a_publisher_cannot_make_its_job_suspect():
-    """Suspects stop all other jobs, so a count written by the publisher is ignored."""
+def test_delivery_count_set_by_the_publisher_is_ignored():
+    """A suspected poison message pauses all other jobs, so a publisher must not be able to fake one."""
     assert not read(Message(redelivered=False, headers={"x-delivery-count": 9})).suspect
 
 
-def test_a_whole_job_passes():
+def test_typical_sigmf_job_is_accepted():
     """A typical job is read without an error."""
     message = sigmf_message(2)
     job = read_delivery(SESSION, message, 10_000_000)

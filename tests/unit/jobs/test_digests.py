@@ -1,4 +1,4 @@
-"""The digests that a job of arrival times had in earlier releases."""
+"""Tests of recognising the input digests that earlier releases gave to time-of-arrival jobs."""
 
 from blake3 import blake3
 
@@ -8,13 +8,13 @@ from heimdall.wire.job import JSON_CONTENT_TYPE, Arrival, Arrivals
 
 
 def body(arrival_ns=5, **fields):
-    """As the client encodes a job."""
+    """Encode a time-of-arrival job as the client does."""
     arrival = Arrival(id="a", geolocation=Point(coordinates=(7, 45)), arrival_ns=arrival_ns)
     return Arrivals(receivers=[arrival], **fields).model_dump_json(exclude_none=True).encode()
 
 
-def test_only_added_labels_are_overlooked():
-    """Another user, time of arrival or label is another job."""
+def test_legacy_digest_ignores_only_newly_added_fields():
+    """Adding a centre frequency keeps a job's legacy digest. Another user, time or session changes it."""
     stored = input_digest("me", JSON_CONTENT_TYPE, None, blake3(body(session_id="van")).digest())
     assert stored in earlier_digests("me", body(session_id="van", center_frequency=868e6))
     assert stored not in earlier_digests("you", body(session_id="van", center_frequency=868e6))

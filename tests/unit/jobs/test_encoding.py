@@ -26,13 +26,13 @@ def raw_deflate(body: bytes) -> bytes:
     ("encoding", "compress"), [("gzip", gzip.compress), ("deflate", zlib.compress), ("deflate", raw_deflate)]
 )
 @pytest.mark.parametrize("body", [BODY, b"", b"x" * LIMIT])
-def test_a_body_comes_back(encoding, compress, body):
-    """Bodies may be exactly as large as the limit."""
+def test_compressed_body_is_restored(encoding, compress, body):
+    """Each encoding is decompressed correctly, up to and including the size limit."""
     assert decode_body(compress(body), encoding, LIMIT) == body
 
 
-def test_a_bomb_is_too_large_and_costs_no_memory():
-    """20 MB of zeros compress to 20 kB."""
+def test_decompression_bomb_is_rejected_using_little_memory():
+    """A 20 kB body that expands to 20 MB is rejected without being fully decompressed."""
     bomb = gzip.compress(bytes(20_000_000))
     tracemalloc.start()
     with pytest.raises(TooLarge, match=str(LIMIT)):
@@ -54,21 +54,21 @@ def test_a_bomb_is_too_large_and_costs_no_memory():
         ("deflate", gzip.compress(BODY), "not a valid stream"),
     ],
 )
-def test_what_is_no_such_stream_is_refused(encoding, body, reason):
-    """The error names the encoding and the fault."""
+def test_invalid_compressed_stream_is_rejected(encoding, body, reason):
+    """The error says whether the stream is corrupt, truncated or followed by extra bytes."""
     with pytest.raises(MalformedEnvelope, match=reason):
         decode_body(body, encoding, LIMIT)
 
 
 @given(st.sampled_from(["gzip", "deflate"]), st.binary(max_size=200))
-def test_any_bytes_are_decoded_or_refused(encoding, body):
-    """No other exception is raised."""
+def test_arbitrary_bytes_raise_only_expected_errors(encoding, body):
+    """Decoding random bytes succeeds or raises `MalformedEnvelope` or `TooLarge`."""
     with contextlib.suppress(MalformedEnvelope, TooLarge):
         assert len(decode_body(body, encoding, 1000)) <= 1000
 
 
-def test_which_encodings_are_read():
-    """No encoding in any spelling, and gzip and deflate in any case; others are refused."""
+def test_only_identity_gzip_and_deflate_are_accepted():
+    """Encoding names are case-insensitive, and several names mean "not compressed"."""
     assert {encoding_of(plain) for plain in (None, "", "identity", "utf-8", "binary")} == {None}
     assert (encoding_of("GZIP"), encoding_of("deflate")) == ("gzip", "deflate")
     with pytest.raises(MalformedEnvelope, match=r"'br'; it must be gzip, deflate"):
@@ -76,6 +76,6 @@ def test_which_encodings_are_read():
 
 
 @pytest.mark.parametrize("charset", ["ascii", "US-ASCII", "utf8", "latin-1", "ISO-8859-1"])
-def test_a_character_set_is_no_compression(charset):
-    """Some libraries state one there."""
+def test_charset_as_content_encoding_means_uncompressed(charset):
+    """Some client libraries put a character set in the `content_encoding` property."""
     assert encoding_of(charset) is None

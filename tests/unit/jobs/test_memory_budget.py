@@ -4,7 +4,7 @@ from worker.jobs.memory_budget import MemoryBudget
 
 
 async def hold(budget, size, begun, over):
-    """Reserve memory, record it, and release it when told."""
+    """Reserve `size` bytes, append the size to `begun`, and release them once `over` is set."""
     await budget.take(size)
     begun.append(size)
     await over.wait()
@@ -17,8 +17,8 @@ async def settled():
         await asyncio.sleep(0)
 
 
-async def test_who_finds_too_little_waits_and_nobody_overtakes():
-    """A small request behind a large one waits, too, and both continue when there is memory."""
+async def test_memory_requests_are_served_in_order():
+    """A small request waits behind a large one, and both proceed once enough memory is free."""
     budget, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
     tasks = [asyncio.create_task(hold(budget, size, begun, over)) for size, over in zip((6, 8, 2), overs, strict=True)]
     await settled()
@@ -34,7 +34,7 @@ async def test_who_finds_too_little_waits_and_nobody_overtakes():
     assert budget.used == 0
 
 
-async def test_who_gives_up_waiting_keeps_nobody():
+async def test_cancelled_request_does_not_block_later_ones():
     """A cancelled request reserves nothing, and the next ones continue."""
     budget, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
     tasks = [asyncio.create_task(hold(budget, size, begun, over)) for size, over in zip((6, 8, 4), overs, strict=True)]

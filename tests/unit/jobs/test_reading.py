@@ -1,4 +1,4 @@
-"""Headers that differ only in their capture time are validated once, with the same result as without the cache."""
+"""Tests of the cache that skips revalidating SigMF headers which differ only in capture time."""
 
 import pytest
 
@@ -11,7 +11,7 @@ EPOCH = "1970-01-01T00:00:00Z"
 
 
 def read(header: str | bytes) -> object:
-    """The recording, or the text of the error."""
+    """Parse a SigMF header, and return the recording or the error message."""
     try:
         return read_sigmf(header, bytes(8))
     except MalformedMetadata as error:
@@ -38,8 +38,8 @@ def test_the_cache_changes_no_result(rest: str, time: str) -> None:
     assert read(header) == read(header.encode())
 
 
-def test_a_new_time_needs_no_validation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second header is read without the schema, and has its own time."""
+def test_header_with_only_a_new_time_is_not_revalidated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second header skips schema validation but still gets its own capture time."""
     header = f'{{{GLOBAL}, "captures": [{{"core:datetime": "2026-01-02T03:04:05Z"}}]}}'
     read_sigmf(header, bytes(8))
     monkeypatch.setattr(SigmfMetadata, "model_validate", None)

@@ -39,8 +39,8 @@ def test_a_sigmf_recording_is_read(kind):
     assert not capture.clipped
 
 
-def test_a_sample_is_cut_out_of_the_recording():
-    """Ranges count samples per channel; only these bytes are decoded."""
+def test_only_the_requested_window_is_decoded():
+    """Window ranges count samples per channel, and NaNs outside a window do not affect it."""
     body = bytearray(tone(channels=2))
     body[: 8 * 2 * 10] = np.full(20, np.nan, "<c8").tobytes()
     named = [{"sample_start": 10, "sample_count": 5}, {"sample_start": 9, "sample_count": 1}]
@@ -53,7 +53,7 @@ def test_a_sample_is_cut_out_of_the_recording():
         decode_capture(recording, 1)
 
 
-def test_what_a_source_repeats_is_validated_once():
+def test_repeated_global_metadata_is_validated_once():
     """A repeated global object reuses the same receiver objects; a changed one does not."""
     first, again = (read_sigmf(sigmf(2), tone(channels=2)).receivers for _ in range(2))
     assert first[0] is again[0]
@@ -64,16 +64,16 @@ def test_what_a_source_repeats_is_validated_once():
     assert moved[1] == first[1]
 
 
-def test_a_large_global_object_is_not_kept():
-    """Clients must not be able to fill the memory."""
+def test_large_global_metadata_is_not_cached():
+    """Large metadata bypasses the cache, so that clients cannot fill the worker's memory."""
     large = sigmf(2, **{"core:comment": "x" * MAX_KNOWN_BYTES})
     first, again = (read_sigmf(large, tone(channels=2)).receivers for _ in range(2))
     assert first == again
     assert first[0] is not again[0]
 
 
-def test_one_named_sample_is_a_batch_job():
-    """A job with named samples gets a list of predictions."""
+def test_job_with_a_single_window_is_a_batch_job():
+    """Any job that specifies `heimdall:samples` is treated as a batch."""
     named = [{"sample_start": 0, "sample_count": 256}]
     assert read_sigmf(sigmf(**{"heimdall:samples": named}), tone()).batch
 
@@ -116,20 +116,20 @@ def test_one_named_sample_is_a_batch_job():
         (" " * 65_537, b"", TooLarge, "65537 bytes"),
     ],
 )
-def test_what_is_wrong_with_a_recording_is_reported(header, body, error, message):
-    """Each fault has its error code and a text that locates it."""
+def test_invalid_sigmf_recording_gets_a_specific_error(header, body, error, message):
+    """Each kind of invalid input raises the matching error, with a message that identifies the problem."""
     with pytest.raises(error) as caught:
         read_sigmf(header, body)
     assert message in caught.value.detail
 
 
-def test_a_hundred_samples_are_taken():
-    """The limit is inclusive."""
+def test_batch_of_100_samples_is_accepted():
+    """A job may have exactly the maximum of 100 windows."""
     named = [{"sample_start": i, "sample_count": 1} for i in range(100)]
     assert len(read_sigmf(sigmf(**{"heimdall:samples": named}), tone()).ranges) == 100
 
 
-def test_particulars_point_to_their_fields():
+def test_validation_errors_point_to_their_fields():
     """At most five errors are listed, each with the path of its field."""
     broken = {f"heimdall:x{i}": i for i in range(3)} | {
         "core:num_channels": 0,
@@ -147,8 +147,8 @@ def test_particulars_point_to_their_fields():
     assert caught.value.errors[0].pointer == "global/core:datatype"
 
 
-def test_a_long_list_of_faults_is_cut():
-    """A thousand wrong receivers give five errors of limited length."""
+def test_long_list_of_validation_errors_is_truncated():
+    """Sixty invalid receivers produce only five errors, each of limited length."""
     wrong = [{"id": "x" * 1000}] * 60
     with pytest.raises(MalformedMetadata) as caught:
         read_sigmf(sigmf(60, **{"heimdall:receivers": wrong}), b"")
@@ -158,17 +158,23 @@ def test_a_long_list_of_faults_is_cut():
 
 
 def test_a_recording_without_captures_has_no_time():
-    """There is no default for the time."""
+    """Capture time and centre frequency are None if the metadata has no captures."""
     recording = read_sigmf(json.dumps({"global": metadata()["global"]}), tone())
     assert recording.capture_time is None
     assert recording.center_frequency_hz is None
 
 
 def test_a_json_job_is_read():
-    """[N][2] is one receiver, [R][N][2] several; every field is kept."""
-    one = read_json(json_job(iq_data=[[0.5, -0.5], [1, 0]]))
-    assert (one.channels, one.ranges, one.batch, one.sample_rate, one.datatype) == (1, ((0, 2),), False, None, None)
-    np.testing.assert_array_equal(decode_capture(one, 0).samples, [[0.5 - 0.5j, 1]])
+    """An [N][2] array is read as one receiver and an [R][N][2] array as several, with all fields kept."""
+    single = read_json(json_job(iq_data=[[0.5, -0.5], [1, 0]]))
+    assert (single.channels, single.ranges, single.batch, single.sample_rate, single.datatype) == (
+        1,
+        ((0, 2),),
+        False,
+        None,
+        None,
+    )
+    np.testing.assert_array_equal(decode_capture(single, 0).samples, [[0.5 - 0.5j, 1]])
     several = read_json(
         json_job(
             iq_data=[[[1, 2], [3, 4], [5, 6]], [[7, 8], [9, 10], [11, 12]]],
@@ -229,8 +235,8 @@ def test_a_json_batch_may_have_samples_of_different_lengths():
         (b'{"iq_data": [[' + b"9" * 400 + b", 0]]}", JobError, ""),
     ],
 )
-def test_what_is_wrong_with_a_json_job_is_reported(body, error, message):
-    """Each fault has its error code and a text that names the field."""
+def test_invalid_json_job_gets_a_specific_error(body, error, message):
+    """Each kind of invalid body raises the matching error, with a message that identifies the problem."""
     with pytest.raises(error) as caught:
         read_json(body)
     assert message in caught.value.detail
@@ -255,7 +261,7 @@ FIELDS = (
 
 
 def code_of(read, *arguments):
-    """Code of the error raised by reading a job, or None."""
+    """Call `read`, and return the code of the `JobError` it raises, or None on success."""
     try:
         read(*arguments)
     except JobError as error:
@@ -265,14 +271,14 @@ def code_of(read, *arguments):
 
 @settings(max_examples=30)
 @given(st.fixed_dictionaries({}, optional=dict.fromkeys(FIELDS, json_values)))
-def test_no_json_document_is_a_bug(document):
+def test_arbitrary_json_never_causes_an_internal_error(document):
     """Any JSON gives a recording or a documented error."""
     assert code_of(read_json, json.dumps(document).encode()) is not ErrorCode.INTERNAL
 
 
 @given(json_values, st.binary(max_size=40))
-def test_no_metadata_are_a_bug(document, body):
-    """The same for SigMF metadata of any shape."""
+def test_arbitrary_metadata_never_causes_an_internal_error(document, body):
+    """SigMF metadata of any shape gives a recording or a documented error."""
     for candidate in (
         document,
         {"global": document},
@@ -283,7 +289,7 @@ def test_no_metadata_are_a_bug(document, body):
         assert code_of(read_sigmf, json.dumps(candidate), body) is not ErrorCode.INTERNAL
 
 
-def test_clipping_is_more_than_a_hundredth_at_full_scale():
+def test_recording_is_clipped_if_over_1_percent_is_at_full_scale():
     """1 % of the samples may be at full scale; with more, the recording is clipped."""
     codes = np.zeros(2000, np.int16)
     codes[: 2 * 10] = 32_767
@@ -293,8 +299,8 @@ def test_clipping_is_more_than_a_hundredth_at_full_scale():
     assert decode_capture(read_sigmf(header, codes.tobytes()), 0).clipped
 
 
-def test_in_dbm_a_full_scale_tone_has_its_power_at_the_antenna():
-    """Each receiver's full scale is applied to its samples, so that |x|² is in mW; clipping is detected before."""
+def test_dbm_level_scales_samples_by_each_receivers_full_scale():
+    """Samples are scaled so that |x|² is in mW. Clipping is detected before scaling."""
     stated = [
         receiver | {"full_scale_dbm": level} for receiver, level in zip(receivers(2), (-30.0, -50.0), strict=True)
     ]
@@ -306,7 +312,7 @@ def test_in_dbm_a_full_scale_tone_has_its_power_at_the_antenna():
     assert (capture.level, capture.clipped) == ("dbm", True)
 
 
-def test_levels_of_a_json_job_are_applied_once():
+def test_level_scaling_is_not_applied_twice_to_a_json_job():
     """Decoding a sample again, as after a failure of the canary, gives the same values."""
     stated = [receivers(1)[0] | {"full_scale_dbm": -20.0}]
     recording = read_json(json_job(iq_data=[[1, 0]] * 4, receivers=stated, sample_rate=48_000))
@@ -314,8 +320,8 @@ def test_levels_of_a_json_job_are_applied_once():
     np.testing.assert_array_equal(first, again)
 
 
-def test_the_description_is_all_that_decides_the_features():
-    """Datatype, channels, rate, frequency and receivers make a difference; times and field names do not."""
+def test_cache_key_covers_only_metadata_that_affects_features():
+    """Datatype, sample rate, frequency and receivers change `describe()`, while time and author do not."""
     body = tone(channels=2)
     same = {"core:author": "x"}
     different = [

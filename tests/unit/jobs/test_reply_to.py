@@ -36,8 +36,8 @@ addresses = st.one_of(
 @given(addresses, st.none() | st.sampled_from(["alice", "bob", "", "a.b", ".", "*", ".*"]))
 @example("heimdall.reply.alice.q", None)
 @settings(max_examples=200, deadline=None)
-def test_replies_go_only_where_nobody_else_listens(address, user):
-    """Allowed are direct reply-to, queues named by the broker, and queues of the job's own user."""
+def test_only_private_reply_addresses_are_allowed(address, user):
+    """Replies may go only to direct reply-to, broker-named queues and the publisher's own queues."""
     taken = refuse_reply_to(address, user) is None
     unguessable = address.startswith(("amq.gen-", "amq.dyn-")) and len(address) > len("amq.gen-")
     own = bool(user) and address.startswith(f"heimdall.reply.{user}.") and address != f"heimdall.reply.{user}."
@@ -46,7 +46,7 @@ def test_replies_go_only_where_nobody_else_listens(address, user):
     assert taken or not own or len(address) > 255
 
 
-def test_a_dot_in_a_user_name_opens_no_other_users_queue():
+def test_user_cannot_reply_to_the_queue_of_a_dotted_user_name():
     """`heimdall.reply.alice.admin.q` belongs to the user `alice.admin`, so `alice` may not send there."""
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice.admin") is None
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice") is not None
@@ -61,7 +61,7 @@ def test_a_dot_in_a_user_name_opens_no_other_users_queue():
         ("heimdall.reply.amq.rabbitmq.reply-to.q", True),
     ],
 )
-def test_what_goes_to_a_queue_is_mandatory(address, mandatory):
+def test_mandatory_flag_is_set_except_on_direct_replies(address, mandatory):
     """A mandatory direct reply would be returned although the requester receives it."""
     publication = reply_publication(address, b"{}", "application/json", "c")
     assert (publication.exchange, publication.routing_key, publication.body) == ("", address, b"{}")
@@ -71,6 +71,6 @@ def test_what_goes_to_a_queue_is_mandatory(address, mandatory):
 
 @pytest.mark.parametrize("address", ["amq.gen-JzTY20BRgKO-HjmUJj0wLg", "amq.dyn-JzTY20BRgKO-HjmUJj0wLg"])
 def test_queues_that_the_broker_named_are_accepted(address):
-    """Those of AMQP 0-9-1, and the dynamic ones of AMQP 1.0."""
+    """Both AMQP 0-9-1 generated names and AMQP 1.0 dynamic names are valid reply addresses."""
     assert refuse_reply_to(address, None) is None
     assert refuse_reply_to(address[:8], None) is not None

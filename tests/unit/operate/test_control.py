@@ -34,7 +34,7 @@ class Session:
 
 
 class Desk:
-    """A control with one allowed user, and a record of its actions."""
+    """A command handler that authorises one user, with fake operations that record their calls."""
 
     def __init__(self):
         self.recurring = []
@@ -65,7 +65,7 @@ class Desk:
         return "ready"
 
     def rollbacks(self):
-        """Nothing was rolled back."""
+        """Report that no version was rolled back."""
         return []
 
     def named(self):
@@ -99,13 +99,13 @@ class Desk:
         return CommandReply.model_validate_json(answers[0].body) if answers else None
 
     def count(self, result):
-        """Number of commands with this result."""
+        """Return the number of commands counted with the given result label."""
         return self.metrics.registry.get_sample_value("heimdall_commands_total", {"result": result}) or 0
 
 
 @pytest.fixture
 def desk():
-    """Create the control of a test."""
+    """Create a command handler with fake operations."""
     return Desk()
 
 
@@ -126,7 +126,7 @@ async def test_an_allowed_user_is_answered(desk, tmp_path):
 
 
 @pytest.mark.parametrize("user", [None, "", "bob", "alice "])
-async def test_nobody_else_commands(desk, user):
+async def test_command_from_an_unauthorised_user_is_rejected(desk, user):
     """Without a validated and allowed user nothing is done, and the reply gives the reason."""
     reply = await desk.send(RELOAD, user_id=user)
     assert not reply.ok
@@ -147,16 +147,16 @@ async def test_nobody_else_commands(desk, user):
         b" " * 4097,
     ],
 )
-async def test_what_is_no_command_is_refused(desk, body):
-    """Garbage, unknown commands, locations and long texts have no effect."""
+async def test_invalid_command_is_rejected(desk, body):
+    """Malformed JSON, unknown commands, extra fields and oversized bodies have no effect."""
     reply = await desk.send(body)
     assert not reply.ok
     assert reply.command is None
     assert desk.reloads == []
 
 
-async def test_a_reload_hands_on_what_is_expected(desk):
-    """The reply has the success, or the reason of the failure."""
+async def test_reload_passes_on_the_expected_version(desk):
+    """The reply contains the reload's result or the reason why it failed."""
     assert (await desk.send(RELOAD)).detail == "version 7 serves"
     assert desk.reloads == ["7"]
     for number, error in enumerate((ModelRejected("golden[0]"), Unavailable("registry away"))):
@@ -165,16 +165,16 @@ async def test_a_reload_hands_on_what_is_expected(desk):
         assert (reply.ok, reply.detail) == (False, str(error))
 
 
-async def test_a_command_is_carried_out_once(desk):
-    """A repeated command gets the first reply, also if a reconnect delivered it twice."""
+async def test_duplicate_command_is_executed_once(desk):
+    """A repeated command id, as after a reconnect, gets the same reply without running again."""
     first, second = await desk.send(RELOAD), await desk.send(RELOAD)
     assert first == second
     assert desk.reloads == ["7"]
     assert desk.count("done") == 2
 
 
-async def test_old_commands_are_forgotten(desk):
-    """Memory is limited: after a thousand others, a command counts as new."""
+async def test_old_command_ids_are_forgotten(desk):
+    """After 1,000 other commands, a repeated command id is treated as new."""
     await desk.send(RELOAD)
     for number in range(1000):
         await desk.send(PING | {"command_id": f"p{number}"}, reply_to=None)
@@ -183,13 +183,13 @@ async def test_old_commands_are_forgotten(desk):
 
 
 @pytest.mark.parametrize("reply_to", [None, "", "heimdall.iq", "heimdall.reply.bob.q"])
-async def test_answers_go_only_where_they_may(desk, reply_to):
-    """A command without a valid reply address is carried out."""
+async def test_command_without_a_valid_reply_address_runs_without_a_reply(desk, reply_to):
+    """A missing or forbidden `reply_to` suppresses the reply, but the command is still executed."""
     assert await desk.send(RELOAD, reply_to=reply_to) is None
     assert desk.reloads == ["7"]
 
 
-async def test_an_answer_that_cannot_be_sent_is_no_failure(desk):
+async def test_command_counts_as_done_if_its_reply_cannot_be_sent(desk):
     """The command was carried out, and the operator can repeat it to get the reply."""
     desk.session.error = Unavailable("lost")
     with capture_logs() as logs:
@@ -202,8 +202,8 @@ async def test_an_answer_that_cannot_be_sent_is_no_failure(desk):
     assert (await desk.send({"command": "info", "command_id": "3"})).ok
 
 
-async def test_an_answer_that_no_queue_takes_is_reported(desk):
-    """If the requester has gone, there is a log event."""
+async def test_unroutable_reply_is_logged(desk):
+    """If the requester's queue has gone, the worker logs `control.reply_lost`."""
     desk.session.taken = False
     with capture_logs() as logs:
         assert (await desk.send(RELOAD)).ok
@@ -212,15 +212,15 @@ async def test_an_answer_that_no_queue_takes_is_reported(desk):
 
 @pytest.mark.parametrize("name", ["pause", "resume", "drain"])
 @pytest.mark.parametrize(("routing_key", "fleet"), [("worker.all", True), ("worker.w-1", False)])
-async def test_a_pause_is_the_fleets_or_one_workers(desk, name, routing_key, fleet):
-    """The routing key decides whether the registry applies or only this worker pauses."""
+async def test_routing_key_selects_fleet_wide_or_single_worker_pause(desk, name, routing_key, fleet):
+    """`worker.all` applies the command to the fleet, and `worker.<name>` to that worker only."""
     reply = await desk.send({"command": name, "command_id": "p"}, routing_key=routing_key)
     assert (reply.ok, reply.command) == (True, name)
     assert desk.calls == [(name, fleet)]
 
 
-async def test_a_drain_answers_with_what_came_of_it(desk):
-    """The reply gives the reason if it did not finish."""
+async def test_drain_reply_reports_success_or_failure(desk):
+    """If the drain fails, the reply gives the reason."""
     drain = {"command": "drain", "command_id": "d1"}
     assert (await desk.send(drain)).detail == "nothing is held"
     desk.error = Unavailable("lost")
@@ -229,8 +229,8 @@ async def test_a_drain_answers_with_what_came_of_it(desk):
     assert desk.calls == [("drain", True)] * 2
 
 
-async def test_an_answer_names_every_version_that_serves(desk, tmp_path):
-    """Canary and shadow are included, each with its part."""
+async def test_reply_lists_every_served_version(desk, tmp_path):
+    """Production, canary and shadow versions are each listed with their alias."""
     parts = ("production", "canary", "shadow")
     loaded = load(tmp_path)
     versions = [replace(loaded, record=replace(loaded.record, version=str(i), alias=a)) for i, a in enumerate(parts)]
@@ -243,7 +243,7 @@ async def test_an_answer_names_every_version_that_serves(desk, tmp_path):
     ]
 
 
-async def test_a_repeat_waits_for_a_command_under_way(desk, monkeypatch):
+async def test_duplicate_waits_for_the_command_in_progress(desk, monkeypatch):
     """A command repeated before its reply is carried out once and answered twice."""
     release = asyncio.Event()
 
@@ -261,7 +261,7 @@ async def test_a_repeat_waits_for_a_command_under_way(desk, monkeypatch):
     await desk.control.close()
 
 
-async def test_what_is_under_way_ends_with_the_control(desk, monkeypatch):
+async def test_close_cancels_a_command_in_progress(desk, monkeypatch):
     """A stopping worker does not wait for a reload."""
     ended = asyncio.Event()
 

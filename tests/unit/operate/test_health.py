@@ -7,7 +7,7 @@ from worker.operate.health import LOOP_TIMEOUT_S, Probes, Readiness
 
 
 def probes(*, beat_s=0.0, progress_s=0.0, busy=False, obstacles=(), troubles=None, started=True):
-    """Probes of a worker whose last beat and progress were so many seconds ago."""
+    """Build health probes whose last loop heartbeat and progress were `beat_s` and `progress_s` ago."""
     now = time.monotonic()
     return Probes(
         loop_beat_at=lambda: now - beat_s,
@@ -20,33 +20,33 @@ def probes(*, beat_s=0.0, progress_s=0.0, busy=False, obstacles=(), troubles=Non
     )
 
 
-def test_a_worker_that_beats_lives():
-    """Idle for an hour is alive; so is busy with progress."""
+def test_idle_or_progressing_worker_is_live():
+    """The liveness probe passes after an idle hour, and while a busy worker makes progress."""
     assert probes(progress_s=3600).live() == []
     assert probes(progress_s=59, busy=True).live() == []
 
 
-def test_a_loop_that_does_not_beat_is_dead():
-    """Something blocks the event loop: only a restart helps."""
+def test_blocked_event_loop_fails_the_liveness_probe():
+    """A worker whose event loop is blocked beyond the timeout needs a restart."""
     assert probes(beat_s=LOOP_TIMEOUT_S - 1).live() == []
     assert "has been blocked for 16 s" in probes(beat_s=LOOP_TIMEOUT_S + 1).live()[0]
 
 
-def test_held_jobs_without_progress_are_death():
-    """Work that could go on and does not."""
+def test_stalled_jobs_fail_the_liveness_probe():
+    """A busy worker is not live if it has made no progress within the timeout."""
     assert "no progress for 61 s" in probes(progress_s=61, busy=True).live()[0]
     assert len(probes(beat_s=100, progress_s=100, busy=True).live()) == 2
 
 
-def test_a_dependency_that_is_away_is_no_death():
-    """A restart would not bring it back: not ready, but alive."""
+def test_unavailable_dependency_fails_readiness_but_not_liveness():
+    """Restarting the worker would not bring Redis back, so the worker stays live."""
     away = probes(obstacles=["Redis does not take writes"])
     assert away.live() == []
     assert away.ready() == ["Redis does not take writes"]
 
 
-def test_an_obstacle_is_shown_with_what_lies_behind_it():
-    """Where that is known; a trouble that keeps no job away is not shown."""
+def test_readiness_blocker_is_shown_with_its_last_error():
+    """A last error is shown only if it belongs to a current readiness blocker."""
     troubles = {"no valid model": "the registry does not answer", "no connection to RabbitMQ": "it was closed"}
     away = probes(obstacles=["no valid model", "draining"], troubles=troubles, started=False)
     assert away.ready() == ["no valid model: the registry does not answer", "draining"]
@@ -57,13 +57,13 @@ def test_an_obstacle_is_shown_with_what_lies_behind_it():
     ("started", "obstacles", "expected"),
     [(True, ["draining"], []), (False, ["no valid model"], ["starting", "no valid model"]), (False, [], ["starting"])],
 )
-def test_the_start_is_over_once_it_was_ready(started, obstacles, expected):
-    """Later obstacles do not begin it anew; before, they are listed."""
+def test_startup_probe_passes_once_the_worker_has_been_ready(started, obstacles, expected):
+    """Readiness blockers fail the startup probe only until the worker is ready for the first time."""
     assert probes(started=started, obstacles=obstacles).startup() == expected
 
 
-def test_the_first_check_of_a_ready_worker_succeeds():
-    """Otherwise an orchestrator waits for another period before it counts the worker as started."""
+def test_first_startup_probe_of_a_ready_worker_succeeds():
+    """A failed first probe would make the orchestrator wait another period for the worker."""
     readiness = Readiness()
     readiness.on_store(True)
     readiness.on_serving()

@@ -15,13 +15,13 @@ from worker.telemetry.metrics import Metrics
 
 @pytest.fixture
 def problems():
-    """The reasons for which the worker takes no jobs."""
+    """Return a mutable list of readiness blockers, initially empty."""
     return []
 
 
 @asynccontextmanager
 async def serving(problems, pages=None):
-    """An HTTP client of a running server."""
+    """Start the worker's HTTP server, and yield a client for it."""
     probes = Probes(
         loop_beat_at=lambda: 0.0 if "stuck" in problems else float("inf"),
         progress_at=lambda: 0.0,
@@ -43,7 +43,7 @@ async def serving(problems, pages=None):
 
 
 async def test_metrics_are_in_the_text_format(problems):
-    """Prometheus can parse them."""
+    """`/metrics` returns the Prometheus text exposition format."""
     async with serving(problems) as client, client.get("/metrics") as answer:
         assert answer.status == 200
         assert answer.headers["Content-Type"].startswith("text/plain")
@@ -51,16 +51,16 @@ async def test_metrics_are_in_the_text_format(problems):
 
 
 @pytest.mark.parametrize("probe", ["live", "ready", "startup"])
-async def test_health_is_200_while_nothing_stands_against_it(problems, probe):
-    """Orchestrators read the status, people the body."""
+async def test_health_endpoints_return_200_when_there_are_no_problems(problems, probe):
+    """Each probe returns status 200 and a JSON body with an empty problem list."""
     async with serving(problems) as client, client.get(f"/health/{probe}") as answer:
         assert answer.status == 200
         assert await answer.json() == {"status": "ok", "problems": []}
 
 
 @pytest.mark.parametrize(("problem", "statuses"), [("draining", (200, 503, 503)), ("stuck", (503, 503, 503))])
-async def test_health_is_503_with_the_reason(problems, problem, statuses):
-    """A worker that takes no jobs is not restarted; one with a blocked event loop is."""
+async def test_failing_health_endpoint_returns_503_with_the_reason(problems, problem, statuses):
+    """A draining worker stays live, while a blocked event loop fails every probe."""
     problems.append(problem)
     async with serving(problems) as client:
         for probe, status in zip(("live", "ready", "startup"), statuses, strict=True):
@@ -70,7 +70,7 @@ async def test_health_is_503_with_the_reason(problems, problem, statuses):
                 assert bool(body["problems"]) is (status == 503)
 
 
-async def test_pages_are_json_made_when_asked(problems):
+async def test_json_endpoints_are_computed_on_each_request(problems):
     """Each request gets the current state."""
     state = {"n": 0}
     async with serving(problems, {"/page": lambda: state}) as client:
@@ -85,14 +85,14 @@ async def test_pages_are_json_made_when_asked(problems):
     ("method", "path", "status"),
     [("GET", "/", 404), ("GET", "/model/other", 404), ("POST", "/model/info", 405), ("DELETE", "/metrics", 405)],
 )
-async def test_nothing_else_is_served(problems, method, path, status):
-    """Only known paths can be read."""
+async def test_unknown_paths_and_methods_are_rejected(problems, method, path, status):
+    """Unknown paths return 404, and write methods return 405."""
     async with serving(problems) as client, client.request(method, path) as answer:
         assert answer.status == status
 
 
-async def test_a_page_that_fails_is_a_500_and_the_server_goes_on(problems):
-    """An exception in a page affects only that request."""
+async def test_failing_endpoint_returns_500_without_stopping_the_server(problems):
+    """An exception in an endpoint affects only that request."""
     pages = {"/broken": lambda: 1 / 0, "/sound": lambda: 1}
     async with serving(problems, pages) as client:
         async with client.get("/broken") as answer:
@@ -101,7 +101,7 @@ async def test_a_page_that_fails_is_a_500_and_the_server_goes_on(problems):
             assert answer.status == 200
 
 
-async def test_a_taken_port_is_an_error(problems, monkeypatch):
+async def test_port_in_use_is_an_error(problems, monkeypatch):
     """The second worker with the same port reports the conflict."""
     monkeypatch.setattr(http, "_RELEASED_S", 0.1)
     first, second = (HttpServer(Metrics(), _probes(), {}) for _ in range(2))
@@ -114,8 +114,8 @@ async def test_a_taken_port_is_an_error(problems, monkeypatch):
         await second.close()
 
 
-async def test_a_port_that_is_released_is_taken(problems):
-    """A worker that restarts waits for what is left of its predecessor."""
+async def test_server_waits_for_its_port_to_be_released(problems):
+    """A restarting worker waits briefly for its predecessor to release the port."""
     first, second = (HttpServer(Metrics(), _probes(), {}) for _ in range(2))
     port = await first.start("127.0.0.1", 0)
     try:
@@ -133,7 +133,7 @@ def _probes():
 
 
 def port_of(client):
-    """Port of the server."""
+    """Return the port of the server that the client connects to."""
     return client._base_url.port
 
 
@@ -145,11 +145,11 @@ async def half_open(client):
 
 
 def has_ended(reader):
-    """Whether the server has closed the connection."""
+    """Return whether the server has closed the connection."""
     return reader.at_eof() or reader.exception() is not None
 
 
-async def test_probes_get_in_however_many_connections_somebody_holds(problems):
+async def test_probes_succeed_despite_many_half_open_connections(problems):
     """The oldest connections are closed, so that their number is limited."""
     async with serving(problems) as client:
         held = [await half_open(client) for _ in range(3 * http.MAX_CONNECTIONS)]
@@ -172,8 +172,8 @@ async def test_a_request_that_never_ends_is_cut_off(problems, monkeypatch):
                 await asyncio.sleep(0.01)
 
 
-def test_the_workers_own_event_loop_serves(problems):
-    """Its transports are not asyncio's classes."""
+def test_server_works_under_uvloop(problems):
+    """The server must not rely on asyncio's transport classes, because the worker runs on uvloop."""
 
     async def ask():
         async with serving(problems) as client, client.get("/health/live") as answer:

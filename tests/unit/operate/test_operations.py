@@ -19,7 +19,7 @@ class Session:
 
 
 def ready():
-    """Readiness of a worker with a model and a store."""
+    """Return the `Readiness` of a worker that has a model and a working Redis."""
     made = Readiness()
     made.on_serving()
     made.on_store(True)
@@ -27,7 +27,7 @@ def ready():
 
 
 class Parts:
-    """Operations with the components they use."""
+    """An `Operations` object together with fakes of the registry, broker and job intake."""
 
     def __init__(self, jitter=0.0):
         self.readiness = ready()
@@ -43,7 +43,7 @@ class Parts:
         self.operations = Operations(self.readiness, self, self, self, jitter)
 
     async def sync(self, expect=None, *, again=True):
-        """Read the fleet's tag once no version is being loaded, as the swapper does."""
+        """Wait until no model is loading, and then apply the registry's fleet-wide pause tag."""
         await self.loaded.wait()
         self.synced.append(expect)
         self.readiness.on_registry(self.paused_by)
@@ -52,18 +52,18 @@ class Parts:
         return "production 7"
 
     async def drain(self):
-        """Wait for jobs, as the intake does."""
+        """Wait until the test signals that all jobs in progress have finished."""
         await self.held.wait()
 
 
 @pytest.fixture
 async def parts():
-    """Create the components of a test."""
+    """Create an `Operations` object with fake dependencies."""
     return Parts()
 
 
-async def test_a_worker_that_takes_jobs_serves(parts):
-    """There are no obstacles, and the worker counts as started."""
+async def test_consuming_worker_reports_the_state_serving(parts):
+    """A consuming worker is "serving", and still counts as started if Redis fails later."""
     assert not parts.readiness.started
     assert parts.operations.consuming
     assert parts.operations.state() == "serving"
@@ -82,15 +82,15 @@ async def test_a_worker_that_takes_jobs_serves(parts):
         ("fleet_paused", "the fleet is paused by an operator"),
     ],
 )
-async def test_every_reason_is_reported_in_words(parts, reason, text):
-    """Operators see them in replies and at the health page."""
+async def test_every_stop_reason_has_a_readable_description(parts, reason, text):
+    """Operators see these descriptions in command replies and at the health endpoints."""
     parts.flow.stop(reason)
     assert parts.operations.state() == text
     assert parts.readiness.started == ("paused" in reason), "a worker that starts during a pause completes its start"
 
 
-async def test_several_obstacles_are_all_named(parts):
-    """This includes a missing connection."""
+async def test_state_lists_all_readiness_blockers(parts):
+    """The state joins all stop reasons, followed by a missing broker connection."""
     parts.flow.stop("paused")
     parts.flow.stop("model")
     parts.connected = False
@@ -98,8 +98,8 @@ async def test_several_obstacles_are_all_named(parts):
 
 
 @pytest.mark.parametrize("session", [True, False])
-async def test_a_consumer_that_is_not_there_yet_is_an_obstacle(parts, session):
-    """This is the time between connecting and consuming."""
+async def test_worker_is_not_ready_until_its_consumer_has_started(parts, session):
+    """Between connecting and consuming, the state is "about to consume"."""
     if session:
         parts.session.idle.set()
     else:
@@ -108,7 +108,7 @@ async def test_a_consumer_that_is_not_there_yet_is_an_obstacle(parts, session):
     assert parts.operations.state() == "about to consume"
 
 
-async def test_a_reload_hands_on(parts):
+async def test_reload_forwards_the_expected_version_and_its_result(parts):
     """The expected version is passed on, and the result or error returned."""
     assert await parts.operations.reload("7") == "production 7"
     assert parts.synced == ["7"]
@@ -117,7 +117,7 @@ async def test_a_reload_hands_on(parts):
         await parts.operations.reload(None)
 
 
-async def test_a_fleet_spreads_its_reloads(monkeypatch):
+async def test_reload_is_delayed_by_random_jitter(monkeypatch):
     """The delay is random, up to the configured maximum."""
     slept = []
 
@@ -132,16 +132,16 @@ async def test_a_fleet_spreads_its_reloads(monkeypatch):
     assert len(set(slept)) > 90
 
 
-async def test_one_worker_is_paused_and_resumed_by_itself(parts):
-    """The registry is not involved."""
+async def test_single_worker_pause_does_not_use_the_registry(parts):
+    """Pausing and resuming one worker changes only its local state."""
     assert await parts.operations.pause(fleet=False) == "paused by an operator"
     assert parts.flow.reasons == ("paused",)
     assert await parts.operations.resume(fleet=False) == "serving"
     assert parts.synced == []
 
 
-async def test_the_fleet_is_paused_by_its_tag(parts):
-    """Without the tag the command has no effect; with it workers pause, and resume reads it again."""
+async def test_fleet_pause_follows_the_registry_tag(parts):
+    """Fleet-wide pause and resume commands only make the worker reread the registry's pause tag."""
     assert await parts.operations.pause(fleet=True) == "serving"
     parts.paused_by = "alice"
     assert await parts.operations.pause(fleet=True) == "the fleet is paused by an operator"
@@ -152,8 +152,8 @@ async def test_the_fleet_is_paused_by_its_tag(parts):
 
 
 @pytest.mark.parametrize("command", ["pause", "drain"])
-async def test_the_fleet_stops_while_a_version_is_loading(parts, monkeypatch, command):
-    """Workers stop and reply at once. The tag counts when the registry can be read again."""
+async def test_fleet_pause_takes_effect_while_a_model_is_loading(parts, monkeypatch, command):
+    """The worker stops and replies at once, and applies the registry's tag when loading has finished."""
     monkeypatch.setattr(operations, "LOOK_S", 0.01)
     parts.loaded.clear()
     parts.held.set()
@@ -167,7 +167,7 @@ async def test_the_fleet_stops_while_a_version_is_loading(parts, monkeypatch, co
     assert parts.flow.reasons == ("fleet_paused",)
 
 
-async def test_a_version_that_is_refused_concerns_no_pause(parts):
+async def test_rejected_model_does_not_fail_pause_or_resume(parts):
     """The fleet pauses and resumes; only a registry that cannot be read fails the command."""
     parts.paused_by, parts.error = "alice", ModelRejected("golden[0]")
     assert await parts.operations.pause(fleet=True) == "the fleet is paused by an operator"
@@ -178,15 +178,15 @@ async def test_a_version_that_is_refused_concerns_no_pause(parts):
         await parts.operations.resume(fleet=True)
 
 
-async def test_a_worker_resumes_alone_only_itself(parts):
-    """The fleet's pause still applies."""
+async def test_resuming_one_worker_does_not_lift_a_fleet_pause(parts):
+    """A worker that is resumed individually stays paused while the fleet is paused."""
     parts.paused_by = "alice"
     await parts.operations.pause(fleet=True)
     await parts.operations.pause(fleet=False)
     assert await parts.operations.resume(fleet=False) == "the fleet is paused by an operator"
 
 
-async def test_a_drain_ends_when_nothing_is_held(parts):
+async def test_drain_ends_when_all_jobs_have_finished(parts):
     """The consumer stops, jobs in progress are finished, and no others are taken."""
     draining = asyncio.create_task(parts.operations.drain(fleet=False))
     await asyncio.sleep(0.01)
@@ -200,7 +200,7 @@ async def test_a_drain_ends_when_nothing_is_held(parts):
     assert parts.flow.reasons == ("paused",)
 
 
-async def test_a_drain_without_a_connection_waits_for_what_is_held(parts):
+async def test_drain_without_a_connection_waits_for_jobs_in_progress(parts):
     """Without a session there is no consumer, so only jobs in progress count."""
     parts.session = None
     draining = asyncio.create_task(parts.operations.drain(fleet=False))
@@ -211,10 +211,10 @@ async def test_a_drain_without_a_connection_waits_for_what_is_held(parts):
         await draining
 
 
-async def test_a_drained_fleet_takes_jobs_again_when_its_tag_is_gone(parts):
-    """A worker that misses the command `resume` follows at its next look at the registry."""
+async def test_drained_fleet_resumes_when_the_pause_tag_is_removed(parts):
+    """A worker that misses the `resume` command resumes at its next registry poll."""
     parts.paused_by = "alice"
-    parts.error = ModelRejected("golden[0]")  # What becomes of the versions is no matter.
+    parts.error = ModelRejected("golden[0]")  # A rejected model must not affect the drain.
     parts.held.set()
     parts.session.idle.set()
     assert await parts.operations.drain(fleet=True) == "nothing is held"
@@ -224,8 +224,8 @@ async def test_a_drained_fleet_takes_jobs_again_when_its_tag_is_gone(parts):
     assert parts.flow.reasons == ()
 
 
-async def test_a_drain_of_the_fleet_without_a_tag_pauses_each_worker(parts):
-    """At once, and also if the registry is away: nobody else would stop the worker."""
+async def test_fleet_drain_without_a_pause_tag_pauses_the_worker_locally(parts):
+    """The worker pauses itself immediately, so that a drain works even if the registry is down."""
 
     async def sync():
         assert parts.flow.reasons == ("paused",)

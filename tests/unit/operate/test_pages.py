@@ -18,7 +18,7 @@ from worker.telemetry.performance import Performance
 
 @pytest.fixture
 def models():
-    """A holder without versions."""
+    """Return a model holder with no versions loaded."""
     return Models(lambda _: None)
 
 
@@ -30,19 +30,19 @@ def performance():
 
 @pytest.fixture
 def pages(models, performance):
-    """The pages of these components."""
+    """Return the object that builds the `/model/*` endpoint responses."""
     return ServedModelPages(models, performance, Metrics())
 
 
-def test_before_a_model_serves_the_pages_are_empty(pages):
-    """They are empty, but not an error."""
+def test_model_endpoints_are_empty_before_a_model_is_loaded(pages):
+    """The endpoints return empty documents instead of errors."""
     assert pages.info() == {"model": None}
     assert pages.versions() == []
     assert pages.performance() == []
 
 
-def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
-    """Version, contract values and card of production, and the statistics of every version, as JSON."""
+def test_model_endpoints_describe_the_served_versions(pages, models, performance, tmp_path):
+    """The endpoints show production's contract and model card, and statistics for every version."""
     first, second = tmp_path / "1", tmp_path / "2"
     first.mkdir()
     second.mkdir()
@@ -72,8 +72,8 @@ def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
     assert all(f["cache_hit_rate"] == 0 for f in figures)
 
 
-async def test_pages_that_cannot_be_shared_end_nothing(pages):
-    """A model's card may hold what the encoder refuses, such as an integer of 70 bits."""
+async def test_unserialisable_model_info_is_logged_and_not_fatal(pages):
+    """A model card may contain values that the JSON encoder rejects, such as a 70-bit integer."""
     pages = SimpleNamespace(versions=lambda: ["7"], report=pages.report, of_fleet=lambda _: {"card": 2**70})
     board = SimpleNamespace(exchange_reports=AsyncMock(return_value=[]))
     store = SimpleNamespace(up=True, explain=str)

@@ -2,7 +2,7 @@ from worker.operate.health import Readiness
 
 
 def serving(**changes):
-    """Readiness of a worker with a model and a store."""
+    """Return the `Readiness` of a worker that has a model and a working Redis."""
     made = Readiness(**changes)
     made.on_serving()
     made.on_store(True)
@@ -10,12 +10,12 @@ def serving(**changes):
 
 
 def obstacles(readiness):
-    """List the obstacles of a connected worker."""
+    """Return the readiness blockers of a worker that is connected to the broker."""
     return readiness.obstacles(connected=True, consuming=readiness.flow.open)
 
 
-def test_a_worker_begins_without_a_model_and_without_a_store():
-    """It needs both before it takes jobs."""
+def test_worker_is_not_ready_until_it_has_a_model_and_redis():
+    """A new worker takes no jobs until a model is loaded and Redis accepts writes."""
     readiness = Readiness()
     assert obstacles(readiness) == ["no valid model", "Redis does not take writes"]
     readiness.on_store(True)
@@ -27,8 +27,8 @@ def test_a_worker_begins_without_a_model_and_without_a_store():
     assert readiness.started
 
 
-def test_what_must_come_before_the_first_job_comes_once_and_before_it():
-    """The garbage collection runs before the first job, and not again with the next model."""
+def test_startup_hook_runs_once_before_the_first_job():
+    """The `before_first` hook runs before consumption starts, and not again for later models."""
     seen = []
     readiness = Readiness(before_first=lambda: seen.append(readiness.flow.reasons))
     readiness.on_store(True)
@@ -37,8 +37,8 @@ def test_what_must_come_before_the_first_job_comes_once_and_before_it():
     assert seen == [("model",)]
 
 
-def test_each_reason_goes_with_what_raised_it():
-    """Clearing one reason keeps the others."""
+def test_each_stop_reason_is_cleared_by_its_matching_event():
+    """Recovery, unpausing and a new model each clear the stop reason that their counterpart set."""
     readiness = serving()
     for begin, end in (
         (lambda: readiness.on_store(False), lambda: readiness.on_store(True)),
@@ -56,8 +56,8 @@ def test_each_reason_goes_with_what_raised_it():
     assert obstacles(readiness) == ["draining"]
 
 
-def test_jobs_that_are_held_can_be_computed_unless_model_or_store_is_missing():
-    """Otherwise a worker that waits for either would be restarted for lack of progress."""
+def test_worker_can_compute_unless_model_or_redis_is_missing():
+    """A worker that waits for a model or for Redis must not be restarted for lack of progress."""
     readiness = serving()
     readiness.pause()
     assert readiness.can_compute

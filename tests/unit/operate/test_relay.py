@@ -1,4 +1,4 @@
-"""Two workers pass rollbacks through a real Redis. Their registry is in memory."""
+"""Tests of sharing rollback notices between two workers through a real Redis, with an in-memory registry."""
 
 import asyncio
 from unittest.mock import Mock
@@ -17,7 +17,7 @@ from worker.store.fleet import FleetBoard
 
 @pytest.fixture
 async def site(redis_url):
-    """Production 2, its predecessor 1, and the canary 3."""
+    """Run two workers with version 2 as production, 1 as its predecessor and 3 as the canary."""
     site = Site()
     site.redis = connect(redis_url, 60)
     for tags in ({}, {PREVIOUS_TAG: "1"}, {WEIGHT_TAG: "50"}):
@@ -36,21 +36,21 @@ async def site(redis_url):
 
 
 async def exchange(site):
-    """Let each worker post and read notices once."""
+    """Let each worker publish and read rollback notices once."""
     for worker in site.workers:
         await worker.relay.exchange()
 
 
 async def fail(site, role):
-    """Let a version fail on the first worker; returns the second one after one exchange."""
+    """Fail a version on the first worker, exchange rollback notices, and return the second worker."""
     first, second = site.workers
     await first.swapper.fail(first.models.current.parts[role], "gives NaN")
     await exchange(site)
     return second
 
 
-async def test_one_exchange_stops_a_canary_that_the_registry_does_not_mark(site):
-    """The notice is renewed, so no poll brings the canary back."""
+async def test_rollback_notice_stops_a_canary_when_the_registry_is_read_only(site):
+    """The notice is renewed, so polling the registry does not bring the canary back."""
     site.mlflow.set_model_version_tag = Mock(side_effect=Unavailable("read-only"))
     follower = await fail(site, "canary")
     assert follower.serving == {"production": "2"}
@@ -61,8 +61,8 @@ async def test_one_exchange_stops_a_canary_that_the_registry_does_not_mark(site)
     assert [(rollback.version, rollback.reason) for rollback in follower.swapper.rollbacks] == [("3", "gives NaN")]
 
 
-async def test_an_old_notice_does_not_end_a_second_chance(site):
-    """The operator is quicker than its expiry."""
+async def test_stale_notice_does_not_stop_a_restarted_canary(site):
+    """An operator can restart a canary before its old rollback notice has expired."""
     await fail(site, "canary")
     site.rollouts().canary("3", 50)
     for worker in site.workers:
@@ -71,7 +71,7 @@ async def test_an_old_notice_does_not_end_a_second_chance(site):
     assert [(worker.serving["canary"], worker.swapper.rollbacks) for worker in site.workers] == [("3", [])] * 2
 
 
-async def test_the_registry_decides_once_a_notice_has_expired(site):
+async def test_worker_follows_the_registry_after_a_rollback_notice_expires(site):
     """A worker that missed the operator's command catches up."""
     follower = await fail(site, "canary")
     site.rollouts().canary("3", 50)
@@ -82,7 +82,7 @@ async def test_the_registry_decides_once_a_notice_has_expired(site):
 
 @pytest.mark.parametrize(("previous", "serving"), [("1", "1"), ("none", "2")])
 async def test_no_jobs_are_taken_while_a_failed_production_is_replaced(site, previous, serving):
-    """Without a predecessor, one worker's fault does not stop the others."""
+    """The second worker pauses during the rollback, and keeps its version if there is no predecessor."""
     site.mlflow.tags["2"][PREVIOUS_TAG] = previous
     follower = await fail(site, "production")
     assert "model" in follower.readiness.flow.reasons
@@ -90,8 +90,8 @@ async def test_no_jobs_are_taken_while_a_failed_production_is_replaced(site, pre
     assert follower.serving["production"] == serving
 
 
-async def test_a_mark_of_an_older_release_does_not_get_an_earlier_time(site):
-    """Such a release replaces the reason, and does not know the tag with the time."""
+async def test_failure_tag_from_an_older_release_has_no_timestamp(site):
+    """Older releases overwrite the reason but not the time tag, so that stale time must be ignored."""
     await fail(site, "canary")
     tags = site.mlflow.tags["3"]
     assert rollback_of("3", tags).at is not None

@@ -22,7 +22,7 @@ FILES = {
 
 @pytest.fixture
 def machine(monkeypatch, tmp_path):
-    """Makes this one another: cores, memory, and the files of its cgroups."""
+    """Return a function that fakes the machine's cores, memory and cgroup files."""
     monkeypatch.setattr(memory, "_CGROUPS", tmp_path)
     monkeypatch.setattr(memory, "_OWN_CGROUP", tmp_path / "own")
     (tmp_path / "own").write_text("1:name=systemd:/x\n0::/system.slice/heimdall.service\n")
@@ -51,8 +51,8 @@ def machine(monkeypatch, tmp_path):
         ({"quota_v1": "200000", "period_v1": "100000"}, 2),
     ],
 )
-def test_cores_are_those_of_the_container_or_service(machine, files, cores):
-    """A host of 8 cores, of which a container may use fewer."""
+def test_usable_cores_respect_the_cgroup_cpu_quota(machine, files, cores):
+    """On an 8-core host, a container's or service's CPU quota can reduce the core count."""
     machine(**files)
     assert usable_cores() == cores
 
@@ -68,22 +68,22 @@ def test_cores_are_those_of_the_container_or_service(machine, files, cores):
         ({"memory_v1": 2**63 - 4096}, 64 * GIB),
     ],
 )
-def test_memory_is_that_of_the_container_or_service(machine, files, limit):
-    """The least of all levels, and what is installed."""
+def test_memory_limit_respects_the_cgroup_limits(machine, files, limit):
+    """The limit is the minimum of the installed memory and the limits at all cgroup levels."""
     machine(**files)
     assert memory.memory_limit() == limit
 
 
-def test_auto_is_one_per_core_as_far_as_memory_goes(machine):
-    """Each has a memory budget of its own, 1 GiB here."""
+def test_auto_starts_one_process_per_core_if_memory_allows(machine):
+    """Each process needs its own memory budget, which is 1 GiB by default."""
     settings = Settings(processes="auto")
     for there, processes in ((64 * GIB, 8), (4 * GIB + BASE_BYTES, 4), (GIB // 4, 1)):
         machine(memory=there)
         assert wanted_processes(settings) == count_processes(settings) == processes
 
 
-def test_budgets_that_do_not_fit_are_refused(machine):
-    """Together with what the worker takes by itself; one process is not checked."""
+def test_process_count_that_exceeds_the_memory_limit_is_rejected(machine):
+    """All budgets plus the base usage must fit in memory. A single process is not checked."""
     machine(memory=4 * GIB + BASE_BYTES)
     assert count_processes(Settings(processes=4)) == 4
     with pytest.raises(SettingRefused, match="HEIMDALL_PROCESSES 5 x HEIMDALL_MEMORY_BUDGET_BYTES 1073741824"):

@@ -14,7 +14,7 @@ from worker.telemetry.sums import snapshot
 
 
 class Process:
-    """What one process serves privately."""
+    """A fake worker process with its own health probes, metrics and private endpoints."""
 
     def __init__(self, version="1"):
         self.problems = {"live": [], "ready": [], "startup": []}
@@ -29,21 +29,21 @@ class Process:
         }
 
     def live(self):
-        """As a worker's own check."""
+        """Return the liveness problems."""
         return self.problems["live"]
 
     def ready(self):
-        """As a worker's own check."""
+        """Return the readiness problems."""
         return self.problems["ready"]
 
     def startup(self):
-        """As a worker's own check."""
+        """Return the startup problems."""
         return self.problems["startup"]
 
 
 @asynccontextmanager
 async def answered(**processes):
-    """What answers for these; None is a process that does not run."""
+    """Serve the fake processes and yield a `Front` that aggregates them. None stands for a dead process."""
     token = token_hex(4)
     addresses = {name: f"\0heimdall-test-{token}-{name}" for name in processes}
     servers = []
@@ -56,85 +56,92 @@ async def answered(**processes):
         await server.close()
 
 
-async def test_each_must_live_and_one_must_take_jobs():
-    """The others go on where one has died, and it is being started again."""
-    one, two = Process(), Process()
-    async with answered(one=one, two=two, dead=None) as them:
-        assert (await them.live(), await them.ready()) == ([], [])
-        assert await them.startup() == ["dead: starting"]
-        two.problems = {"live": ["stuck"], "ready": ["draining"], "startup": []}
-        assert (await them.live(), await them.ready()) == (["two: stuck"], [])
-        one.problems["ready"] = ["no valid model"]
-        assert await them.ready() == ["one: no valid model", "two: draining"]
+async def test_liveness_needs_all_processes_and_readiness_needs_one():
+    """A dead process that is being restarted fails neither liveness nor readiness."""
+    first, second = Process(), Process()
+    async with answered(one=first, two=second, dead=None) as aggregator:
+        assert (await aggregator.live(), await aggregator.ready()) == ([], [])
+        assert await aggregator.startup() == ["dead: starting"]
+        second.problems = {"live": ["stuck"], "ready": ["draining"], "startup": []}
+        assert (await aggregator.live(), await aggregator.ready()) == (["two: stuck"], [])
+        first.problems["ready"] = ["no valid model"]
+        assert await aggregator.ready() == ["one: no valid model", "two: draining"]
 
 
-async def test_one_that_does_not_answer_is_not_alive(monkeypatch):
-    """Its event loop may be blocked: nobody else can tell."""
+async def test_unresponsive_process_fails_liveness(monkeypatch):
+    """A process with a blocked event loop can be detected only by its missing reply."""
     monkeypatch.setattr(front, "ANSWER_S", 0.2)
     stuck = Process()
     stuck.live = asyncio.Event().wait
-    async with answered(one=Process(), stuck=stuck) as them:
-        assert await them.live() == ["stuck: no answer within 0.2 s"]
+    async with answered(one=Process(), stuck=stuck) as aggregator:
+        assert await aggregator.live() == ["stuck: no answer within 0.2 s"]
 
 
-async def test_without_any_process():
-    """Nobody takes jobs, and nothing serves."""
-    async with answered(dead=None) as them:
-        assert (await them.live(), await them.ready()) == ([], ["no process has started"])
-        assert await them.info() == {"model": None}
-        assert (await them.versions(), await them.performance()) == ([], [])
+async def test_front_without_processes_is_live_but_not_ready():
+    """With no process running, the worker is unready and reports no model."""
+    async with answered(dead=None) as aggregator:
+        assert (await aggregator.live(), await aggregator.ready()) == ([], ["no process has started"])
+        assert await aggregator.info() == {"model": None}
+        assert (await aggregator.versions(), await aggregator.performance()) == ([], [])
 
 
-async def test_figures_are_those_of_all():
-    """Percentiles are taken over the latencies of all, not over percentiles."""
-    one, two = Process(), Process()
-    for process, seconds in ((one, [0.001] * 98), (two, [1.0] * 2)):
+async def test_statistics_are_aggregated_over_all_processes():
+    """Percentiles are computed from the pooled latencies, not from each process's percentiles."""
+    first, second = Process(), Process()
+    for process, seconds in ((first, [0.001] * 98), (second, [1.0] * 2)):
         for latency in seconds:
             process.performance.record("1", [latency], 1)
         process.metrics.cache_result(len(seconds), 0)
-    two.metrics.cache_result(0, 100)
-    async with answered(one=one, two=two) as them:
-        info, (version,) = await them.info(), await them.performance()
+    second.metrics.cache_result(0, 100)
+    async with answered(one=first, two=second) as aggregator:
+        info, (version,) = await aggregator.info(), await aggregator.performance()
     assert info["inference_count"] == version["inference_count"] == 100
     assert (info["latency_p50_ms"], info["latency_p95_ms"]) == (1.0, 1.0)
     assert info["latency_p99_ms"] > 900
     assert info["cache_hit_rate"] == 0.5
 
 
-async def test_each_process_is_asked_once_for_the_figures_of_all_versions():
-    """However many versions serve."""
+async def test_statistics_are_requested_once_per_process():
+    """The number of internal requests does not grow with the number of served versions."""
     process, requested = Process(), []
     process.serving = [{"version": "1", "alias": "production"}, {"version": "2", "alias": "canary"}]
     process.performance.record("2", [0.001], 7)
+
+    def recording(path, page):
+        def serve():
+            requested.append(path)
+            return page()
+
+        return serve
+
     for path in (SNAPSHOT, FIGURES):
-        page = process.pages[path]
-        process.pages[path] = lambda path=path, page=page: requested.append(path) or page()
-    async with answered(one=process) as them:
-        assert [version["inference_count"] for version in await them.performance()] == [0, 7]
+        process.pages[path] = recording(path, process.pages[path])
+    async with answered(one=process) as aggregator:
+        assert [version["inference_count"] for version in await aggregator.performance()] == [0, 7]
     assert sorted(requested) == sorted((SNAPSHOT, FIGURES))
 
 
-async def test_versions_are_shown_once():
-    """Two processes may differ for a moment."""
-    async with answered(one=Process("1"), two=Process("2"), three=Process("1"), none=Process(None)) as them:
-        assert [version["version"] for version in await them.versions()] == ["1", "2"]
-        assert (await them.info())["model"]["version"] == "1"
+async def test_versions_are_listed_without_duplicates():
+    """Processes may briefly serve different versions, and each version is listed once."""
+    async with answered(one=Process("1"), two=Process("2"), three=Process("1"), none=Process(None)) as aggregator:
+        assert [version["version"] for version in await aggregator.versions()] == ["1", "2"]
+        assert (await aggregator.info())["model"]["version"] == "1"
 
 
 async def test_metrics_are_added_up():
-    """Of those that answer."""
-    one, two = Process(), Process()
-    for process in (one, two):
+    """Counters are summed over the processes that respond."""
+    first, second = Process(), Process()
+    for process in (first, second):
         process.metrics.delivered(redelivered=False)
-    async with answered(one=one, two=two, dead=None) as them:
-        families = text_string_to_metric_families((await them.render()).decode())
+    async with answered(one=first, two=second, dead=None) as aggregator:
+        families = text_string_to_metric_families((await aggregator.render()).decode())
     (deliveries,) = (family for family in families if family.name == "heimdall_deliveries")
     assert [sample.value for sample in deliveries.samples] == [2.0]
 
 
-async def test_metrics_that_arrive_late(monkeypatch):
-    """Two Prometheus servers ask at the same time, and the process restarts in between: it is counted once."""
-    them, late = Front({"a": "\0"}), asyncio.Event()
+async def test_restart_between_concurrent_scrapes_is_counted_once(monkeypatch):
+    """If a process restarts between two overlapping scrapes, its counters are not added twice."""
+    aggregator, late = Front({"a": "\0"}), asyncio.Event()
     before, after = Metrics(), Metrics()
     before.ended(results=5, errors=0)
     after.ended(results=1, errors=0)
@@ -146,10 +153,10 @@ async def test_metrics_that_arrive_late(monkeypatch):
             await late.wait()
         return {"a": {"pid": pid, "families": snapshot(metrics.registry).families}}
 
-    monkeypatch.setattr(them, "_ask", ask)
-    requested = [asyncio.create_task(them.render()) for _ in range(2)]
+    monkeypatch.setattr(aggregator, "_ask", ask)
+    requested = [asyncio.create_task(aggregator.render()) for _ in range(2)]
     for _ in range(10):
         await asyncio.sleep(0)
     late.set()
     await asyncio.gather(*requested)
-    assert b'heimdall_jobs_total{outcome="result"} 6.0' in await them.render()
+    assert b'heimdall_jobs_total{outcome="result"} 6.0' in await aggregator.render()

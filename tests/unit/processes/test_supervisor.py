@@ -1,4 +1,4 @@
-"""Real processes that do nothing, under a real supervisor."""
+"""Tests of the process supervisor, using real child processes that only sleep."""
 
 import os
 import signal
@@ -57,19 +57,19 @@ sys.exit(code)
 
 @dataclass
 class Running:
-    """A supervisor, and the pids that were printed, by name."""
+    """A running supervisor, with the process ids that its children have printed, keyed by name."""
 
     process: subprocess.Popen[str]
     pids: dict[str, list[int]]
 
     def read(self) -> str:
-        """The next name that is printed."""
+        """Read the next line that a child prints, record its process id, and return its name."""
         name, pid = self.process.stdout.readline().split()
         self.pids.setdefault(name, []).append(int(pid))
         return name
 
     def until(self, *names: str) -> None:
-        """Read until each of these was printed once more."""
+        """Read output until each of the names has been printed again."""
         missing = list(names)
         while missing:
             name = self.read()
@@ -79,7 +79,7 @@ class Running:
 
 @contextmanager
 def running(*workers: str) -> Iterator[Running]:
-    """A supervisor of these."""
+    """Run a supervisor with one worker process per name."""
     command = [sys.executable, "-c", PROGRAM, ",".join(workers)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
         try:
@@ -89,12 +89,12 @@ def running(*workers: str) -> Iterator[Running]:
 
 
 def until_gone(pids: list[int]) -> None:
-    """Wait for the end of processes."""
+    """Wait until all the processes have exited."""
     wait_until(lambda: not any(map(lives, pids)))
 
 
 def lives(pid: int) -> bool:
-    """Whether a process has not ended. It may do so while it is being looked at."""
+    """Return whether a process is still running, allowing for it to exit during the check."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -102,8 +102,8 @@ def lives(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_all_end_together(number):
-    """With code 0, the front after the workers."""
+def test_signal_stops_all_processes(number):
+    """SIGTERM and SIGINT stop the workers and the HTTP front process, with exit code 0."""
     with running("one", "two") as it:
         it.until("front", "one", "two")
         it.process.send_signal(number)
@@ -112,7 +112,7 @@ def test_all_end_together(number):
 
 
 def test_a_second_sigterm_changes_nothing():
-    """The front answers while a worker drains, and none is started again."""
+    """The HTTP front process stays up while a worker drains, and no process is restarted."""
     with running("one", "slow") as it:
         it.until("front", "one", "slow")
         it.process.terminate()
@@ -133,8 +133,8 @@ def test_a_second_sigterm_changes_nothing():
 
 
 @pytest.mark.parametrize("name", ["one", "front"])
-def test_one_that_dies_is_started_again(name):
-    """Again and again, while the other goes on."""
+def test_dead_process_is_restarted(name):
+    """A process is restarted each time it is killed, while the others keep running."""
     with running("one", "two") as it:
         it.until("front", "one", "two")
         for _ in range(3):
@@ -146,60 +146,60 @@ def test_one_that_dies_is_started_again(name):
         assert it.process.wait(PATIENCE_S) == 0, "a death before the drain is no failure of the drain"
 
 
-def test_one_that_always_dies_is_started_again_for_ever():
-    """With pauses that grow to half a minute. It must not end the others after a thousand deaths, either."""
-    those = Supervisor({"one": lambda: 1}, lambda: 0)
-    (process,) = those._workers
+def test_crash_looping_process_is_restarted_with_backoff():
+    """The restart delay grows to its maximum, survives 1,100 crashes, and resets after a stable run."""
+    supervisor = Supervisor({"one": lambda: 1}, lambda: 0)
+    (process,) = supervisor._workers
     pauses = []
     for _ in range(1100):
         process.started_at = time.monotonic()
-        those._on_end(process, 1)
+        supervisor._on_end(process, 1)
         pauses.append(process.pause_s)
     assert pauses[:3] == [0.5, 1.0, 2.0]
     assert pauses[-1] == MAX_PAUSE_S
     process.started_at -= 2 * STEADY_S
-    those._on_end(process, 1)
+    supervisor._on_end(process, 1)
     assert process.pause_s == pauses[0]
 
 
-def test_one_that_cannot_be_started_is_tried_again(monkeypatch):
-    """A machine without memory for another process has those that run."""
+def test_failed_fork_is_retried(monkeypatch):
+    """If the machine cannot create another process, the supervisor keeps running and tries later."""
 
     def fork():
         raise BlockingIOError("Resource temporarily unavailable")
 
     monkeypatch.setattr(os, "fork", fork)
-    those = Supervisor({"one": lambda: 0}, lambda: 0)
-    those._start_due()
-    assert all(process.due_at > process.started_at > 0.0 for process in those._missing())
+    supervisor = Supervisor({"one": lambda: 0}, lambda: 0)
+    supervisor._start_due()
+    assert all(process.due_at > process.started_at > 0.0 for process in supervisor._missing())
 
 
-def test_a_front_that_dies_in_the_drain_is_not_started_again_at_once():
-    """Forks without a pause would take the time that the workers have for their last jobs."""
-    those = Supervisor({}, lambda: 1)
-    those._stop()
+def test_front_process_restart_is_delayed_during_a_drain():
+    """Forking in a tight loop would use up the time that workers have for their last jobs."""
+    supervisor = Supervisor({}, lambda: 1)
+    supervisor._stop()
     now = time.monotonic()
-    those._on_end(those._front, 1)
-    assert those._front.due_at > now
-    assert those._code == 0
+    supervisor._on_end(supervisor._front, 1)
+    assert supervisor._front.due_at > now
+    assert supervisor._code == 0
 
 
-def test_a_worker_that_fails_in_the_drain_is_reported_by_the_exit_code():
-    """As one process alone would end."""
+def test_worker_failure_during_the_drain_sets_the_exit_code():
+    """The supervisor exits with code 1, as a single-process worker would."""
     with running("one", "bad") as it:
         it.until("front", "one", "bad")
         it.process.terminate()
         assert it.process.wait(PATIENCE_S) == 1
 
 
-def test_a_refused_setting_ends_all():
-    """Started again, it would be refused again."""
+def test_invalid_setting_in_one_worker_stops_the_supervisor():
+    """A worker that exits with code 2 is not restarted, because it would fail again."""
     with running("one", "refused") as it:
         assert it.process.wait(PATIENCE_S) == 2
 
 
-def test_none_outlives_the_supervisor():
-    """However it ends."""
+def test_no_child_outlives_the_supervisor():
+    """All children exit even if the supervisor is killed with SIGKILL."""
     with running("one", "slow") as it:
         it.until("front", "one", "slow")
         it.process.kill()

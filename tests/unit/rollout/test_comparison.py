@@ -1,4 +1,4 @@
-"""The canary's test on simulated errors: how soon it fails a wrong canary, and how rarely a good one."""
+"""Tests of the detection speed and false-alarm rate of the canary comparison, on simulated errors."""
 
 import operator
 import re
@@ -14,13 +14,13 @@ SIGMA_M = 100.0
 
 @dataclass(frozen=True)
 class World:
-    """Errors whose 95 % ellipse is honest.
+    """A simulation of position errors whose 95 % ellipses are calibrated by default.
 
     Attributes:
-        beacons: places that take turns, 10 km apart.
-        lasting: share of the variance that each model repeats at a beacon, independently of the other model.
-        freedom: of Student's t, for heavy tails; None = Gaussian.
-        long: ratio of the ellipse's axes.
+        beacons: number of beacons, which are 10 km apart and transmit in turn.
+        lasting: fraction of the variance that is a fixed bias at each beacon, drawn separately for each model.
+        freedom: degrees of freedom of Student's t for heavy-tailed errors, or None for Gaussian errors.
+        long: ratio of the ellipse's major axis to its minor axis.
         overconfidence: factor by which the ellipses of both models are too small.
     """
 
@@ -31,7 +31,7 @@ class World:
     overconfidence: float = 1.0
 
     def errors(self, rng, jobs):
-        """East and north of one model, in standard deviations."""
+        """Draw one model's east and north errors for `jobs` jobs, in standard deviations."""
         bias = rng.standard_normal((self.beacons, 2))[np.arange(jobs) % self.beacons]
         noise = rng.standard_normal((jobs, 2))
         if self.freedom:
@@ -40,7 +40,10 @@ class World:
         return np.sqrt(self.lasting) * bias + np.sqrt(1 - self.lasting) * noise
 
     def verdict(self, seed, jobs, *, shift=0.0, error=1.0, ellipse=1.0):
-        """The reason of one run, or None. A shift is in median errors, and moves production's own fixes."""
+        """Simulate one canary rollout, and return the reason for its rollback, or None if it survives.
+
+        With `shift`, the canary's fixes are production's fixes moved by that multiple of the median error.
+        """
         rng, axes_m = np.random.default_rng(seed), SIGMA_M * np.array([self.long, 1.0])
         theirs = self.errors(rng, jobs) * axes_m
         usual_m = np.median(np.hypot(*(self.errors(rng, 1000) * axes_m).T)) if not self.lasting else 1.1774 * SIGMA_M
@@ -58,19 +61,19 @@ class World:
 
 
 def scores(errors_m, axes_m):
-    """Score errors against an ellipse."""
+    """Return a `Score` for each position error, given the semi-axes of the 1-sigma ellipse."""
     squared, sigma_m = ((errors_m / axes_m) ** 2).sum(axis=1), float(np.sqrt(axes_m.prod()))
     return [Score(*both, sigma_m) for both in zip(np.hypot(*errors_m.T).tolist(), squared.tolist(), strict=True)]
 
 
 def share_failed(world, runs, jobs, **canary):
-    """The share of runs in which the canary is rolled back."""
+    """Return the fraction of simulated rollouts in which the canary is rolled back."""
     return np.mean([world.verdict(seed, jobs, **canary) is not None for seed in range(runs)])
 
 
 @pytest.mark.parametrize("world", [World(), World(5), World(50), World(50, freedom=3), World(50, long=3)], ids=str)
-def test_a_shift_of_three_usual_errors_fails_within_50_jobs(world):
-    """At one beacon or many."""
+def test_bias_of_three_median_errors_is_detected_within_50_jobs(world):
+    """At least 95 % of biased canaries are rolled back, whether there is one beacon or many."""
     assert share_failed(world, 100, 50, shift=3) >= 0.95
 
 
@@ -78,39 +81,39 @@ def test_a_shift_of_three_usual_errors_fails_within_50_jobs(world):
     ("canary", "finding"),
     [({"error": 3, "ellipse": 3}, "its error"), ({"ellipse": 1 / 3}, "ellipse"), ({"ellipse": 4}, "far larger")],
 )
-def test_larger_errors_and_dishonest_ellipses_fail(canary, finding):
-    """The reason has the figures of both versions."""
+def test_canary_with_larger_errors_or_miscalibrated_ellipses_fails(canary, finding):
+    """The rollback reason gives the mean error and the coverage of both versions."""
     for seed in range(20):
         reason = World(200).verdict(seed, 200, **canary)
         assert finding in reason
         assert re.search(r"\d+ of \d+ .* mean error is [\d.]+ m \(production: [\d.]+ m\).* held \d+", reason)
 
 
-def test_one_beacon_is_enough_for_a_smaller_shift_in_time():
-    """Its fixes scatter as their ellipse says, so the canary's errors cannot be bad luck that lasts."""
+def test_single_beacon_detects_a_smaller_bias_within_200_jobs():
+    """Production's fixes scatter as its ellipse predicts, which rules out a site-specific bias as the cause."""
     assert share_failed(World(), 20, 200, shift=2.2) >= 0.8
 
 
-def test_an_overconfident_production_does_not_shield_a_canary():
-    """Its ellipse rarely holds the truth, and there is only one beacon."""
+def test_biased_canary_fails_even_if_production_is_overconfident():
+    """A large bias is detected at a single beacon, even though production's ellipses are far too small."""
     assert share_failed(World(overconfidence=4), 20, 50, shift=20) == 1
 
 
 @pytest.mark.parametrize("canary", [{"error": 0.3}, {"error": 0.3, "ellipse": 0.3}, {"error": 1.2, "ellipse": 1.2}])
-def test_a_better_or_slightly_worse_canary_stays(canary):
-    """Also if its ellipses have not shrunk with its errors."""
+def test_better_or_slightly_worse_canary_is_not_rolled_back(canary):
+    """A more accurate canary survives even if its ellipses have not shrunk with its errors."""
     assert share_failed(World(200), 10, 400, **canary) == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("world", [World(1, lasting=0.9), World(10, lasting=0.5, freedom=2)], ids=str)
 def test_an_equally_good_canary_fails_in_at_most_1_of_100_runs(world):
-    """Of 10,000 jobs, each followed by a look; with heavy tails, and with errors that a beacon repeats."""
+    """The false-alarm rate holds over 10,000 sequential checks, with heavy tails and per-beacon bias."""
     assert share_failed(world, 100, 10_000) <= 0.01
 
 
-def test_the_evidence_is_bounded():
-    """A beacon that moves fills no store."""
+def test_number_of_remembered_beacon_positions_is_bounded():
+    """A moving beacon does not make the comparison's state grow without limit."""
     comparison, fix = Comparison(), Score(1.0, 1.0, 1.0)
     for place in range(2 * PLACES):
         comparison.observe(Pair((10.0 * place,), fix, fix, 1.0, (1.0, 0.0)))
@@ -118,7 +121,7 @@ def test_the_evidence_is_bounded():
 
 
 def test_one_misplaced_beacon_does_not_fail_a_far_better_canary():
-    """The stated position is 150 m off, which is far outside the canary's ellipse; production errs by 1.5 km."""
+    """The ground truth is 150 m off and far outside the canary's ellipse, but production is 1.5 km off."""
     comparison = Comparison()
     pair = Pair((0.0,), Score(1500.0, 1.0, 1500.0), Score(150.0, 100.0, 15.0), 0.01, (1500.0, 0.0))
     assert not any(comparison.observe(pair) for _ in range(1000))
@@ -126,8 +129,8 @@ def test_one_misplaced_beacon_does_not_fail_a_far_better_canary():
 
 @pytest.mark.parametrize("world", [World(), World(50), World(3, long=10), World(300, freedom=2)], ids=str)
 @pytest.mark.parametrize(("error", "ellipse"), [(0.7, 0.05), (1, 0.2), (4, 1)])
-def test_a_verdict_agrees_with_its_own_figures(world, error, ellipse):
-    """One that blames the error quotes a larger error, and one that blames the ellipse quotes less coverage."""
+def test_rollback_reason_is_consistent_with_its_statistics(world, error, ellipse):
+    """A rollback for accuracy quotes a larger error, and a rollback for calibration quotes lower coverage."""
     for seed in range(10):
         finding, figures = world.verdict(seed, 300, error=error, ellipse=ellipse).split(";")
         errors_m, covered = (
@@ -137,8 +140,8 @@ def test_a_verdict_agrees_with_its_own_figures(world, error, ellipse):
 
 
 @pytest.mark.parametrize(("truth_sigma_m", "fails"), [(0.0, True), (50.0, False)])
-def test_errors_within_the_uncertainty_of_the_ground_truth_are_equal(truth_sigma_m, fails):
-    """10 m against 40 m means nothing if the positions are only known to 50 m."""
+def test_error_differences_below_ground_truth_uncertainty_are_ignored(truth_sigma_m, fails):
+    """Errors of 10 m and 40 m cannot be told apart if the ground truth is only known to 50 m."""
     comparison, production, canary = Comparison(), Score(10.0, 0.1, 60.0), Score(40.0, 0.5, 60.0)
     pairs = [Pair((1e4 * place,), production, canary, 0.5, (10.0, 0.0), truth_sigma_m) for place in range(50)]
     assert any(map(comparison.observe, pairs)) is fails

@@ -1,4 +1,4 @@
-"""What a new contract is said to refuse agrees with what admission refuses."""
+"""Tests that warnings about a stricter model contract agree with the jobs that admission rejects."""
 
 import json
 
@@ -19,7 +19,7 @@ JOB = read_sigmf(json.dumps(metadata(2)), tone(n=512, channels=2))
 
 
 def changed(**changes):
-    """The contract of a fixed network, with changes."""
+    """Return the contract of a three-receiver model, with the given fields replaced."""
     return ModelContract.model_validate(contract(receivers={"slots": SLOTS}) | changes)
 
 
@@ -36,7 +36,7 @@ def changed(**changes):
     ],
 )
 def test_a_stricter_contract_is_reported(changes, said):
-    """Each change refuses a job that was accepted, and gets exactly one line."""
+    """Each change makes admission reject a previously valid job, and produces exactly one warning."""
     Admission(changed()).check(JOB)
     with pytest.raises(JobError):
         Admission(changed(**changes)).check(JOB)
@@ -49,13 +49,13 @@ def test_a_stricter_contract_is_reported(changes, said):
     [{}, {"min_samples": 256}, {"sample_rate": 48_010}, {"area": [6, 44, 9, 46]}, {"receivers": {"set": {"max": 2}}}],
 )
 def test_a_contract_that_accepts_the_same_jobs_is_not_reported(changes):
-    """Tolerances apply as in admission."""
+    """Looser requirements, and changes within admission's tolerances, produce no warning."""
     Admission(changed(**changes)).check(JOB)
     assert newly_refused(changed(), changed(**changes)) == []
 
 
-def test_a_trained_model_refuses_much_that_the_builtin_one_takes():
-    """Any receivers, any rate, and times of arrival."""
+def test_replacing_the_builtin_model_reports_the_new_restrictions():
+    """Unlike a trained model, the built-in model accepts any receivers, any rate and arrival times."""
     builtin = load_model(BUILTIN, SessionOptions())[0].contract
     text = "; ".join(newly_refused(builtin, changed()))
     assert all(kind in text for kind in ("other than rx0, rx1, rx2", "other than 48000 Hz", "times of arrival"))

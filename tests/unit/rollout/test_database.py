@@ -1,4 +1,4 @@
-"""A registry in a database is migrated by `heimdall model migrate`, and by nothing else."""
+"""Tests that only `heimdall model migrate` changes the schema of a registry database."""
 
 import shutil
 import sqlite3
@@ -32,7 +32,7 @@ def heimdall(file, *arguments):
 
 @pytest.fixture(scope="module")
 def older_file(registry_file, tmp_path_factory):
-    """A registry from before MLflow's latest table. MLflow's client migrates such a one when it opens it."""
+    """Create a registry that lacks MLflow's newest table, which MLflow's client would migrate on opening."""
     file = Path(shutil.copy(registry_file, tmp_path_factory.mktemp("older")))
     config = Config(Path(db_migrations.__file__).with_name("alembic.ini"))
     config.set_main_option("script_location", db_migrations.__path__[0])
@@ -46,12 +46,12 @@ def older_file(registry_file, tmp_path_factory):
 
 @pytest.fixture
 def older(older_file, tmp_path):
-    """A copy for one test."""
+    """Return a private copy of the outdated registry."""
     return Path(shutil.copy(older_file, tmp_path))
 
 
-def test_nothing_else_migrates(older, tmp_path):
-    """Commands and workers name the one that does, and leave every byte as it is."""
+def test_outdated_registry_is_not_migrated_implicitly(older, tmp_path):
+    """Commands and workers leave the database untouched, and suggest `heimdall model migrate`."""
     before = older.read_bytes()
     for arguments in (
         ("check", "models:/heimdall@production"),
@@ -64,7 +64,7 @@ def test_nothing_else_migrates(older, tmp_path):
     assert older.read_bytes() == before
 
 
-def test_the_command_migrates_and_keeps_a_copy(older, registry_file):
+def test_migrate_upgrades_the_registry_and_keeps_a_backup(older, registry_file):
     """Afterwards the registry has the same content, and a second call changes nothing."""
     revision = sql(older, "select * from alembic_version")
     ran = heimdall(older, "migrate")
@@ -78,7 +78,7 @@ def test_the_command_migrates_and_keeps_a_copy(older, registry_file):
 
 
 def test_a_newer_database_needs_a_newer_mlflow(older):
-    """No migration leads back."""
+    """A database with a newer schema is left untouched, because it cannot be downgraded."""
     sql(older, "update alembic_version set version_num = 'future'")
     before = older.read_bytes()
     for arguments in (("check", "models:/heimdall/1"), ("migrate",)):
@@ -88,7 +88,7 @@ def test_a_newer_database_needs_a_newer_mlflow(older):
 
 
 def test_reading_creates_no_tables(tmp_path):
-    """The database may be that of another program."""
+    """A database without MLflow tables is not modified, since it may belong to another program."""
     sql(tmp_path / "other.db", "create table customers (name)")
     with pytest.raises(Unavailable, match="has no tables of MLflow"):
         Registry(f"sqlite:///{tmp_path}/other.db", "heimdall").view()

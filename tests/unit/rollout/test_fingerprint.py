@@ -16,7 +16,7 @@ PATIENCE_S = 60.0
 
 
 class Server:
-    """Answers as MLflow's REST API does."""
+    """A fake of MLflow's REST API for registered models and their versions."""
 
     def __init__(self):
         self.model = {"registered_model": {"name": "m", "aliases": [{"alias": "production", "version": "1"}]}}
@@ -28,26 +28,26 @@ class Server:
         self.http = TestServer(app)
 
     async def answer(self, request):
-        """What was asked for, and how."""
+        """Record the request's headers, and return the model or its versions."""
         self.seen.append(request.headers)
         return web.Response(body=json.dumps(self.model if "name" in request.query else self.versions))
 
 
 @pytest.fixture
 async def server():
-    """One that is reached under a path."""
+    """Run a fake MLflow server under the path `/mlflow`."""
     it = Server()
     async with it.http:
         yield it
 
 
 async def read_fingerprint(server):
-    """The fingerprint of its model."""
+    """Return the registry fingerprint of the fake server's model."""
     return await fingerprint._of_server(str(server.http.make_url("/mlflow")), "m")
 
 
-async def test_a_server_that_says_the_same_has_the_same_fingerprint(server):
-    """And another one after any change of aliases, tags or versions."""
+async def test_server_fingerprint_changes_only_when_the_registry_changes(server):
+    """The fingerprint is stable between reads, and changes with any model or version tag."""
     before = await read_fingerprint(server)
     assert before is not None
     assert await read_fingerprint(server) == before
@@ -57,8 +57,8 @@ async def test_a_server_that_says_the_same_has_the_same_fingerprint(server):
     assert len({before, paused, await read_fingerprint(server)}) == 3
 
 
-async def test_a_server_that_does_not_say_all_has_none(server):
-    """More versions than fit one answer, a refusal, silence: MLflow's client must be asked."""
+async def test_incomplete_server_response_gives_no_fingerprint(server):
+    """Pagination, an HTTP error or an unreachable server gives None, which forces a full registry read."""
     server.versions["next_page_token"] = "more"
     assert await read_fingerprint(server) is None
     assert await fingerprint._of_server(str(server.http.make_url("/elsewhere")), "m") is None
@@ -75,8 +75,8 @@ async def test_a_server_that_does_not_say_all_has_none(server):
         ({"TOKEN": "abc"}, "Bearer abc"),
     ],
 )
-async def test_the_login_is_that_of_the_client(server, monkeypatch, login, header):
-    """By the variables that MLflow documents."""
+async def test_fingerprint_request_uses_the_mlflow_credentials(server, monkeypatch, login, header):
+    """Credentials are taken from MLflow's standard environment variables."""
     for name in ("USERNAME", "PASSWORD", "TOKEN"):
         monkeypatch.delenv(f"MLFLOW_TRACKING_{name}", raising=False)
     for name, value in login.items():
@@ -85,15 +85,15 @@ async def test_the_login_is_that_of_the_client(server, monkeypatch, login, heade
     assert [seen.get("Authorization") for seen in server.seen] == [header, header]
 
 
-async def test_the_workspace_is_that_of_the_client(server, monkeypatch):
-    """The default workspace may have a model of the same name, which would hide all changes of the one that serves."""
+async def test_fingerprint_request_uses_the_mlflow_workspace(server, monkeypatch):
+    """A model of the same name in the default workspace would otherwise hide every change."""
     monkeypatch.setenv("MLFLOW_WORKSPACE", "radio")
     await read_fingerprint(server)
     assert [seen.get("X-MLFLOW-WORKSPACE") for seen in server.seen] == ["radio", "radio"]
 
 
-def test_a_name_that_nobody_resolves(monkeypatch):
-    """Where DNS is silent, neither a look at the registry nor an exit waits for it."""
+def test_hanging_dns_lookup_does_not_block(monkeypatch):
+    """A DNS lookup that hangs delays neither a registry poll nor the process's exit."""
     answers, resolvers = threading.Event(), []
 
     def getaddrinfo(*_, **__):
@@ -112,8 +112,8 @@ def test_a_name_that_nobody_resolves(monkeypatch):
 
 
 @pytest.mark.parametrize("mode", ["DELETE", "WAL"])
-def test_a_file_has_another_fingerprint_after_each_transaction(tmp_path, mode):
-    """However quickly one follows the other, and whichever journal is kept."""
+def test_sqlite_fingerprint_changes_with_each_transaction(tmp_path, mode):
+    """Rapid successive commits are all detected, in both DELETE and WAL journal mode."""
     uri = f"sqlite:///{tmp_path}/mlflow.db"
     with closing(sqlite3.connect(tmp_path / "mlflow.db")) as database:
         database.execute(f"PRAGMA journal_mode={mode}")
@@ -129,8 +129,8 @@ def test_a_file_has_another_fingerprint_after_each_transaction(tmp_path, mode):
     assert len(set(found)) == len(found)
 
 
-def test_a_log_that_is_overwritten_at_the_same_time(tmp_path):
-    """Its size and its header stay, and so does its time where clocks tick slowly. A link leads to the same file."""
+def test_sqlite_fingerprint_detects_in_place_wal_writes(tmp_path):
+    """Commits are detected even if the WAL's size, header and mtime are unchanged, also via a symlink."""
     file, link = tmp_path / "mlflow.db", tmp_path / "link.db"
     link.symlink_to(file)
     with closing(sqlite3.connect(file)) as database:
@@ -154,8 +154,8 @@ def test_a_log_that_is_overwritten_at_the_same_time(tmp_path):
 @pytest.mark.parametrize(
     "uri", ["postgresql://db/mlflow", "file:///mlruns", "http://127.0.0.1:{port}", "sqlite:///nowhere.db"]
 )
-def test_other_registries_have_none(uri):
-    """Those are asked by MLflow's client each time, as is a server that is away."""
+def test_unsupported_or_unreachable_registry_has_no_fingerprint(uri):
+    """Without a fingerprint, the registry is read through MLflow's client at every poll."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         assert registry_fingerprint(uri.format(port=unused.getsockname()[1]), "m") is None

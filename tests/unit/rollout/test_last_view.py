@@ -11,13 +11,13 @@ VIEW = RegistryView({"production": "1"}, {"1": RECORD}, "me")
 
 @pytest.fixture
 def file(tmp_path):
-    """Where the view is kept, with the first one."""
+    """Return the path of a cache file that already holds a registry snapshot."""
     LastView(tmp_path / "m" / "registry.json").keep("one", VIEW)
     return tmp_path / "m" / "registry.json"
 
 
-def test_another_process_knows_it_too(file):
-    """As long as the fingerprint is the same, also after another view was kept."""
+def test_cached_registry_view_is_shared_between_processes(file):
+    """A snapshot written by another process is returned only for a matching fingerprint."""
     seen = LastView(file)
     assert seen.at("one") == VIEW
     LastView(file).keep("two", RegistryView({}, {}))
@@ -26,29 +26,29 @@ def test_another_process_knows_it_too(file):
     assert seen.at(None) is None
 
 
-def test_the_latest_is_known_whatever_its_fingerprint(file, tmp_path):
-    """While the registry is away, there is no fingerprint to compare."""
+def test_latest_view_is_available_without_a_fingerprint(file, tmp_path):
+    """The last snapshot is needed during a registry outage, when there is no fingerprint to compare."""
     assert LastView(file).latest() == VIEW
     assert LastView(tmp_path / "none.json").latest() is None
 
 
 @pytest.mark.parametrize("text", ["", '{"stamp": "one"}', '{"stamp": "one", "view": {"records": {"1": {}}}}'])
-def test_a_damaged_file_counts_as_none(file, text):
-    """The registry is read again."""
+def test_corrupt_cache_file_is_ignored(file, text):
+    """A corrupt file is a cache miss, so the registry is read again."""
     file.write_text(text)
     assert LastView(file).at("one") is None
 
 
-def test_a_view_without_a_field_counts_as_none(file):
-    """A release that reads more from the registry does not take the view of the one before for complete."""
+def test_cached_view_with_a_missing_field_is_ignored(file):
+    """A snapshot from an older release, which stored fewer fields, is not treated as complete."""
     document = json.loads(file.read_text())
     del document["view"]["records"]["1"]["metrics"]
     file.write_text(json.dumps(document))
     assert LastView(file).at("one") is None
 
 
-def test_without_a_disk_it_is_kept_in_memory(tmp_path):
-    """No state directory, or one that accepts no files."""
+def test_view_is_cached_in_memory_without_a_writable_disk(tmp_path):
+    """The cache still works if the state directory is unset or unwritable."""
     (tmp_path / "file").touch()
     for seen in (LastView(None), LastView(tmp_path / "file" / "registry.json")):
         assert seen.at("one") is None

@@ -25,25 +25,25 @@ from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 
 
 def load(directory, written, *, max_batch_size=4, require_golden=True):
-    """Load the written version."""
+    """Load the model files in `directory` as the registry version `written`."""
     return load_version(directory, written, LoadOptions(max_batch_size, require_golden=require_golden))
 
 
 def proven(**changes):
-    """Build the plain contract with a golden vector of each kind."""
+    """Build the default test contract with one IQ and one tensor golden vector."""
     document = contract(**changes)
     return document | {"golden": [iq_golden(document), tensor_golden()]}
 
 
 def refusal(directory, shape, document, **options):
-    """The reason for rejecting a version."""
+    """Load a model that is expected to be rejected, and return the reason."""
     with pytest.raises(ModelRejected) as caught:
         load(directory, write(directory, shape, beside=document), **options)
     return caught.value.reason
 
 
-def test_a_sound_version_is_loaded_proven_and_warm(tmp_path, monkeypatch):
-    """It passes digest, contract and golden vectors, and has run every batch size."""
+def test_valid_version_is_loaded_validated_and_warmed_up(tmp_path, monkeypatch):
+    """Loading checks the digest, contract and golden vectors, and then runs a range of batch sizes."""
     sizes = []
     run = OnnxSession.run
 
@@ -70,26 +70,26 @@ def test_a_sound_version_is_loaded_proven_and_warm(tmp_path, monkeypatch):
     }
 
 
-def test_the_contract_inside_serves_where_there_is_none_beside(tmp_path):
+def test_embedded_contract_is_used_if_there_is_no_contract_file(tmp_path):
     """The model file may contain its contract."""
     version = load(tmp_path, write(tmp_path, inside=proven(card={"where": "inside"})))
     assert version.model.contract.card == {"where": "inside"}
 
 
-def test_the_contract_beside_wins(tmp_path):
+def test_contract_file_overrides_the_embedded_contract(tmp_path):
     """A separate contract file overrides the one in the model."""
     written = write(tmp_path, inside=proven(card={"where": "inside"}), beside=proven(card={"where": "beside"}))
     assert load(tmp_path, written).model.contract.card == {"where": "beside"}
 
 
-def test_a_byte_order_mark_does_not_matter(tmp_path):
-    """Editors on Windows write one."""
+def test_contract_may_start_with_a_byte_order_mark(tmp_path):
+    """Some Windows editors add a byte order mark to JSON files."""
     written = write(tmp_path, beside="\ufeff" + json.dumps(proven()))
     assert load(tmp_path, written).model.contract.min_samples == contract()["min_samples"]
 
 
-def test_a_cache_belongs_to_model_and_contract(tmp_path):
-    """Another contract for the same file has another cache scope, so that outputs are not shared."""
+def test_cache_scope_depends_on_the_contract(tmp_path):
+    """The same model file with a different contract does not share cached outputs."""
     scopes = set()
     for number, document in enumerate((proven(), proven(card={}), proven())):
         directory = tmp_path / str(number)
@@ -112,14 +112,14 @@ def test_a_version_without_digest_is_rejected(tmp_path):
         load(tmp_path, record(None))
 
 
-def test_a_file_that_cannot_be_read_is_no_refusal(tmp_path):
-    """The disk may be at fault, and not the version. The error names the file."""
+def test_unreadable_file_does_not_reject_the_version(tmp_path):
+    """A file error propagates as `OSError`, because the disk may be at fault instead of the model."""
     with pytest.raises(FileNotFoundError, match=r"model\.onnx"):
         load(tmp_path, record("sha256:0"))
 
 
-def test_a_file_digest_is_that_of_its_bytes(tmp_path):
-    """sha256 in lower case, with a prefix."""
+def test_file_digest_is_its_sha256(tmp_path):
+    """A file digest is `sha256:` followed by the lower-case hexadecimal hash."""
     (tmp_path / "x").write_bytes(b"abc")
     assert file_digest(tmp_path / "x") == ("sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad")
 
@@ -158,7 +158,7 @@ def test_a_graph_that_differs_from_its_contract_is_rejected(tmp_path):
 
 
 def test_golden_vectors_are_required(tmp_path):
-    """They prove that the model computes the right values; a setting can waive them."""
+    """A model without golden vectors is rejected unless `require_golden` is off."""
     assert "no golden vectors" in refusal(tmp_path, LINEAR, contract())
     assert load(tmp_path, write(tmp_path, beside=contract()), require_golden=False).model.contract.golden == []
 
@@ -182,8 +182,8 @@ def test_golden_vectors_are_required(tmp_path):
         (1, "tensors", {"mel": [[0.0]]}, "golden[1] cannot be run: 'mask'"),
     ],
 )
-def test_a_golden_vector_that_is_not_met_is_rejected(tmp_path, number, path, value, message):
-    """Wrong values, shapes, names and inputs: the error names the vector and the difference."""
+def test_golden_vector_mismatch_is_rejected(tmp_path, number, path, value, message):
+    """The error names the golden vector and its wrong value, shape, name or input."""
     document = proven()
     *parents, last = path.split("/")
     node = document["golden"][number]
@@ -193,8 +193,8 @@ def test_a_golden_vector_that_is_not_met_is_rejected(tmp_path, number, path, val
     assert message in refusal(tmp_path, LINEAR, document)
 
 
-def test_a_tolerance_is_kept(tmp_path):
-    """The vector's rtol and atol apply."""
+def test_golden_vector_tolerances_are_applied(tmp_path):
+    """Outputs are compared using the `rtol` and `atol` of the golden vector."""
     document = proven()
     document["golden"][1]["expected"]["uncertainty"] = [[0.0105, 0.02]]
     document["golden"][1] |= {"rtol": 0.0, "atol": 1e-3}
@@ -203,8 +203,8 @@ def test_a_tolerance_is_kept(tmp_path):
     assert "atol 0.0001" in refusal(tmp_path, LINEAR, document)
 
 
-def test_a_model_that_answers_nan_is_rejected(tmp_path):
-    """NaN never matches, not even if nothing is expected."""
+def test_model_that_outputs_nan_is_rejected(tmp_path):
+    """A NaN output never matches, even if the expected value is NaN."""
     document = contract()
     document["golden"] = [iq_golden(document)]
     assert "golden[0], output position: nan where" in refusal(tmp_path, ANSWERS_NAN, document)
@@ -220,8 +220,8 @@ def test_a_model_that_cannot_take_a_whole_batch_is_rejected(tmp_path):
 
 
 @given(st.integers(1, 1024))
-def test_buckets_cover_every_size_up_to_the_largest(largest):
-    """They are powers of two and the largest batch, each at most twice the one before."""
+def test_warm_up_batch_sizes_double_up_to_the_maximum(largest):
+    """The warm-up sizes run from 1 to the largest batch, each at most twice the previous size."""
     buckets = batch_buckets(largest)
     assert buckets == sorted(set(buckets))
     assert buckets[0] == 1
@@ -240,8 +240,8 @@ def test_buckets_cover_every_size_up_to_the_largest(largest):
     ],
     ids=["area without coordinates", "area too short", "ragged expectation", "text expected", "object as tensor"],
 )
-def test_a_broken_document_is_a_refusal_not_a_crash(tmp_path, changes, golden):
-    """Any contract gives a version or ModelRejected."""
+def test_malformed_contract_raises_model_rejected(tmp_path, changes, golden):
+    """An invalid area or golden vector raises `ModelRejected` instead of an unexpected exception."""
     document = contract(**changes)
     document["golden"] = [tensor_golden() | golden]
     written = write(tmp_path, beside=document)
@@ -249,8 +249,8 @@ def test_a_broken_document_is_a_refusal_not_a_crash(tmp_path, changes, golden):
         load(tmp_path, written)
 
 
-def test_golden_tensors_are_in_the_graphs_own_axes(tmp_path):
-    """If the graph has other axes, so have the golden tensors."""
+def test_golden_tensors_use_the_axis_order_of_the_graph(tmp_path):
+    """Golden tensors are fed to the graph as they are, without transposition."""
     shape = Shape(mel_shape=("batch", 4, 8, 3))
     inputs = contract()["inputs"] | {"mel": mel_input(axes=["batch", "frame", "mel", "receiver"])}
     document = contract(inputs=inputs)
@@ -258,7 +258,7 @@ def test_golden_tensors_are_in_the_graphs_own_axes(tmp_path):
     load(tmp_path, write(tmp_path, shape, beside=document))
 
 
-def test_a_version_whose_answers_cannot_be_read_is_rejected(tmp_path):
+def test_version_with_a_wrong_output_shape_is_rejected(tmp_path):
     """A position with four numbers cannot be read, so the version must not serve."""
     shape = Shape(position_columns=4)
     golden = tensor_golden()
@@ -268,8 +268,8 @@ def test_a_version_whose_answers_cannot_be_read_is_rejected(tmp_path):
 
 
 @pytest.mark.parametrize("durations", [[0.006, 0.005, 0.0001, *[0.005] * 5], [0.3]])
-def test_the_fastest_run_counts(tmp_path, monkeypatch, durations):
-    """An interrupted run does not make a quick model slow for as long as it serves; a slow model is timed once."""
+def test_model_speed_is_taken_from_the_fastest_warm_up_run(tmp_path, monkeypatch, durations):
+    """One interrupted run does not mark a fast model as slow. A slow model is timed only once."""
     model = load(tmp_path, write(tmp_path, beside=proven())).model
     clock = accumulate(step for duration in durations for step in (0.0, duration))
     monkeypatch.setattr(loading, "time", SimpleNamespace(perf_counter=lambda: next(clock)))

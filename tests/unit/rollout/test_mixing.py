@@ -1,4 +1,4 @@
-"""A model whose items influence each other never serves, however it was registered."""
+"""Tests that a model is rejected if the items in a batch influence each other."""
 
 import numpy as np
 import onnx
@@ -27,7 +27,7 @@ def first_item_for_all(model):
 
 
 def changed(directory, change, document):
-    """Build a model with a changed graph, and its registry record."""
+    """Write a model with `change` applied to its graph, and return its registry record."""
     write(directory, beside=document)
     model = onnx.load(directory / "model.onnx")
     change(model)
@@ -36,34 +36,34 @@ def changed(directory, change, document):
 
 
 def goldens():
-    """Golden vectors that each changed model reproduces, because single items have no neighbours."""
+    """Return golden vectors that even a model which mixes batch items reproduces when run singly."""
     return [iq_golden(contract(), LINEAR)]
 
 
 @pytest.mark.parametrize("golden", [goldens(), [tensor_golden(LINEAR)]], ids=["a recording", "tensors"])
-def test_a_model_that_answers_with_a_neighbour_is_rejected(tmp_path, golden):
-    """Its golden vectors pass one by one."""
+def test_model_that_mixes_batch_items_is_rejected(tmp_path, golden):
+    """The model loads with a batch size of 1, but is rejected when larger batches are allowed."""
     written = changed(tmp_path, first_item_for_all, contract(golden=golden))
     load_version(tmp_path, written, LoadOptions(1))
     with pytest.raises(ModelRejected, match="mixes the items of a batch"):
         load_version(tmp_path, written, LoadOptions(8))
 
 
-def test_a_contract_says_how_large_its_batches_may_be(tmp_path):
-    """A graph for single items can serve with batches of one."""
+def test_max_batch_of_one_allows_a_model_that_mixes_items(tmp_path):
+    """A contract with `max_batch=1` limits the worker to single-item runs."""
     written = changed(tmp_path, first_item_for_all, contract(golden=goldens(), max_batch=1))
     version = load_version(tmp_path, written, LoadOptions(8))
     assert version.model.contract.limited(8) == 1
 
 
-def test_a_sound_model_passes(tmp_path):
-    """Several vectors of both kinds, at several batch sizes."""
+def test_model_with_independent_batch_items_is_accepted(tmp_path):
+    """A correct model passes with both IQ and tensor golden vectors at batch sizes up to 32."""
     written = write(tmp_path, beside=contract(golden=[*goldens(), tensor_golden(LINEAR)]))
     load_version(tmp_path, written, LoadOptions(32))
 
 
-def test_a_graph_of_one_item_serves_where_its_contract_says_so(tmp_path):
-    """A graph with a fixed batch of one is refused unless the contract says so."""
+def test_fixed_batch_graph_needs_max_batch_in_its_contract(tmp_path):
+    """A graph with a fixed batch size of 1 is rejected unless its contract sets `max_batch=1`."""
     shape = Shape(mel_shape=(1, 3, 8, 4), mask="")
     inputs = {"mel": contract()["inputs"]["mel"]}
     document = contract(inputs=inputs, golden=[tensor_golden(Shape(mask=""))])

@@ -47,7 +47,7 @@ def registry(tmp_path):
 
 @pytest.fixture
 def home(tmp_path):
-    """Directory of the kept files."""
+    """Return the state directory in which model files are cached."""
     return tmp_path / "state"
 
 
@@ -58,13 +58,13 @@ def cache(registry, home):
 
 
 def use(cache, record):
-    """Use the files of a version, and return their names."""
+    """Fetch a version's files through the cache, and return their names."""
     with cache.files(record) as directory:
         return sorted(path.name for path in directory.iterdir())
 
 
 def kept(home):
-    """List the files of a cache."""
+    """Return the names of the entries in the cache directory."""
     return sorted(path.name for path in (home / "heimdall").iterdir())
 
 
@@ -73,15 +73,15 @@ def load(directory, record):
     return load_version(directory, record, LoadOptions(1, require_golden=False))
 
 
-def test_a_second_use_downloads_nothing(cache, registry):
-    """This works even while the registry is down."""
+def test_cached_version_is_not_downloaded_again(cache, registry):
+    """A cached version is available even while the registry is down."""
     assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     registry.away = True
     assert use(cache, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
     assert registry.downloads == 1
 
 
-def test_what_was_refused_is_not_kept(cache, registry, home):
+def test_rejected_version_is_not_cached(cache, registry, home):
     """The files of a rejected version are downloaded again."""
 
     def refuse():
@@ -95,7 +95,7 @@ def test_what_was_refused_is_not_kept(cache, registry, home):
 
 
 @pytest.mark.parametrize("without", ["directory", "digest"])
-def test_nothing_is_kept_without_a_place_or_a_digest(registry, home, without):
+def test_caching_needs_a_directory_and_a_digest(registry, home, without):
     """Without a digest, the files could not be verified later."""
     cache = ModelCache(registry, None if without == "directory" else home, "heimdall")
     record = replace(registry.record, digest=None) if without == "digest" else registry.record
@@ -112,8 +112,8 @@ def test_versions_with_one_digest_keep_their_own_contracts(cache, registry):
     assert registry.downloads == 2
 
 
-def test_what_served_last_is_remembered(cache, registry, home):
-    """All parts are restored, also in another process; only the owner can read the file."""
+def test_last_served_rollout_is_restored(cache, registry, home):
+    """Another process can restore the saved rollout, from a file that only the owner can read."""
     canary = replace(registry.record, version="8", alias="canary", tags={"heimdall.canary_weight": "5"})
     rollout = Rollout(registry.record, canary, 5.0, None)
     cache.remember(rollout)
@@ -125,16 +125,16 @@ def test_what_served_last_is_remembered(cache, registry, home):
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"null", b"[]", b"{}", b'{"primary": 1, "canary": null}', b"\xff"])
-def test_a_damaged_memory_is_no_memory(cache, registry, home, text):
-    """Truncated files and those of another release are ignored."""
+def test_corrupt_rollout_file_is_ignored(cache, registry, home, text):
+    """An empty, truncated or malformed file counts as having no saved rollout."""
     cache.remember(Rollout(registry.record))
     (home / "heimdall" / "rollout.json").write_bytes(text)
     with pytest.raises(Unavailable, match="no last-known roll-out"):
         cache.last_known()
 
 
-def test_a_memory_of_another_release_is_none(cache, registry, home):
-    """Fields may be unknown or missing."""
+def test_rollout_file_from_another_release_is_ignored(cache, registry, home):
+    """A saved rollout with unknown or missing fields is not used."""
     cache.remember(Rollout(registry.record))
     file = home / "heimdall" / "rollout.json"
     file.write_bytes(file.read_bytes().replace(b'"run_id"', b'"job_id"'))
@@ -142,8 +142,8 @@ def test_a_memory_of_another_release_is_none(cache, registry, home):
         cache.last_known()
 
 
-def test_nothing_is_known_at_first(cache, registry):
-    """Without a folder, the error names the setting."""
+def test_new_cache_has_no_saved_rollout(cache, registry):
+    """`last_known` raises `Unavailable`, and names the setting if no state directory is configured."""
     with pytest.raises(Unavailable, match="no last-known roll-out"):
         cache.last_known()
     nowhere = ModelCache(registry, None, "heimdall")
@@ -152,8 +152,8 @@ def test_nothing_is_known_at_first(cache, registry):
         nowhere.last_known()
 
 
-def test_files_of_what_serves_no_longer_go(cache, registry, home):
-    """Only the files of served versions stay on disk."""
+def test_files_of_retired_versions_are_deleted(cache, registry, home):
+    """Unused versions are removed once they are old enough that no other worker can be loading them."""
     old, new = registry.record, replace(registry.record, version="8")
     use(cache, old)
     use(cache, new)
@@ -171,8 +171,8 @@ def test_files_of_what_serves_no_longer_go(cache, registry, home):
         use(cache, old)
 
 
-def test_two_workers_share_a_disk(cache, registry, home):
-    """The second worker that keeps the same files adds nothing, and leaves no temporary files."""
+def test_two_workers_can_share_a_cache_directory(cache, registry, home):
+    """Caching the same version twice leaves one copy and no temporary files."""
     other = ModelCache(registry, home, "heimdall")
     with cache.files(registry.record), other.files(registry.record):
         pass
@@ -181,8 +181,8 @@ def test_two_workers_share_a_disk(cache, registry, home):
     assert use(cache, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
 
 
-def test_a_disk_that_takes_no_files_says_so(registry, tmp_path):
-    """The error is an OSError with the path; a version that cannot be kept is still used."""
+def test_unwritable_cache_directory_is_reported(registry, tmp_path):
+    """The error names the path, and a version that cannot be cached is still used."""
     (tmp_path / "file").write_text("not a folder")
     cache = ModelCache(registry, tmp_path / "file", "heimdall")
     with capture_logs() as logs:
@@ -195,8 +195,8 @@ def test_a_disk_that_takes_no_files_says_so(registry, tmp_path):
 
 
 @pytest.mark.parametrize("error", [PermissionError(13, "Permission denied"), OSError(116, "Stale file handle")])
-def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, cache, monkeypatch, error):
-    """As if nothing had been kept there, the registry is asked, and its version is used."""
+def test_unreadable_cache_falls_back_to_the_registry(registry, home, cache, monkeypatch, error):
+    """An error while reading the cache is treated as a miss, so the version is downloaded again."""
     use(cache, registry.record)
     stat = Path.stat
 
@@ -211,7 +211,7 @@ def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, cache, monkeyp
     assert registry.downloads == 2
 
 
-def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, cache, monkeypatch):
+def test_full_disk_leaves_no_partial_copy(registry, home, cache, monkeypatch):
     """The partial copy is removed, and never used as a version."""
     copytree = shutil.copytree
 
@@ -226,8 +226,8 @@ def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, cache, 
     assert list((home / "heimdall").iterdir()) == []
 
 
-def test_kept_files_load(cache, registry):
-    """A worker can start from them without a registry."""
+def test_cached_files_can_be_loaded(cache, registry):
+    """A worker can load a cached model while the registry is down."""
     use(cache, registry.record)
     registry.away = True
     with cache.files(registry.record) as directory:
@@ -236,8 +236,8 @@ def test_kept_files_load(cache, registry):
 
 @pytest.mark.parametrize("name", ["model.onnx", "contract.json"])
 @pytest.mark.parametrize("damage", ["changed", "emptied", "gone"])
-def test_damaged_files_never_serve(cache, registry, home, name, damage):
-    """The digests detect a flipped bit."""
+def test_corrupt_cached_files_are_downloaded_again(cache, registry, home, name, damage):
+    """A modified, empty or missing file is detected and never served."""
     use(cache, registry.record)
     (file,) = (home / "heimdall").glob(f"*/{name}")
     if damage == "gone":
@@ -259,8 +259,8 @@ def test_damaged_files_never_serve(cache, registry, home, name, damage):
     start()
 
 
-def test_files_that_an_earlier_release_kept_serve(cache, registry, home):
-    """It kept no digest of the contract."""
+def test_files_cached_by_an_earlier_release_are_used(cache, registry, home):
+    """Earlier releases stored no contract digest, so a missing digest is tolerated."""
     use(cache, registry.record)
     (digest,) = (home / "heimdall").glob("*/contract.sha256")
     digest.unlink()
@@ -268,7 +268,7 @@ def test_files_that_an_earlier_release_kept_serve(cache, registry, home):
     assert use(cache, registry.record) == ["contract.json", "model.onnx"]
 
 
-def test_a_folder_that_another_worker_takes_away_disturbs_nobody(cache, registry, home, monkeypatch):
+def test_cleanup_tolerates_a_folder_removed_by_another_worker(cache, registry, home, monkeypatch):
     """A folder may disappear between listing and reading."""
     use(cache, registry.record)
     stat = Path.stat

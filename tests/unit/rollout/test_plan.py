@@ -12,13 +12,13 @@ from worker.rollout.plan import RegistryView, Rollout, plan_rollout, share_of
 
 
 @given(st.text(max_size=200))
-def test_a_key_always_has_the_same_place(key):
-    """Positions range from 0 to 100, and depend only on the key."""
+def test_session_key_maps_to_a_stable_percentage(key):
+    """`share_of` returns a value in [0, 100) that depends only on the key."""
     assert 0 <= share_of(key) < 100
     assert share_of(key) == share_of(str(key.encode(), "utf-8"))
 
 
-def test_the_weight_is_the_share_of_sessions():
+def test_canary_weight_is_its_percentage_of_sessions():
     """A canary of 10 % gets 900 to 1100 of ten thousand sessions."""
     rollout = Rollout("production", canary="canary", canary_weight=10.0)
     chosen = [rollout.choose(f"session-{i}") for i in range(10_000)]
@@ -26,22 +26,22 @@ def test_the_weight_is_the_share_of_sessions():
 
 
 @given(st.text(max_size=50), st.floats(0, 100), st.floats(0, 100))
-def test_raising_the_weight_moves_sessions_only_one_way(key, one, other):
+def test_raising_the_weight_keeps_sessions_on_the_canary(key, weight, other):
     """Sessions on the canary stay there while the weight increases."""
-    low, high = sorted((one, other))
+    low, high = sorted((weight, other))
     if Rollout("p", canary="c", canary_weight=low).choose(key) == "c":
         assert Rollout("p", canary="c", canary_weight=high).choose(key) == "c"
 
 
 @given(st.text(max_size=50))
-def test_the_ends_of_the_scale_are_none_and_all(key):
-    """0 % is no session, 100 % all; without a canary, production serves."""
+def test_canary_gets_no_sessions_at_weight_0_and_all_at_100(key):
+    """The extreme weights route every session one way. Without a canary, production gets all sessions."""
     assert Rollout("p", canary="c", canary_weight=0.0).choose(key) == "p"
     assert Rollout("p", canary="c", canary_weight=100.0).choose(key) == "c"
     assert Rollout("p", canary_weight=100.0).choose(key) == "p"
 
 
-def test_every_process_chooses_alike():
+def test_canary_assignment_is_the_same_in_every_process():
     """The choice does not depend on Python's hash seed or other process state."""
     program = (
         "from worker.rollout.plan import Rollout\n"
@@ -63,13 +63,13 @@ def test_every_process_chooses_alike():
 
 
 def test_versions_are_listed_production_first():
-    """Unused parts are omitted."""
+    """`versions` lists production, canary and shadow in that order, and omits unused roles."""
     assert Rollout("p").versions == ("p",)
     assert Rollout("p", shadow="s", canary="c").versions == ("p", "c", "s")
 
 
 def made(version, *, alias="production", **tags):
-    """Build a version with tags, which are given without their prefix."""
+    """Build a version record. The `heimdall.` prefix is added to each tag name."""
     return record("sha256:0", version=version, alias=alias, tags={f"heimdall.{name}": v for name, v in tags.items()})
 
 
@@ -79,12 +79,12 @@ def view(*records, **aliases):
 
 
 def versions(plan):
-    """Map each part to its version."""
+    """Return the production, canary and shadow version numbers, with None for an unused role."""
     return tuple(r.version if r else None for r in (plan.primary, plan.canary, plan.shadow))
 
 
-def test_aliases_name_the_parts():
-    """Each part has its version, and the canary its weight."""
+def test_aliases_determine_the_role_of_each_version():
+    """The plan takes production, canary and shadow from the aliases, and the weight from a tag."""
     plan = plan_rollout(
         view(made("1"), made("2", canary_weight="7.5"), made("3"), production="1", canary="2", shadow="3")
     )
@@ -94,7 +94,7 @@ def test_aliases_name_the_parts():
 
 
 @pytest.mark.parametrize("aliases", [{}, {"canary": "1"}, {"production": "9"}])
-def test_without_production_nothing_serves(aliases):
+def test_plan_fails_without_a_production_version(aliases):
     """If the alias is missing or dangling, the error says what to do."""
     with pytest.raises(ModelRejected, match="names no version for production"):
         plan_rollout(view(made("1"), **aliases))
@@ -108,7 +108,7 @@ def test_without_production_nothing_serves(aliases):
         ((made("0"),), "NaN everywhere"),
     ],
 )
-def test_failed_production_without_a_version_before_it(before, reason):
+def test_plan_fails_if_failed_production_has_no_usable_predecessor(before, reason):
     """If the previous version is unnamed, missing or failed, nothing can serve, and the error says why."""
     with pytest.raises(ModelRejected, match=reason):
         plan_rollout(view(made("2", failed="NaN everywhere", previous="1"), *before, production="2"))
@@ -117,8 +117,8 @@ def test_failed_production_without_a_version_before_it(before, reason):
 
 
 @pytest.mark.parametrize("alias", ["production", "canary", "shadow"])
-def test_the_version_before_serves_as_production(alias):
-    """It serves as production whatever part its record was read for, and has no other part."""
+def test_previous_version_replaces_failed_production(alias):
+    """The previous version becomes production, and loses any other role that it had."""
     plan = plan_rollout(
         view(
             made("2", failed="x", previous="1"), made("1", alias=alias, canary_weight="50"), production="2", canary="1"
@@ -128,7 +128,7 @@ def test_the_version_before_serves_as_production(alias):
     assert plan.primary.alias == "production"
 
 
-def test_production_keeps_its_place_beside_its_predecessor():
+def test_healthy_production_is_not_replaced_by_its_predecessor():
     """The tag for the previous version is ignored unless production has failed."""
     assert versions(plan_rollout(view(made("2", previous="1"), made("1"), production="2"))) == ("2", None, None)
 
@@ -137,7 +137,7 @@ def test_production_keeps_its_place_beside_its_predecessor():
 @pytest.mark.parametrize(
     "other", [made("1", canary_weight="10"), made("2", canary_weight="10", failed="x"), made("9", canary_weight="10")]
 )
-def test_parts_that_are_no_trial_are_not_played(part, other):
+def test_redundant_failed_or_missing_canary_or_shadow_is_skipped(part, other):
     """If canary or shadow equals production, has failed or is missing, production serves alone."""
     named = {part: "2" if other.version == "9" else other.version}
     assert versions(plan_rollout(view(made("1"), other, production="1", **named))) == ("1", None, None)
@@ -159,13 +159,13 @@ def test_parts_that_are_no_trial_are_not_played(part, other):
         ({"canary_weight": "100"}, 100.0),
     ],
 )
-def test_the_weight_is_a_number_of_percent(tags, weight):
+def test_canary_weight_must_be_a_valid_percentage(tags, weight):
     """A canary with an invalid weight gets no sessions, and is not loaded."""
     plan = plan_rollout(view(made("1"), made("2", **tags), production="1", canary="2"))
     assert (plan.canary is not None, plan.canary_weight) == (weight is not None, weight or 0.0)
 
 
-def test_one_version_may_be_tried_and_compared():
+def test_one_version_can_be_both_canary_and_shadow():
     """A version can be canary and shadow at once, with a record for each."""
     plan = plan_rollout(view(made("1"), made("2", canary_weight="10"), production="1", canary="2", shadow="2"))
     assert [r.alias for r in plan.versions] == ["production", "canary", "shadow"]

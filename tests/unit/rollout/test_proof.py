@@ -17,7 +17,7 @@ DEADLY = Path(__file__).resolve().parents[2] / "support" / "deadly"
 
 
 def prove(directory, written, limits=LIMITS, *, require_golden=False):
-    """Test a version in a child process."""
+    """Validate a model version in a child process."""
     prove_in_child(directory, written, LoadOptions(4, require_golden=require_golden, proof=limits))
 
 
@@ -26,13 +26,13 @@ def proven(directory, shape=LINEAR):
     return write(directory, shape, beside=contract(golden=[iq_golden(contract())]))
 
 
-def test_a_good_model_proves_itself(tmp_path):
-    """It passes its golden vectors, and no files are left behind."""
+def test_valid_model_passes_validation(tmp_path):
+    """The model reproduces its golden vectors, and validation leaves no files behind."""
     prove(tmp_path, proven(tmp_path), require_golden=True)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["contract.json", "model.onnx"]
 
 
-def test_the_childs_reason_is_the_parents(tmp_path):
+def test_rejection_reason_is_passed_from_child_to_parent(tmp_path):
     """The parent raises the error of the child."""
     with pytest.raises(ModelRejected, match="no golden vectors"):
         prove(tmp_path, write(tmp_path, beside=contract()), require_golden=True)
@@ -41,28 +41,28 @@ def test_the_childs_reason_is_the_parents(tmp_path):
 
 
 @pytest.mark.parametrize(("shape", "reason"), [(Shape(fails_from_batch=3), "batch of 4"), (DRIFTED, "golden")])
-def test_it_is_run_in_the_child(tmp_path, shape, reason):
-    """The child runs golden vectors and the largest batch."""
+def test_child_process_checks_golden_vectors_and_the_largest_batch(tmp_path, shape, reason):
+    """A model is rejected if its outputs have drifted or if it cannot run a full batch."""
     with pytest.raises(ModelRejected, match=reason):
         prove(tmp_path, proven(tmp_path, shape))
 
 
-def test_a_file_that_the_child_cannot_read_is_no_refusal(tmp_path):
-    """The disk may be at fault, and not the version."""
+def test_unreadable_file_does_not_reject_the_version(tmp_path):
+    """A file error raises `Unavailable`, because the disk may be at fault instead of the model."""
     with pytest.raises(Unavailable, match=r"No such file.*model\.onnx"):
         prove(tmp_path, record("sha256:0"))
 
 
-def test_a_model_that_kills_its_process_kills_the_child_alone(tmp_path, monkeypatch):
-    """The error names the signal, as for a crash in native code."""
+def test_crashing_model_kills_only_the_child_process(tmp_path, monkeypatch):
+    """A crash in native code rejects the model, and the error names the signal."""
     use_real_children(monkeypatch)
     monkeypatch.setenv("PYTHONPATH", str(DEADLY))
     with pytest.raises(ModelRejected, match=r"the model crashes the process that runs it \(SIGSEGV\)"):
         prove(tmp_path, write(tmp_path, inside="deadly", beside=contract()))
 
 
-def test_a_model_without_enough_memory_is_refused(tmp_path, monkeypatch):
-    """Libraries fail in various ways without memory; each is a rejection."""
+def test_model_that_exceeds_the_memory_limit_is_rejected(tmp_path, monkeypatch):
+    """However a library fails when it runs out of memory, the result is `ModelRejected`."""
     use_real_children(monkeypatch)
     with pytest.raises(ModelRejected):
         prove(tmp_path, proven(tmp_path), ChildLimits(60.0, MIB))

@@ -25,13 +25,13 @@ from worker.rollout.registry.client import Registry
 
 @pytest.fixture(scope="module")
 def registry_home(registry_file, tmp_path_factory):
-    """A folder with a copy of an sqlite registry, as creating its tables takes seconds."""
+    """Return a folder with a copy of the SQLite registry, since creating a new one takes seconds."""
     return Path(shutil.copy(registry_file, tmp_path_factory.mktemp("registry"))).parent
 
 
 @pytest.fixture
 def uri(registry_home, monkeypatch):
-    """URL of the registry; artifacts are stored next to it."""
+    """Return the registry's URI, and change to its folder so that artifacts are stored there."""
     monkeypatch.chdir(registry_home)
     return f"sqlite:///{registry_home}/mlflow.db"
 
@@ -57,7 +57,7 @@ def move_to_stage(registry, version, stage):
 
 
 def production(registry):
-    """Read the version that should serve."""
+    """Return the record of the version that should serve as production."""
     return plan_rollout(registry.view()).primary
 
 
@@ -68,7 +68,7 @@ def without_alias(registry, model, **options):
     return version
 
 
-def test_the_alias_names_the_version_that_serves(registry, model):
+def test_production_alias_selects_the_served_version(registry, model):
     """The newest version is not in production unless the alias names it."""
     first = registry.register(model, metrics={"accuracy": 120.5})
     without_alias(registry, model)
@@ -88,8 +88,8 @@ def test_moving_the_alias_moves_production(registry, model):
     assert production(registry).version == first
 
 
-def test_a_download_holds_the_model_and_its_contract_alone(registry, model):
-    """The directory is private and temporary."""
+def test_download_contains_only_the_model_and_its_contract(registry, model):
+    """The files are downloaded to a private directory, which is deleted afterwards."""
     registry.register(model, contract=model.parent / "contract.json")
     with registry.download(production(registry)) as directory:
         assert sorted(path.name for path in directory.iterdir()) == ["contract.json", "model.onnx"]
@@ -98,7 +98,7 @@ def test_a_download_holds_the_model_and_its_contract_alone(registry, model):
     assert not directory.exists()
 
 
-def test_a_model_may_have_its_contract_inside(registry, model):
+def test_version_without_a_contract_file_can_be_downloaded(registry, model):
     """A version without contract.json is downloaded without one."""
     registry.register(model)
     with registry.download(production(registry)) as directory:
@@ -120,7 +120,7 @@ def test_the_directory_is_removed_when_loading_fails(registry, model):
     assert not kept[0].exists()
 
 
-def test_stages_serve_where_there_is_no_alias(registry, model):
+def test_production_stage_is_used_if_there_is_no_alias(registry, model):
     """The highest version in stage Production serves; an alias takes precedence."""
     versions = [without_alias(registry, model) for _ in range(3)]
     for version in versions[:2]:
@@ -132,8 +132,8 @@ def test_stages_serve_where_there_is_no_alias(registry, model):
     assert (production(registry).version, production(registry).alias) == (versions[2], "production")
 
 
-def test_a_model_nobody_promoted_is_rejected(registry, model):
-    """Registered versions are not promoted; the error says what to do."""
+def test_model_without_a_production_version_is_rejected(registry, model):
+    """Registering a version does not promote it, and the error says how to do so."""
     without_alias(registry, model)
     with pytest.raises(ModelRejected, match="point that alias to the one to serve"):
         production(registry)
@@ -147,7 +147,7 @@ def test_an_unknown_model_is_rejected(registry, uri, model):
 
 
 def test_a_deleted_version_is_rejected(registry, model):
-    """The alias is dangling."""
+    """Deleting the production version leaves nothing to serve."""
     version = registry.register(model)
     registry._client().delete_model_version(registry._name, version)
     with pytest.raises(ModelRejected):
@@ -155,7 +155,7 @@ def test_a_deleted_version_is_rejected(registry, model):
 
 
 @pytest.mark.parametrize("extra", ["second.onnx", None])
-def test_a_version_is_one_onnx_file(registry, model, extra):
+def test_version_must_contain_exactly_one_onnx_file(registry, model, extra):
     """With several graphs or none, the version is ambiguous."""
     registry.register(model)
     record = production(registry)
@@ -169,16 +169,16 @@ def test_a_version_is_one_onnx_file(registry, model, extra):
         pass
 
 
-def test_a_source_may_be_the_file_itself(registry, model):
-    """As of versions made from one logged artifact."""
+def test_version_source_may_point_directly_to_the_onnx_file(registry, model):
+    """A version created from a single logged artifact has the file itself as its source."""
     registry.register(model)
     record = production(registry)
     with registry.download(replace(record, source=f"{record.source}/model.onnx")) as directory:
         assert file_digest(directory / "model.onnx") == record.digest
 
 
-def test_artifacts_that_are_gone_are_no_version_that_serves(registry, model):
-    """If the files of a record were deleted, the error is ours, and no directory is left."""
+def test_download_fails_cleanly_if_the_artifacts_were_deleted(registry, model):
+    """Missing files raise `ModelRejected` or `Unavailable` instead of an MLflow exception."""
     registry.register(model)
     record = production(registry)
     artifacts = Path(record.source.removeprefix("file://"))
@@ -189,7 +189,7 @@ def test_artifacts_that_are_gone_are_no_version_that_serves(registry, model):
         pass
 
 
-def test_a_disk_that_takes_no_file_is_named(registry, model):
+def test_local_write_error_is_reported_as_such(registry, model):
     """If the local disk is full, the error does not blame the registry."""
     registry.register(model)
     record = production(registry)
@@ -209,8 +209,8 @@ def test_a_version_registered_elsewhere_has_no_digest(registry, model):
     assert production(registry).digest is None
 
 
-def test_a_metric_that_is_no_number_does_not_make_a_version_another(registry, model):
-    """NaN is not equal to itself, so that each poll would find a change."""
+def test_nan_metric_is_dropped_from_the_version_record(registry, model):
+    """NaN is not equal to itself, so keeping it would make every poll detect a change."""
     registry.register(model, metrics={"accuracy": 120.5, "loss": math.nan})
     record = production(registry)
     assert record.metrics == {"accuracy": 120.5}
@@ -227,8 +227,8 @@ def test_a_version_without_a_run_has_no_metrics(registry, model):
     assert (record.run_id, record.metrics) == (None, {})
 
 
-def test_a_deleted_run_takes_its_metrics_along_and_nothing_else(registry, model):
-    """As `mlflow gc` deletes it: the versions serve without the figures that it had."""
+def test_version_of_a_deleted_run_loses_only_its_metrics(registry, model):
+    """A version remains usable after `mlflow gc` has deleted its run."""
     registry.register(model)
     client = registry._client()
     run_id = client.get_model_version(registry._name, registry.register(model, alias="shadow")).run_id
@@ -240,7 +240,7 @@ def test_a_deleted_run_takes_its_metrics_along_and_nothing_else(registry, model)
 
 
 def test_a_run_that_may_not_be_read_has_no_metrics(registry, model, monkeypatch):
-    """A login needs no permission for experiments. Any other error is one of the registry."""
+    """The registry user needs no permission to read experiments. Other errors still raise `Unavailable`."""
     registry.register(model, metrics={"accuracy": 120.5})
     error = MlflowException("Permission denied", PERMISSION_DENIED)
 
@@ -254,7 +254,7 @@ def test_a_run_that_may_not_be_read_has_no_metrics(registry, model, monkeypatch)
         registry.view()
 
 
-def test_a_server_that_is_away_is_unavailable_soon():
+def test_unreachable_server_fails_quickly():
     """The error comes after a few attempts, not after MLflow's default of minutes."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -282,14 +282,14 @@ def test_only_a_registration_creates_a_registry(uri, tmp_path, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
-def test_an_address_of_no_registry_is_rejected():
+def test_unsupported_registry_uri_is_rejected():
     """A URL scheme that MLflow does not support is a wrong setting."""
     with pytest.raises(ModelRejected, match="unsupported URI"):
         Registry("ftp://registry", "m").view()
 
 
-def test_every_part_is_read_at_once(registry, model):
-    """Parts and their versions with tags are read; other aliases are ignored."""
+def test_view_contains_production_canary_and_shadow(registry, model):
+    """One view has the versions and tags for all three roles, and ignores other aliases."""
     versions = {alias: registry.register(model, alias=alias) for alias in ("production", "canary", "shadow", "old")}
     registry._client().set_model_version_tag(registry._name, versions["canary"], "heimdall.canary_weight", "12.5")
     view = registry.view()
@@ -305,7 +305,7 @@ def test_every_part_is_read_at_once(registry, model):
     assert plan.canary_weight == 12.5
 
 
-def test_a_version_of_two_parts_is_read_as_production(registry, model):
+def test_version_with_production_and_canary_aliases_is_production(registry, model):
     """The canary's alias may still exist after its promotion."""
     version = registry.register(model)
     registry._client().set_registered_model_alias(registry._name, "canary", version)
@@ -314,7 +314,7 @@ def test_a_version_of_two_parts_is_read_as_production(registry, model):
     assert plan_rollout(registry.view()).canary is None
 
 
-def test_a_mark_of_failure_stands_once(registry, model):
+def test_marking_a_version_as_failed_is_idempotent(registry, model):
     """Marking a version again changes nothing, and a long reason is cut."""
     version = registry.register(model)
     registry.mark_failed(version, "r" * 1000)
@@ -324,15 +324,15 @@ def test_a_mark_of_failure_stands_once(registry, model):
     assert registry.view() == marked
 
 
-def test_a_mark_on_nothing_is_refused(registry, model):
+def test_marking_a_missing_version_as_failed_is_rejected(registry, model):
     """A missing version cannot be marked."""
     registry.register(model)
     with pytest.raises(ModelRejected, match="the registry refuses"):
         registry.mark_failed("99", "no")
 
 
-def test_the_version_before_takes_the_place_of_production_that_failed(registry, model):
-    """It is always read, though no alias names it, because a worker may know of a failure before the registry does."""
+def test_previous_version_replaces_failed_production(registry, model):
+    """The previous version is always read, because a worker may detect a failure before it is tagged."""
     first, second = registry.register(model), registry.register(model)
     registry._client().set_model_version_tag(registry._name, second, "heimdall.previous", first)
     assert set(registry.view().records) == {first, second}
@@ -342,8 +342,8 @@ def test_the_version_before_takes_the_place_of_production_that_failed(registry, 
     assert (production(registry).version, production(registry).alias) == (first, "production")
 
 
-def test_a_version_before_that_is_gone_is_rejected(registry, model):
-    """If the tag is dangling, there is no replacement."""
+def test_failed_production_with_a_deleted_predecessor_is_rejected(registry, model):
+    """If `heimdall.previous` names a missing version, nothing can replace failed production."""
     version = registry.register(model)
     registry._client().set_model_version_tag(registry._name, version, "heimdall.previous", "99")
     assert production(registry).version == version
@@ -352,8 +352,8 @@ def test_a_version_before_that_is_gone_is_rejected(registry, model):
         production(registry)
 
 
-def test_the_fleets_pause_is_a_tag(registry, model):
-    """Its value has user and reason; without it, the workers are not paused."""
+def test_fleet_pause_is_read_from_a_model_tag(registry, model):
+    """The `heimdall.paused` tag holds the user and reason, and removing it ends the pause."""
     registry.register(model)
     registry._client().set_registered_model_tag(registry._name, "heimdall.paused", "alice: storm")
     assert registry.view().paused == "alice: storm"
@@ -362,13 +362,13 @@ def test_the_fleets_pause_is_a_tag(registry, model):
 
 
 def serve_from(registry, source):
-    """Make a version with this source, and return its entry."""
+    """Create a model version with the given source, and return its record."""
     return registry.find(version=str(registry._client().create_model_version(registry._name, source).version))
 
 
 @pytest.mark.parametrize("kind", ["run", "file of a run", "logged model", "logged model of a run", "version"])
-def test_sources_that_mlflow_resolves(registry, model, tmp_path, monkeypatch, kind):
-    """As `mlflow.register_model` writes them. MLflow itself would look for them in a new `mlflow.db` here."""
+def test_model_can_be_downloaded_from_mlflow_run_and_model_uris(registry, model, tmp_path, monkeypatch, kind):
+    """Sources written by `mlflow.register_model` are resolved without creating a local `mlflow.db`."""
     registry.register(model)
     client, first = registry._client(), production(registry)
     client.log_artifact(first.run_id, str(model), "model")
@@ -391,7 +391,7 @@ def test_sources_that_mlflow_resolves(registry, model, tmp_path, monkeypatch, ki
 
 @contextmanager
 def web_server():
-    """A server that has nothing. Yields its host and port, and the paths that it is asked for."""
+    """Run an HTTP server that always returns 404, and yield its address and the requested paths."""
     asked = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -407,8 +407,8 @@ def web_server():
         server.shutdown()
 
 
-def test_another_server_gets_no_token(registry, model, monkeypatch):
-    """MLflow sends the registry's token to whatever host a source `mlflow-artifacts://` names."""
+def test_registry_token_is_not_sent_to_another_server(registry, model, monkeypatch):
+    """MLflow would send the token to any host in an `mlflow-artifacts://` source, so other hosts are rejected."""
     monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", "secret")
     registry.register(model)
     with web_server() as (ours, _), web_server() as (other, asked):
@@ -418,8 +418,8 @@ def test_another_server_gets_no_token(registry, model, monkeypatch):
     assert (asked, "only the registry itself" in refused.value.reason) == ([], True)
 
 
-def test_a_run_on_another_server_is_neither_written_nor_read(registry, model):
-    """The place of a run's files is that of its experiment, which anyone who may write to the registry can create."""
+def test_artifacts_on_a_foreign_host_are_neither_written_nor_read(registry, model):
+    """Anyone with write access can point an experiment's artifacts at another host, so it is not trusted."""
     with web_server() as (other, asked):
         experiment = registry._client().create_experiment(registry._name, artifact_location=f"http://{other}/files")
         with pytest.raises(ModelRejected, match="only the registry itself"):
@@ -431,7 +431,7 @@ def test_a_run_on_another_server_is_neither_written_nor_read(registry, model):
 
 
 def test_every_page_of_versions_is_read(registry, model, monkeypatch):
-    """A server returns only so many at once."""
+    """The registry client follows pagination when it lists model versions."""
     for _ in range(3):
         registry.register(model, alias=None)
     move_to_stage(registry, "3", "Production")
@@ -440,8 +440,8 @@ def test_every_page_of_versions_is_read(registry, model, monkeypatch):
     assert production(registry).version == "3"
 
 
-def test_a_registry_in_a_folder(model, tmp_path):
-    """Only a registration creates it."""
+def test_file_store_registry_is_created_by_registering_a_model(model, tmp_path):
+    """Reading a folder-based registry does not create it, but registering a model does."""
     registry = Registry((tmp_path / "mlruns").as_uri(), "m")
     with pytest.raises(Unavailable, match="there is no registry"):
         registry.view()
@@ -451,7 +451,7 @@ def test_a_registry_in_a_folder(model, tmp_path):
         assert file_digest(directory / "model.onnx") == file_digest(model)
 
 
-def test_files_that_the_store_refuses(registry, model):
+def test_failed_artifact_upload_registers_no_version(registry, model):
     """The reason is given, the run is closed as failed, and no version is registered."""
     experiment = registry._client().create_experiment(registry._name, artifact_location=model.as_uri())
     with pytest.raises(Unavailable, match="the model's files cannot be stored"):
@@ -462,7 +462,7 @@ def test_files_that_the_store_refuses(registry, model):
 
 @pytest.mark.parametrize("form", ["models:/{model}", "runs:/{run}/best", "runs:/{run}/best/model.onnx"])
 def test_a_checkpoint_has_its_own_files_and_metrics(registry, model, form):
-    """A later checkpoint's metrics are not taken, and those of the whole run are; also if MLflow has registered it."""
+    """A logged model gets its own and the run's metrics, but not those of a later checkpoint."""
     client = registry._client()
     experiment = client.create_experiment(uuid4().hex)
     run = client.create_run(experiment).info.run_id

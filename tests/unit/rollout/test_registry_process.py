@@ -16,18 +16,18 @@ from worker.rollout.registry.client import Registry
 from worker.rollout.registry.process import RegistryProcess
 
 PATIENCE_S = 600.0
-"""A niced child imports MLflow for over a minute where other tests take all cores; only a hang takes this long."""
+"""Timeout in seconds. It is generous, as a low-priority child can take a minute to import MLflow under load."""
 
 
 @pytest.fixture
 def uri(registry_file, tmp_path):
-    """A registry with one version, of the test's own."""
+    """Return the URI of a private registry that contains one version."""
     return copied_registry(registry_file, tmp_path)
 
 
 @pytest.fixture
 def child_registry(uri):
-    """That registry, asked by a child."""
+    """Return a registry client that runs MLflow in a child process."""
     made = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S)
     yield made
     made.close()
@@ -35,7 +35,7 @@ def child_registry(uri):
 
 @pytest.fixture
 def stand_in(tmp_path, monkeypatch):
-    """Give a registry whose real child runs some code for each call, instead of importing MLflow."""
+    """Return a factory for registry clients whose child runs the given code instead of MLflow."""
     made = []
 
     def make(code, look_s=PATIENCE_S):
@@ -51,8 +51,8 @@ def stand_in(tmp_path, monkeypatch):
         registry.close()
 
 
-def test_a_real_child_says_what_the_registry_says(child_registry, uri, monkeypatch):
-    """View and files are those that the registry gives in this process."""
+def test_child_process_returns_the_same_view_as_a_direct_read(child_registry, uri, monkeypatch):
+    """A real child process reads the registry and downloads the model files."""
     use_real_children(monkeypatch)
     view = child_registry.view()
     assert view == Registry(uri, "heimdall").view()
@@ -63,30 +63,30 @@ def test_a_real_child_says_what_the_registry_says(child_registry, uri, monkeypat
     assert not directory.exists()
 
 
-def test_a_mark_arrives(child_registry, uri):
-    """The one thing that a worker writes."""
+def test_failure_tag_is_written_through_the_child_process(child_registry, uri):
+    """`mark_failed` is the only write that a worker makes to the registry."""
     child_registry.mark_failed("1", "drifts")
     assert Registry(uri, "heimdall").view().records["1"].tags["heimdall.failed"] == "drifts"
 
 
-def test_what_the_registry_refuses_is_refused_here(uri):
-    """A refusal is no failure of the registry."""
+def test_rejection_in_the_child_is_raised_as_model_rejected(uri):
+    """An unknown model is reported as a rejection, not as a registry outage."""
     child_registry = RegistryProcess(uri, "nobody", look_s=PATIENCE_S, download_s=PATIENCE_S)
     with pytest.raises(ModelRejected, match="nobody"):
         child_registry.view()
     child_registry.close()
 
 
-def test_one_child_answers_many_questions(child_registry):
-    """MLflow is imported once."""
+def test_child_process_is_reused_between_calls(child_registry):
+    """Reusing the child process means that MLflow is imported only once."""
     child_registry.view()
     first = child_registry._child
     assert child_registry.find("1").version == "1"
     assert child_registry._child is first
 
 
-def test_what_has_not_changed_is_not_requested(child_registry, uri, monkeypatch):
-    """MLflow's hundred megabytes go when nobody has needed them for a while, and come back with the next change."""
+def test_idle_child_exits_while_the_registry_is_unchanged(child_registry, uri, monkeypatch):
+    """The idle child is stopped to free MLflow's 100 MB, and is restarted when the registry changes."""
     monkeypatch.setattr(registry_process, "IDLE_S", 0.0)
     view = child_registry.view()
     assert child_registry._child is not None
@@ -97,8 +97,8 @@ def test_what_has_not_changed_is_not_requested(child_registry, uri, monkeypatch)
     assert child_registry._child is not None
 
 
-def test_a_start_asks_only_after_a_change(uri, tmp_path):
-    """What another worker has read and kept on this disk is enough until then."""
+def test_startup_uses_the_cached_view_while_the_registry_is_unchanged(uri, tmp_path):
+    """No child is started if another worker has already cached the current view on this disk."""
     kept = tmp_path / STATE / "heimdall" / "registry.json"
     child_registry = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S, kept=kept)
     assert child_registry.view() == Registry(uri, "heimdall").view()
@@ -108,24 +108,24 @@ def test_a_start_asks_only_after_a_change(uri, tmp_path):
     child_registry.close()
 
 
-def test_a_child_that_died_is_named_and_replaced(stand_in):
-    """The next call is answered."""
-    registry = stand_in("order['arguments']['version'] == '1' and os.abort()")
+def test_crashed_child_is_reported_and_replaced(stand_in):
+    """The error names the signal, and the next call starts a new child."""
+    registry = stand_in("if order['arguments']['version'] == '1': os.abort()")
     with pytest.raises(Unavailable, match=r"the process that queries the registry ended: .*SIGABRT"):
         registry.mark_failed("1", "")
     registry.mark_failed("2", "")
 
 
-def test_a_registry_that_never_finishes_is_away(stand_in):
-    """MLflow's own limits are per byte. The whole call has one, which does not include the child's start."""
+def test_hanging_registry_call_times_out(stand_in):
+    """MLflow's timeouts apply per read, so the whole call has its own limit, excluding child startup."""
     registry = stand_in("signal.pause()", look_s=0.001)
     with pytest.raises(Unavailable, match=r"did not answer within 0\.001 s"):
         registry.view()
     assert not registry._child.alive
 
 
-def test_close_ends_a_call_that_waits(stand_in, tmp_path):
-    """An exit waits for no registry."""
+def test_close_aborts_a_pending_call(stand_in, tmp_path):
+    """Shutdown does not wait for the registry to respond."""
     registry = stand_in(f"os.mkdir({str(tmp_path / 'asked')!r}); signal.pause()")
     with ThreadPoolExecutor(1) as thread:
         asking = thread.submit(registry.view)
@@ -137,16 +137,21 @@ def test_close_ends_a_call_that_waits(stand_in, tmp_path):
 
 
 def test_close_ends_a_child_that_is_being_started(stand_in, monkeypatch):
-    """An exit at this moment would wait for MLflow's import, and for the registry."""
+    """Shutdown does not wait for a starting child to import MLflow and query the registry."""
     registry, start = stand_in("pass"), child.start
-    monkeypatch.setattr(child, "start", lambda module: registry.close() or start(module))
+
+    def close_then_start(module):
+        registry.close()
+        return start(module)
+
+    monkeypatch.setattr(child, "start", close_then_start)
     with pytest.raises(Unavailable):
         registry.mark_failed("1", "")
     registry._child.close()  # A worker's exit frees the pipe; collected here, its unsent order would raise.
 
 
-def test_a_child_that_cannot_be_started_is_no_answer(child_registry, monkeypatch):
-    """As with too many open files; the next call tries again."""
+def test_failure_to_start_the_child_raises_unavailable(child_registry, monkeypatch):
+    """A start that fails, for example with too many open files, is retried on the next call."""
 
     def start(_):
         raise OSError(24, "Too many open files")
@@ -167,8 +172,8 @@ def test_a_child_that_cannot_be_started_is_no_answer(child_registry, monkeypatch
         ("wasbs://container@account.blob.core.windows.net/model", "install|credential"),
     ],
 )
-def test_a_store_without_its_client_is_named(child_registry, source, cure):
-    """Whatever library is missing, the registry is away for this version, and the text says what to install."""
+def test_missing_artifact_store_client_is_reported(child_registry, source, cure):
+    """The download fails with a message that says what to install or configure."""
     record = replace(child_registry.find("1"), source=source)
     with pytest.raises((Unavailable, ModelRejected), match=cure), child_registry.download(record):
         pass

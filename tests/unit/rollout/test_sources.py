@@ -19,8 +19,8 @@ REGISTRY = "http://mlflow:5000"
         "http://mlflow:5000/api/2.0/mlflow-artifacts/artifacts/1",
     ],
 )
-def test_stores_and_the_registry_itself_are_taken(source):
-    """Allowed are object stores, the registry's own server and local files."""
+def test_object_stores_local_files_and_the_registry_are_allowed(source):
+    """A model may be downloaded from an object store, a local path or the registry's own server."""
     check_source(source, REGISTRY)
 
 
@@ -47,14 +47,14 @@ def test_stores_and_the_registry_itself_are_taken(source):
         ("http://mlflow:99999/x", "not a valid URL"),
     ],
 )
-def test_other_servers_and_ways_out_are_refused(source, message):
-    """Other web servers, unknown schemes and paths with `..` are refused, without repeating a password."""
+def test_foreign_hosts_and_path_traversal_are_rejected(source, message):
+    """Other web servers, unknown schemes and `..` segments are rejected without echoing a password."""
     with pytest.raises(ModelRejected, match=message) as refused:
         check_source(source, REGISTRY)
     assert "secret" not in refused.value.reason
 
 
-def test_a_registry_in_a_file_sends_nobody_to_a_web_server():
-    """Without a server, no web address belongs to the registry."""
+def test_sqlite_registry_allows_no_http_source():
+    """A registry without a server has no HTTP address that could be trusted."""
     with pytest.raises(ModelRejected):
         check_source("http://127.0.0.1:5000/x", "sqlite:///mlflow.db")

@@ -26,7 +26,7 @@ from worker.telemetry.metrics import Metrics
 
 @dataclass
 class Registry:
-    """A fake registry with configurable replies, which records marks unless it is unavailable."""
+    """An in-memory registry that can simulate outages and records which versions are marked as failed."""
 
     records: dict = field(default_factory=dict)
     aliases: dict = field(default_factory=dict)
@@ -37,7 +37,7 @@ class Registry:
     last: RegistryView | None = None
 
     def last_view(self):
-        """Return what a process on the same disk saw last."""
+        """Return the registry snapshot that would be cached on disk."""
         return self.last
 
     def point(self, **aliases):
@@ -70,7 +70,7 @@ class Registry:
         """Do nothing."""
 
     def mark_failed(self, version, reason, at):
-        """Set the tag, unless the registry is unavailable."""
+        """Tag a version as failed, unless the registry is down or read-only."""
         if self.away is not None or not self.takes_marks:
             raise Unavailable("the registry takes no marks")
         if version not in self.records:
@@ -103,10 +103,10 @@ class Cache:
         self.known = rollout
 
     def confirm(self):
-        """Nothing is dated here."""
+        """Do nothing, because this fake keeps no timestamps."""
 
     def confirmed_within(self, age_s):
-        """It was confirmed ten seconds ago."""
+        """Behave as if the saved rollout was last confirmed ten seconds ago."""
         return age_s >= 10
 
     def last_known(self):
@@ -130,12 +130,12 @@ class Version:
 
     @property
     def label(self):
-        """The name in metrics."""
+        """The version's label in metrics."""
         return self.record.version
 
 
 class World:
-    """A swapper with its fakes."""
+    """A model `Swapper` with a fake registry, cache and loader."""
 
     def __init__(self, **aliases):
         self.registry = Registry()
@@ -156,12 +156,12 @@ class World:
         return Version(wanted)
 
     def count(self, result):
-        """Number of swaps with this result."""
+        """Return the number of model swaps counted with the given result label."""
         return self.metrics.registry.get_sample_value("heimdall_model_swaps_total", {"result": result}) or 0
 
     @property
     def serving(self):
-        """Map each part to its version."""
+        """The served production, canary and shadow versions, or None if no model is loaded."""
         current = self.models.current
         if current is None:
             return None
@@ -174,7 +174,7 @@ CANARY = replace(V2, alias="canary", tags={WEIGHT_TAG: "10"})
 SHADOW = replace(V3, alias="shadow")
 
 
-async def test_what_the_registry_names_serves():
+async def test_sync_switches_to_the_new_production_version():
     """The version is fetched, loaded and swapped in, and the previous one retires."""
     world = World(production=V1)
     assert await world.swapper.sync() == "production 1"
@@ -186,7 +186,7 @@ async def test_what_the_registry_names_serves():
     assert world.metrics.registry.get_sample_value("model_reloads_total") == 2
 
 
-async def test_every_part_serves_and_is_remembered():
+async def test_all_three_roles_are_served_and_saved():
     """The result names production, the canary with its weight, and the shadow."""
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     assert await world.swapper.sync() == "production 1, canary 2 at 10 %, shadow 3"
@@ -205,8 +205,8 @@ async def test_an_unchanged_rollout_stays_the_same_object():
     assert world.count("succeeded") == 1
 
 
-async def test_another_tag_is_no_change():
-    """`heimdall ctl promote` writes one after the reload. It is kept for the next start, and nothing else happens."""
+async def test_unrelated_tag_change_causes_no_swap():
+    """A bookkeeping tag from `heimdall ctl promote` is saved to disk, but does not reload the model."""
     world = World(production=V1)
     await world.swapper.sync()
     before = world.models.current
@@ -217,7 +217,7 @@ async def test_another_tag_is_no_change():
     assert world.cache.known.primary.tags == {SERVED_TAG: "3"}
 
 
-async def test_another_digest_is_another_version():
+async def test_changed_digest_reloads_the_version():
     """A version with a changed digest is loaded again."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -227,8 +227,8 @@ async def test_another_digest_is_another_version():
 
 
 @pytest.mark.parametrize("stale", [False, True])
-async def test_a_proven_version_is_not_loaded_again(monkeypatch, stale):
-    """It stays ready for its promotion also if a poll comes first; if none follows, polls drop it in the end."""
+async def test_validated_version_is_not_loaded_again(monkeypatch, stale):
+    """A validated version stays loaded across polls until it is promoted or its time limit expires."""
     monkeypatch.setattr(version_source, "READY_S", -1.0 if stale else version_source.READY_S)
     world = World(production=V1)
     await world.swapper.sync()
@@ -241,7 +241,7 @@ async def test_a_proven_version_is_not_loaded_again(monkeypatch, stale):
 
 
 async def test_a_promoted_canary_is_not_loaded_again():
-    """It changes its part, and keeps its session."""
+    """A promoted canary changes its role but keeps its ONNX session."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     world.registry.aliases = {"production": "2"}
@@ -251,8 +251,8 @@ async def test_a_promoted_canary_is_not_loaded_again():
     assert world.models.current.primary.record.alias == "production"
 
 
-async def test_another_weight_loads_nothing():
-    """The weight is only a tag."""
+async def test_changing_the_canary_weight_loads_nothing():
+    """The new weight takes effect without fetching or loading a model."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     world.registry.tag("2", WEIGHT_TAG, "50")
@@ -261,7 +261,7 @@ async def test_another_weight_loads_nothing():
     assert world.cache.fetched == ["1", "2"]
 
 
-async def test_an_expectation_that_fails_changes_nothing():
+async def test_sync_with_a_wrong_expected_version_changes_nothing():
     """If the operator expects another version, the error names the one in the registry."""
     world = World(production=V1)
     await world.swapper.sync("1")
@@ -273,7 +273,7 @@ async def test_an_expectation_that_fails_changes_nothing():
 
 
 @pytest.mark.parametrize("error", [ModelRejected("golden[0]"), Unavailable("away"), OSError("disk full")])
-async def test_whatever_fails_leaves_the_version_before(error):
+async def test_failed_swap_keeps_the_current_version(error):
     """If production is rejected, or the registry or disk fails, nothing changes and no version is marked."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -288,7 +288,7 @@ async def test_whatever_fails_leaves_the_version_before(error):
 
 
 @pytest.mark.parametrize(("part", "serving"), [("canary", ("1", None, "3")), ("shadow", ("1", "2", None))])
-async def test_a_refused_trial_is_marked_and_production_serves(part, serving):
+async def test_rejected_canary_or_shadow_is_marked_as_failed(part, serving):
     """The other versions serve, and the registry and the operator get the reason."""
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     bad = {"canary": "2", "shadow": "3"}[part]
@@ -302,11 +302,11 @@ async def test_a_refused_trial_is_marked_and_production_serves(part, serving):
     assert world.cache.fetched.count(bad) == 1, "marked as failed, it is not tried again"
 
 
-async def test_a_worker_that_stops_condemns_no_canary(tmp_path, monkeypatch):
-    """Its test is ended with the worker; no version is marked as failed, and no other test starts."""
+async def test_shutdown_during_validation_does_not_fail_the_canary(tmp_path, monkeypatch):
+    """Stopping the worker aborts validation without marking a version or starting the next validation."""
     monkeypatch.setenv("PYTHONPATH", str(DEADLY))
     written = write(tmp_path, inside="waits", beside=contract())
-    canary, shadow = (replace(one, digest=written.digest) for one in (CANARY, SHADOW))
+    canary, shadow = (replace(version, digest=written.digest) for version in (CANARY, SHADOW))
     world = World(production=V1, canary=canary, shadow=shadow)
     begun = []
 
@@ -327,7 +327,7 @@ async def test_a_worker_that_stops_condemns_no_canary(tmp_path, monkeypatch):
 
 
 async def with_an_unmarked_canary():
-    """Production serves; the canary was rejected, and the registry took no mark."""
+    """Return a swapper whose canary was rejected, but could not be marked in the read-only registry."""
     world = World(production=V1, canary=CANARY)
     world.registry.takes_marks = False
     world.refused["2"] = ModelRejected("NaN")
@@ -336,8 +336,8 @@ async def with_an_unmarked_canary():
     return world
 
 
-async def test_production_serves_also_when_no_mark_can_be_made():
-    """With a read-only registry, the rejected canary stays out, and is not loaded at each poll."""
+async def test_rejected_canary_stays_out_when_the_registry_is_read_only():
+    """The canary is not reloaded at each poll, and is marked as soon as the registry allows it."""
     world = await with_an_unmarked_canary()
     assert await world.swapper.sync() == "version 1 is already serving"
     assert world.cache.fetched.count("2") == 1
@@ -347,7 +347,7 @@ async def test_production_serves_also_when_no_mark_can_be_made():
 
 
 async def test_a_failed_version_that_was_deleted_is_forgotten():
-    """Its mark is not tried at every poll for ever."""
+    """The worker stops trying to mark a failed version once it no longer exists."""
     world = await with_an_unmarked_canary()
     del world.registry.aliases["canary"], world.registry.records["2"]
     world.registry.takes_marks = True
@@ -358,7 +358,7 @@ async def test_a_failed_version_that_was_deleted_is_forgotten():
     assert not world.registry.marks
 
 
-async def test_a_bug_in_loading_is_a_rejected_version():
+async def test_unexpected_loading_error_rejects_the_version():
     """Any exception while loading rejects the version, and is counted."""
     world = World(production=V1)
     world.refused["1"] = KeyError("coordinates")
@@ -367,7 +367,7 @@ async def test_a_bug_in_loading_is_a_rejected_version():
     assert world.count("failed") == 1
 
 
-async def test_a_disk_that_keeps_nothing_is_reported():
+async def test_failure_to_save_the_rollout_is_reported():
     """The versions serve, and the operator is told that they could not be saved."""
     world = World(production=V1)
     world.cache.error = OSError("read-only")
@@ -376,8 +376,8 @@ async def test_a_disk_that_keeps_nothing_is_reported():
     assert world.serving == ("1", None, None)
 
 
-async def test_what_a_full_disk_did_not_take_is_kept_later():
-    """Otherwise a start without the registry would serve the old roll-out."""
+async def test_saving_the_rollout_is_retried_after_a_full_disk():
+    """Without a retry, a restart during a registry outage would serve the old rollout."""
     world = World(production=V1)
     await world.swapper.sync()
     world.cache.error = OSError("full")
@@ -390,8 +390,8 @@ async def test_what_a_full_disk_did_not_take_is_kept_later():
     assert world.cache.known == Rollout(V2)
 
 
-async def test_a_failed_canary_is_no_part_of_what_is_kept():
-    """A restart would serve it again."""
+async def test_failed_canary_is_removed_from_the_saved_rollout():
+    """A restart must not bring a failed canary back."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.canary, "5 of 5")
@@ -399,8 +399,8 @@ async def test_a_failed_canary_is_no_part_of_what_is_kept():
 
 
 @pytest.mark.parametrize("broken", [False, True])
-async def test_a_pause_is_reported_whatever_becomes_of_the_versions(broken):
-    """Workers that are paused because of a bad version must pause."""
+async def test_fleet_pause_is_applied_even_if_the_swap_fails(broken):
+    """An operator may pause the fleet because of a bad version, so that version must not block the pause."""
     world = World(production=V1)
     await world.swapper.sync()
     world.registry.paused = "alice"
@@ -414,7 +414,7 @@ async def test_a_pause_is_reported_whatever_becomes_of_the_versions(broken):
     assert world.reported == [None, "alice"]
 
 
-async def test_one_swap_at_a_time():
+async def test_concurrent_syncs_run_one_at_a_time():
     """A second poll waits for the first, and has nothing left to do."""
     world = World(production=V1)
     counting = threading.Lock()
@@ -437,8 +437,8 @@ async def test_one_swap_at_a_time():
     assert answers[1] == "version 1 is already serving"
 
 
-async def test_a_failed_canary_is_marked_and_gone():
-    """Its tag has the reason; production continues, and the failure is counted."""
+async def test_failed_canary_is_marked_and_unloaded():
+    """The registry gets the reason, production keeps serving, and the rollback is counted."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.canary, "5 of 5")
@@ -449,8 +449,8 @@ async def test_a_failed_canary_is_marked_and_gone():
     assert world.metrics.registry.get_sample_value("heimdall_model_rollbacks_total", labels) == 1
 
 
-async def test_a_failed_canary_goes_also_while_the_registry_is_away():
-    """It stops serving at once, is marked when the registry is back, and does not return in between."""
+async def test_failed_canary_is_unloaded_during_a_registry_outage():
+    """The canary stops serving at once, and is marked as failed when the registry returns."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     world.registry.away = Unavailable("away")
@@ -463,7 +463,7 @@ async def test_a_failed_canary_goes_also_while_the_registry_is_away():
     assert world.cache.fetched == ["1", "2"]
 
 
-async def test_failed_production_gives_way_to_the_version_before():
+async def test_failed_production_is_replaced_by_the_previous_version():
     """The registry names the previous version, which is loaded."""
     world = World(production=V2)
     world.registry.records["1"] = V1
@@ -473,7 +473,7 @@ async def test_failed_production_gives_way_to_the_version_before():
     assert world.serving == ("1", None, None)
 
 
-async def test_failed_production_gives_way_where_marks_are_refused():
+async def test_failed_production_is_replaced_with_a_read_only_registry():
     """The worker rolls back even with read-only access to the registry."""
     world = World(production=V2)
     world.registry.records["1"] = V1
@@ -484,7 +484,7 @@ async def test_failed_production_gives_way_where_marks_are_refused():
     assert world.serving == ("1", None, None)
 
 
-async def test_failed_production_without_another_stays_in_place():
+async def test_failed_production_without_a_predecessor_stays_loaded():
     """Without a replacement, the version keeps serving, and is marked as failed."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -494,8 +494,8 @@ async def test_failed_production_without_another_stays_in_place():
     assert world.registry.marks == [("1", "most items failed")]
 
 
-async def test_failed_production_gets_another_chance():
-    """Without its tag it serves again, and the object whose failures were counted retires. Nothing is loaded."""
+async def test_production_serves_again_when_its_failure_tag_is_removed():
+    """The version returns with a clean failure history, without being reloaded."""
     world = World(production=V1)
     await world.swapper.sync()
     failed = world.models.current.primary
@@ -508,7 +508,7 @@ async def test_failed_production_gets_another_chance():
 
 
 async def test_failed_production_is_marked_when_the_registry_is_back():
-    """The rollback does not depend on the registry."""
+    """A failure during a registry outage is remembered, and the rollback completes afterwards."""
     world = World(production=V2)
     world.registry.records["1"] = V1
     world.registry.tag("2", PREVIOUS_TAG, "1")
@@ -521,7 +521,7 @@ async def test_failed_production_is_marked_when_the_registry_is_back():
     assert world.serving == ("1", None, None)
 
 
-async def test_the_first_version_is_tried_until_one_is_valid(monkeypatch):
+async def test_startup_retries_until_a_valid_version_is_available(monkeypatch):
     """At start, the worker waits for the registry and for a valid version."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World()
@@ -536,8 +536,8 @@ async def test_the_first_version_is_tried_until_one_is_valid(monkeypatch):
     assert world.serving == ("1", None, None)
 
 
-async def test_what_served_last_serves_while_the_registry_is_down():
-    """Only at start; a canary with damaged files is left out, but not marked in the registry."""
+async def test_startup_uses_the_saved_rollout_if_the_registry_is_down():
+    """A saved canary with corrupt files is skipped, but is not marked as failed in the registry."""
     world = World()
     world.registry.away = Unavailable("away")
     world.cache.known = Rollout(V1, CANARY, 10.0, SHADOW)
@@ -552,8 +552,8 @@ async def test_what_served_last_serves_while_the_registry_is_down():
 
 
 @pytest.mark.parametrize("paused", ["alice", None])
-async def test_a_start_without_the_registry_pauses_where_the_fleet_did(paused):
-    """Until the registry answers, and decides."""
+async def test_startup_without_the_registry_restores_the_fleet_pause(paused):
+    """The last known pause state applies until the registry is reachable again."""
     world = World()
     world.registry.away = Unavailable("away")
     world.registry.last = RegistryView({"production": "1"}, {"1": V1}, paused)
@@ -567,8 +567,8 @@ async def test_a_start_without_the_registry_pauses_where_the_fleet_did(paused):
     assert world.reported[2:] == [None]
 
 
-async def test_a_registry_that_never_answered_names_nothing_else():
-    """Its outage has an alert of its own; that of a worker that does not follow it would mislead."""
+async def test_registry_outage_is_not_reported_as_a_version_mismatch():
+    """An outage has its own alert, so `heimdall_registry_differs` stays at 0."""
     world = World()
     world.registry.away = Unavailable("away")
     world.cache.known = Rollout(V1)
@@ -579,8 +579,8 @@ async def test_a_registry_that_never_answered_names_nothing_else():
     assert world.metrics.registry.get_sample_value("heimdall_registry_differs") == 0
 
 
-async def test_a_refusal_is_no_reason_to_serve_what_served_last(monkeypatch):
-    """If the registry is reachable, it decides; operators may want that nothing serves."""
+async def test_saved_rollout_is_not_used_if_the_registry_has_no_production(monkeypatch):
+    """A reachable registry is authoritative, since operators may want no model to be served."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World()
     world.cache.known = Rollout(V1)
@@ -590,7 +590,7 @@ async def test_a_refusal_is_no_reason_to_serve_what_served_last(monkeypatch):
     assert world.serving is None
 
 
-async def test_a_poll_survives_what_fails():
+async def test_polling_continues_after_failures():
     """A worker that missed a command follows at the next poll."""
     world = World(production=V1)
     world.registry.away = Unavailable("away")
@@ -602,8 +602,8 @@ async def test_a_poll_survives_what_fails():
     assert world.serving == ("1", None, None)
 
 
-async def test_a_start_that_cannot_keep_what_serves_serves_it_all_the_same(monkeypatch):
-    """If the disk is full, the versions of the registry serve, not the saved ones."""
+async def test_startup_succeeds_if_the_rollout_cannot_be_saved(monkeypatch):
+    """With a full disk, the worker serves the registry's versions instead of the saved ones."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World(production=V2)
     world.cache.known = Rollout(V1)
@@ -613,8 +613,8 @@ async def test_a_start_that_cannot_keep_what_serves_serves_it_all_the_same(monke
 
 
 @pytest.mark.parametrize(("part", "serving"), [("canary", ("1", None, "3")), ("shadow", ("1", "2", None))])
-async def test_a_trial_whose_files_cannot_be_had_leaves_production_alone(part, serving):
-    """It is not marked as failed, and is tried again at the next poll."""
+async def test_unavailable_canary_or_shadow_does_not_affect_production(part, serving):
+    """A version that cannot be downloaded is not marked as failed, and is retried at the next poll."""
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     away = {"canary": "2", "shadow": "3"}[part]
     world.refused[away] = Unavailable("no credentials")
@@ -628,8 +628,8 @@ async def test_a_trial_whose_files_cannot_be_had_leaves_production_alone(part, s
 
 
 @pytest.mark.parametrize("step", ["files", "loading"])
-async def test_a_passing_fault_of_the_machine_condemns_no_version(step):
-    """Nothing is marked, production serves without a canary that cannot be loaded, and polls try both again."""
+async def test_transient_os_error_does_not_mark_a_version_as_failed(step):
+    """After an error such as too many open files, the next poll loads the version."""
     world = World(production=V1, canary=CANARY)
     faults = world.refused if step == "loading" else world.cache.refused
     for version, serving in (("1", None), ("2", ("1", None, None))):
@@ -643,7 +643,7 @@ async def test_a_passing_fault_of_the_machine_condemns_no_version(step):
     assert world.registry.marks == []
 
 
-async def test_an_error_that_nobody_foresaw_ends_no_look():
+async def test_unexpected_registry_error_is_treated_as_an_outage():
     """After any exception, the versions keep serving, and polling continues."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -659,8 +659,8 @@ BAD = replace(V3, tags={PREVIOUS_TAG: "2"})
 
 
 @pytest.mark.parametrize(("known", "serving"), [(Rollout(V1), "1"), (None, "2"), (Rollout(BAD), "2")])
-async def test_a_start_serves_what_served_where_production_cannot_be_loaded(known, serving):
-    """The saved versions serve, or else the previous one named by production's tag, so that new workers can start."""
+async def test_startup_falls_back_if_production_cannot_be_loaded(known, serving):
+    """A new worker serves its saved rollout if possible, and otherwise the previous version."""
     world = World(production=BAD)
     world.registry.records["2"] = V2
     world.refused["3"] = ModelRejected("external data")
@@ -675,8 +675,8 @@ async def test_a_start_serves_what_served_where_production_cannot_be_loaded(know
     assert world.serving == ("3", None, None)
 
 
-async def test_a_quick_restart_serves_what_served_where_production_was_deleted():
-    """The registry's mistake is still reported."""
+async def test_quick_restart_uses_the_saved_rollout_if_production_was_deleted():
+    """The worker keeps serving, but still reports that the registry has no production version."""
     world = World(production=V2)
     world.registry.records.clear()
     world.cache.known = Rollout(V1)
@@ -685,8 +685,8 @@ async def test_a_quick_restart_serves_what_served_where_production_was_deleted()
     assert "names no version for production" in world.swapper.trouble
 
 
-async def test_a_worker_that_serves_does_not_go_back_where_a_new_production_cannot_be_loaded():
-    """The current versions keep serving, whatever is on disk."""
+async def test_running_worker_keeps_its_version_if_new_production_is_invalid():
+    """A running worker does not fall back to the rollout that is saved on disk."""
     world = World(production=V2)
     await world.swapper.sync()
     world.registry.point(production=BAD)
@@ -698,8 +698,8 @@ async def test_a_worker_that_serves_does_not_go_back_where_a_new_production_cann
 
 
 @pytest.mark.parametrize("part", ["primary", "canary"])
-async def test_a_version_that_fails_during_a_change_does_not_return_with_it(part):
-    """The change was planned before the failure, and takes minutes if it loads another version."""
+async def test_version_that_fails_during_a_swap_is_not_reinstated(part):
+    """A slow swap that was planned before the failure must not bring the failed version back."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     world.registry.point(shadow=SHADOW)
@@ -727,7 +727,12 @@ async def test_all_versions_are_loaded_in_one_thread():
     """The allocator keeps freed memory per thread, so memory would grow with each thread that has loaded one."""
     world = World(production=V1)
     threads = []
-    world.load = lambda _, wanted: threads.append(threading.current_thread()) or Version(wanted)
+
+    def load(_, wanted):
+        threads.append(threading.current_thread())
+        return Version(wanted)
+
+    world.load = load
     for version in (V1, V2):
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())
         world.registry.point(production=version)
@@ -735,7 +740,7 @@ async def test_all_versions_are_loaded_in_one_thread():
     assert threads == [threads[0]] * 2
 
 
-async def test_a_promotion_that_a_poll_overtakes_is_reported_as_done():
+async def test_reload_succeeds_if_a_poll_already_applied_the_promotion():
     """A canary needs no loading, so a poll may promote it before the command arrives."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()

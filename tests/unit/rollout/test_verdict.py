@@ -15,14 +15,14 @@ SIZES = st.lists(st.integers(0, 300), max_size=60)
 
 @given(SIZES)
 def test_a_canary_without_failures_never_fails(sizes):
-    """The number of items and their batches do not matter."""
+    """No number or size of successful batches triggers a rollback."""
     trial = CanaryWatch()
     assert all(trial.observe(size, 0) is None for size in sizes)
 
 
 @given(st.lists(st.integers(1, 40), min_size=CANARY_FAILURES, max_size=20), st.lists(st.integers(1, 300), max_size=20))
-def test_a_canary_that_always_fails_is_found_at_once(sizes, good):
-    """It has failed at its fifth failed item, whatever it located before."""
+def test_canary_fails_at_its_fifth_failed_item(sizes, good):
+    """Earlier successes do not delay the rollback of a canary that starts to fail on every item."""
     trial = CanaryWatch()
     for size in good:
         trial.observe(size, 0)
@@ -34,8 +34,8 @@ def test_a_canary_that_always_fails_is_found_at_once(sizes, good):
 
 
 @given(st.integers(CANARY_FAILURES, 1000), st.integers(0, 1000))
-def test_failures_of_one_large_batch_are_seen(failed, good):
-    """A batch may be larger than the window."""
+def test_canary_failures_in_one_large_batch_are_detected(failed, good):
+    """Failures are counted even if the batch is larger than the sliding window."""
     assert CanaryWatch().observe(failed + good, failed) is not None
 
 
@@ -50,25 +50,25 @@ def test_old_failures_are_forgotten():
     assert trial.observe(1, 1) == f"{CANARY_FAILURES} of its last {CANARY_WINDOW} items failed where production did not"
 
 
-def test_production_is_at_fault_after_bad_batches_in_a_row():
-    """It takes three batches in a row with eight failed items in total."""
+def test_production_fails_after_three_consecutive_bad_batches():
+    """A rollback needs three bad batches in a row and at least eight failed items in total."""
     watch = ProductionWatch()
     assert [watch.observe(4, 3) for _ in range(FAULTY_BATCHES - 1)] == [None] * (FAULTY_BATCHES - 1)
     assert watch.observe(4, 3) == "most items of 3 batches in a row failed (9 items)"
 
 
-def test_few_failed_items_are_no_verdict():
+def test_production_does_not_fail_on_too_few_items():
     """With batches of one item, eight failures are needed."""
     watch = ProductionWatch()
     assert [watch.observe(1, 1) is not None for _ in range(FAULTY_ITEMS)] == [False] * (FAULTY_ITEMS - 1) + [True]
 
 
-def test_one_large_bad_batch_is_no_verdict():
+def test_production_does_not_fail_on_one_large_bad_batch():
     """One publisher may fill a batch with a thousand bad recordings."""
     assert ProductionWatch().observe(1000, 1000) is None
 
 
-def test_one_good_batch_begins_anew():
+def test_one_good_batch_resets_the_failure_streak():
     """A batch is good if half of its items are located; an empty batch does not count."""
     watch = ProductionWatch()
     for _ in range(FAULTY_BATCHES - 1):
@@ -79,7 +79,7 @@ def test_one_good_batch_begins_anew():
 
 
 @given(st.lists(st.integers(0, 50).flatmap(lambda n: st.tuples(st.just(n), st.integers(0, n // 2))), max_size=100))
-def test_production_that_locates_half_is_never_at_fault(batches):
+def test_production_never_fails_if_it_locates_half_of_each_batch(batches):
     """Bad inputs among good ones are not the model's fault."""
     watch = ProductionWatch()
     assert all(watch.observe(items, failed) is None for items, failed in batches)

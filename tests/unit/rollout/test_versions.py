@@ -7,7 +7,7 @@ from worker.rollout.versions import Models
 
 
 class Version:
-    """A version without a session."""
+    """A fake model version without an ONNX session."""
 
     def __init__(self, name):
         self.name = name
@@ -18,7 +18,7 @@ class Version:
 
 @pytest.fixture
 def retired():
-    """List of the retired versions."""
+    """Return the list that collects retired versions."""
     return []
 
 
@@ -31,7 +31,7 @@ def models(retired):
 A, B, C = Version("a"), Version("b"), Version("c")
 
 
-def test_at_first_nothing_serves(models):
+def test_no_model_is_available_initially(models):
     """Without a valid version, there is no roll-out and no lease."""
     assert models.current is None
     with pytest.raises(AssertionError, match="without a model"), models.lease():
@@ -39,7 +39,7 @@ def test_at_first_nothing_serves(models):
 
 
 def test_an_unused_version_retires_when_it_is_replaced(models, retired):
-    """It retires immediately, and only once."""
+    """A replaced version that no batch is using is retired immediately, and only once."""
     models.replace(Rollout(A))
     assert retired == []
     models.replace(Rollout(B))
@@ -75,8 +75,8 @@ def test_a_lease_ends_also_when_its_batch_fails(models, retired):
     assert retired == [A]
 
 
-def test_a_version_that_comes_back_does_not_retire(models, retired):
-    """If a leased version is rolled back to, it stays."""
+def test_reinstated_version_is_not_retired(models, retired):
+    """A version that is restored while a batch still uses it stays loaded."""
     models.replace(Rollout(A))
     with models.lease():
         models.replace(Rollout(B))
@@ -85,7 +85,7 @@ def test_a_version_that_comes_back_does_not_retire(models, retired):
     assert retired == [B]
 
 
-def test_versions_stay_while_any_part_is_theirs(models, retired):
+def test_version_is_not_retired_while_it_has_any_role(models, retired):
     """Versions that change between canary and production do not retire."""
     models.replace(Rollout(A, canary=B, canary_weight=10.0, shadow=C))
     with models.lease():
@@ -97,7 +97,7 @@ def test_versions_stay_while_any_part_is_theirs(models, retired):
 
 
 @pytest.mark.parametrize(("version", "left"), [(B, (None, 0.0, C)), (C, (B, 10.0, None))])
-def test_a_dropped_version_plays_no_part(models, retired, version, left):
+def test_dropped_canary_or_shadow_is_retired(models, retired, version, left):
     """A removed canary or shadow retires, and the others keep serving."""
     models.replace(Rollout(A, B, 10.0, C))
     models.drop(version)
@@ -111,7 +111,7 @@ def test_a_dropped_version_plays_no_part(models, retired, version, left):
 
 
 def test_production_is_never_dropped(retired):
-    """No change is reported either, as waiting jobs would be computed by the same version."""
+    """Dropping production does nothing, and does not wake the jobs that wait for a replacement."""
     reported = []
     models = Models(retired.append, lambda: reported.append(models.current))
     models.drop(A)
@@ -124,7 +124,7 @@ def test_production_is_never_dropped(retired):
     assert retired == []
 
 
-async def test_waiting_for_another_rollout_ends_when_it_serves(models):
+async def test_waiters_wake_when_the_rollout_is_replaced(models):
     """Any change wakes all waiting tasks; a task that waits for an earlier change returns at once."""
     first, second = Rollout(A), Rollout(B)
     models.replace(first)

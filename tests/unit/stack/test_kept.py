@@ -1,4 +1,4 @@
-"""What `heimdall up` keeps survives other programs, other versions and a power cut."""
+"""Tests that the data of `heimdall up` survives server upgrades, changed installations and power cuts."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ needs_redis = pytest.mark.skipif(shutil.which(store.program()) is None, reason="
 
 
 def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
-    """It is kept, and only the owner can read it."""
+    """The password is reused on later starts, and only the owner can read it."""
     first, second = open_folder(tmp_path / "first"), open_folder(tmp_path / "second")
     assert len(first) == 32
     assert first == open_folder(tmp_path / "first") != second
@@ -33,8 +33,8 @@ def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
 @pytest.mark.parametrize(
     ("marker", "message"), [('{"format_version": 3}', "format version 3, from a later release"), ("\0\0", "is damaged")]
 )
-def test_a_folder_that_is_not_understood_is_left_alone(tmp_path, marker, message):
-    """A new password would lock its data away."""
+def test_folder_with_an_unknown_or_corrupt_format_is_not_modified(tmp_path, marker, message):
+    """Generating a new password would make the folder's existing data inaccessible."""
     (tmp_path / "format.json").write_text(marker)
     with pytest.raises(LocalStackError, match=message):
         open_folder(tmp_path)
@@ -42,7 +42,7 @@ def test_a_folder_that_is_not_understood_is_left_alone(tmp_path, marker, message
 
 
 def first_format(directory, version, name=HASH):
-    """RabbitMQ's folder as 0.3.0 left it."""
+    """Create a RabbitMQ data folder in the layout of release 0.3.0, and return its path."""
     (directory / name / "data").mkdir(parents=True)
     (directory / name / "data/letter").write_text(name)
     (directory / name / "rabbitmq.log").write_text(f"[info] <0.216.0>  Starting RabbitMQ {version} on Erlang 27\n")
@@ -50,7 +50,7 @@ def first_format(directory, version, name=HASH):
 
 
 def started(directory, version, *, opens=True):
-    """Start a stand-in for a node. Returns the dead letter that it finds, and what the user is told."""
+    """Start a fake RabbitMQ node, and return the dead letter that it finds and the messages to the user."""
 
     @contextmanager
     def node_in(folder):
@@ -67,8 +67,8 @@ def started(directory, version, *, opens=True):
 
 
 @pytest.mark.parametrize(("version", "told"), [("4.2.5", ""), ("4.2.9", ""), ("4.3.0", "has taken over the queues")])
-def test_queues_follow_the_version_and_not_the_path(tmp_path, version, told):
-    """The next start finds them too, and has nothing to say."""
+def test_same_or_newer_rabbitmq_reuses_the_existing_queues(tmp_path, version, told):
+    """An upgrade is announced once, and the next start finds the queues without a message."""
     first_format(tmp_path, "4.2.5")
     letter, said = started(tmp_path, version)
     assert (letter, bool(said), told in said) == (HASH, bool(told), True)
@@ -76,8 +76,8 @@ def test_queues_follow_the_version_and_not_the_path(tmp_path, version, told):
 
 
 @pytest.mark.parametrize("version", ["3.10.8", "5.0.0"])
-def test_queues_that_cannot_be_opened_are_named_and_come_back(tmp_path, version):
-    """An earlier version never touches them, and the failed attempt of a later one is undone."""
+def test_incompatible_rabbitmq_version_leaves_the_queues_recoverable(tmp_path, version):
+    """An older RabbitMQ never opens the data, and a failed upgrade by a newer one is reverted."""
     folder = first_format(tmp_path, "4.2.5")
     for _ in range(2):
         letter, said = started(tmp_path, version, opens=False)
@@ -87,8 +87,8 @@ def test_queues_that_cannot_be_opened_are_named_and_come_back(tmp_path, version)
     assert started(tmp_path, "4.2.5")[0] == HASH
 
 
-def test_queues_that_vanished_under_an_earlier_release_can_be_had_back(tmp_path):
-    """That release has made a second folder for the same version."""
+def test_queues_orphaned_by_an_earlier_release_can_be_recovered(tmp_path):
+    """If two data folders exist for one RabbitMQ version, the message says how to use the older folder."""
     vanished, last = first_format(tmp_path, "4.2.5"), first_format(tmp_path, "4.2.5", "ffffffffffff")
     os.utime(vanished / "rabbitmq.log", (0, 0))
     letter, said = started(tmp_path, "4.2.5")
@@ -97,16 +97,16 @@ def test_queues_that_vanished_under_an_earlier_release_can_be_had_back(tmp_path)
     assert started(tmp_path, "4.2.5") == (HASH, "")
 
 
-def test_an_upgrade_that_a_power_cut_ended_is_undone(tmp_path):
-    """Before any version opens the data."""
+def test_upgrade_interrupted_by_a_power_cut_is_reverted(tmp_path):
+    """The pre-upgrade backup is restored before any RabbitMQ version opens the data."""
     folder = first_format(tmp_path, "4.2.5")
     shutil.copytree(folder / "data", folder / "data.before-upgrade")
     (folder / "data/letter").write_text("half upgraded")
     assert started(tmp_path, "4.2.5") == (HASH, "")
 
 
-def test_moved_queues_name_the_path_that_opens_them(tmp_path):
-    """RabbitMQ would start, and then close the connection of whoever uses one of them."""
+def test_moved_data_folder_is_reported_with_its_original_path(tmp_path):
+    """RabbitMQ would start from a moved folder, but disconnect every client that used its queues."""
     folder, first = first_format(tmp_path / "now", "4.2.5"), tmp_path / "first"
     config = folder / "data/heimdall@localhost/quorum/heimdall@localhost/2F_DEAD/config"
     config.parent.mkdir(parents=True)
@@ -117,8 +117,8 @@ def test_moved_queues_name_the_path_that_opens_them(tmp_path):
     assert started(folder.parent, "4.2.5") == (HASH, "")
 
 
-def test_damaged_queues_are_named_without_the_log(tmp_path):
-    """Moving the folder aside, even within its parent, lets the broker start."""
+def test_corrupt_queue_data_gives_a_short_error_with_a_remedy(tmp_path):
+    """The error omits the Erlang log and says to move the folder aside, after which the broker starts."""
     folder = first_format(tmp_path, "4.2.5")
     with pytest.raises(StartFailed, match=f"move {folder} aside. That loses waiting jobs and dead letters") as raised:
         started(tmp_path, "4.2.5", opens=False)
@@ -129,7 +129,7 @@ def test_damaged_queues_are_named_without_the_log(tmp_path):
 
 @needs_rabbitmq
 def test_an_installed_rabbitmq_does_not_displace_the_downloaded_one(tmp_path, monkeypatch):
-    """Also in a folder that does not name its source."""
+    """The conda-forge build is still chosen, even if the data folder does not record where it came from."""
     first_format(tmp_path, "4.2.5")
     monkeypatch.setattr(rabbit_node.Programs, "version", "3.10.8")
     monkeypatch.setattr(conda, "programs", lambda _: pytest.fail("conda-forge was chosen"))
@@ -140,7 +140,7 @@ def test_an_installed_rabbitmq_does_not_displace_the_downloaded_one(tmp_path, mo
 
 
 async def letter_in(url, *, put=None):
-    """The message in a quorum queue, which stays there."""
+    """Return the first message of a quorum queue without removing it, after publishing `put` if given."""
     async with await aio_pika.connect(url) as connection:
         channel = await connection.channel()
         queue = await channel.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
@@ -151,8 +151,8 @@ async def letter_in(url, *, put=None):
 
 @needs_rabbitmq
 @pytest.mark.slow
-def test_a_real_broker_keeps_a_message_and_tells_of_alarms(tmp_path, monkeypatch):
-    """Between the two runs, its folder becomes one of the first format, and the path of its programs changes."""
+def test_real_broker_keeps_its_messages_and_reports_disk_alarms(tmp_path, monkeypatch):
+    """A message survives a restart with the 0.3.0 folder layout and a different installation path."""
     home = Home(tmp_path / "rabbitmq")
     with rabbitmq(home=home, source=Source.INSTALLED) as server:
         asyncio.run(letter_in(server.url, put=b"letter"))
@@ -163,9 +163,14 @@ def test_a_real_broker_keeps_a_message_and_tells_of_alarms(tmp_path, monkeypatch
         assert asyncio.run(letter_in(server.url)) == b"letter"
         assert not list(home.directory.glob("*/before-*"))
         changes = []
+
+        def was_reported(change):
+            changes.extend(server.alarm_changes())
+            return change in changes
+
         for limit, change in (("1000000GB", ("disk", True)), ("1MB", ("disk", False))):
             server.ctl("set_disk_free_limit", limit)
-            wait_until(lambda change=change: changes.extend(server.alarm_changes()) or change in changes, "the alarm")
+            wait_until(lambda change=change: was_reported(change), "the alarm")
 
 
 @pytest.mark.parametrize(
@@ -173,14 +178,14 @@ def test_a_real_broker_keeps_a_message_and_tells_of_alarms(tmp_path, monkeypatch
     [(b"", False), (b"RAW", False), (bytes(3 << 20), False), (b"RAWA\1", True), (bytes(3 << 20) + b"a job", True)],
     ids=["empty", "half a header", "zeros", "a header", "data after zeros"],
 )
-def test_only_a_write_ahead_log_that_holds_nothing_is_removed(tmp_path, content, stays):
-    """Other empty files stay too."""
+def test_only_empty_write_ahead_logs_are_removed(tmp_path, content, stays):
+    """A log with a valid header or any data is kept, as are empty files of other types."""
     log = tmp_path / "heimdall@localhost/quorum/heimdall@localhost/00000002.wal"
     log.parent.mkdir(parents=True)
     log.write_bytes(content)
     log.with_suffix(".dets").touch()
     remove_empty_logs(tmp_path)
-    assert {one.suffix: one.read_bytes() for one in log.parent.iterdir()} == {".dets": b""} | (
+    assert {path.suffix: path.read_bytes() for path in log.parent.iterdir()} == {".dets": b""} | (
         {".wal": content} if stays else {}
     )
 
@@ -188,7 +193,7 @@ def test_only_a_write_ahead_log_that_holds_nothing_is_removed(tmp_path, content,
 @needs_rabbitmq
 @pytest.mark.slow
 def test_a_real_broker_starts_with_its_queues_after_a_power_cut(tmp_path):
-    """It had just begun new write-ahead logs, for its queues and for its metadata."""
+    """The simulated power cut leaves newly created, empty write-ahead logs for queues and metadata."""
     home = Home(tmp_path)
     with rabbitmq(home=home, source=Source.INSTALLED) as server:
         asyncio.run(letter_in(server.url, put=b"letter"))
@@ -200,12 +205,12 @@ def test_a_real_broker_starts_with_its_queues_after_a_power_cut(tmp_path):
 
 
 @needs_redis
-def test_redis_starts_after_a_power_cut_and_names_worse_damage(tmp_path):
-    """Zeros at the end of its file lose no result, even one that ends in zeros."""
+def test_redis_recovers_from_a_power_cut_and_reports_other_corruption(tmp_path):
+    """Trailing zeros in the append-only file lose no data, even if the last value itself ends in zeros."""
     with redis(home=Home(tmp_path), source=Source.INSTALLED, password="1a2b") as server:
         redis_client.Redis.from_url(server.url).set("result", b"a\0\0")
         assert not store.answers(server.url.replace("default:1a2b@", ""))
-    file = max(tmp_path.rglob("*.aof"), key=lambda one: one.stat().st_size)
+    file = max(tmp_path.rglob("*.aof"), key=lambda path: path.stat().st_size)
     whole = file.read_bytes()
     file.write_bytes(whole + bytes(3 << 20))
     with redis(home=Home(tmp_path), source=Source.INSTALLED) as server:

@@ -17,7 +17,7 @@ def test_a_leased_port_is_not_leased_twice(monkeypatch: pytest.MonkeyPatch) -> N
     PortLease.take().release()
 
 
-def test_a_port_somebody_listens_on_is_not_leased(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_in_use_is_not_leased(monkeypatch: pytest.MonkeyPatch) -> None:
     """A port used by another program is skipped."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
@@ -28,7 +28,7 @@ def test_a_port_somebody_listens_on_is_not_leased(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_preferred_port_is_taken_only_if_it_is_free() -> None:
-    """`heimdall up` keeps its addresses where it can."""
+    """`heimdall up` reuses its previous ports whenever they are free."""
     with PortLease.take() as first, PortLease.take(first.port) as second:
         assert second.port != first.port
     with PortLease.take(first.port) as again:

@@ -42,20 +42,20 @@ def sleeper(tmp_path: Path) -> Iterator[OwnedProcess]:
 
 
 def alive(pid: int) -> bool:
-    """Whether the process runs; a zombie does not."""
+    """Return whether a process is running, counting zombies as dead."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:
         return False
 
 
-def test_the_pid_is_the_program_itself(sleeper: OwnedProcess) -> None:
+def test_pid_belongs_to_the_program_and_not_to_a_wrapper(sleeper: OwnedProcess) -> None:
     """Signals reach the program, not a wrapper."""
     program = Path(sys.executable).resolve()
     assert wait_until(lambda: Path(f"/proc/{sleeper.pid}/exe").resolve() == program)
 
 
-def test_kill_ends_at_once_and_start_starts_anew(sleeper: OwnedProcess) -> None:
+def test_killed_process_can_be_started_again(sleeper: OwnedProcess) -> None:
     """The process is gone when kill returns, and can be started again."""
     first = sleeper.pid
     sleeper.kill()
@@ -66,14 +66,14 @@ def test_kill_ends_at_once_and_start_starts_anew(sleeper: OwnedProcess) -> None:
     assert sleeper.pid != first
 
 
-def test_starting_twice_is_refused(sleeper: OwnedProcess) -> None:
+def test_starting_twice_is_rejected(sleeper: OwnedProcess) -> None:
     """A second start would lose the first process."""
     with pytest.raises(LocalStackError, match="is already running"):
         sleeper.start()
 
 
-def test_stop_kills_what_ignores_sigterm(tmp_path: Path) -> None:
-    """After a time limit it sends SIGKILL."""
+def test_stop_kills_a_process_that_ignores_sigterm(tmp_path: Path) -> None:
+    """`stop` sends SIGKILL after its timeout."""
     process = python(tmp_path, STUBBORN)
     process.start()
     process.wait_ready(lambda: "up" in process.log_tail(), 120, "its greeting")
@@ -81,7 +81,7 @@ def test_stop_kills_what_ignores_sigterm(tmp_path: Path) -> None:
     assert process.returncode == -signal.SIGKILL
 
 
-def test_stop_reaches_a_paused_process(sleeper: OwnedProcess) -> None:
+def test_stop_terminates_a_paused_process(sleeper: OwnedProcess) -> None:
     """A test that fails while a server is paused leaves no process."""
     sleeper.pause()
     sleeper.stop(timeout=120)
@@ -96,7 +96,7 @@ def test_a_process_that_ends_early_shows_its_log(tmp_path: Path) -> None:
         process.wait_ready(lambda: False, 120, "readiness")
 
 
-def test_waiting_for_a_silent_process_is_bounded(sleeper: OwnedProcess) -> None:
+def test_waiting_for_readiness_times_out(sleeper: OwnedProcess) -> None:
     """A process that never becomes ready is an error after the time limit."""
     with pytest.raises(StartFailed, match=r"no readiness within 0\.2 s"):
         sleeper.wait_ready(lambda: False, 0.2, "readiness")
@@ -122,13 +122,13 @@ def test_children_die_with_their_parent(tmp_path: Path) -> None:
 
 
 def test_a_missing_program_is_named(tmp_path: Path) -> None:
-    """It is an error of the stack, which commands report."""
+    """A missing executable raises `StartFailed`, which commands report without a traceback."""
     with pytest.raises(StartFailed, match=r"child cannot be started: .*no-such-program"):
         OwnedProcess("child", ["no-such-program"], {}, tmp_path / "child.log").start()
 
 
-def test_a_service_gets_its_environment_and_is_awaited() -> None:
-    """It is ready when it responds with 200; terminate and wait return the exit code; start reuses the port."""
+def test_service_gets_its_environment_and_can_be_restarted() -> None:
+    """A service is ready once it returns HTTP 200, and can be terminated and started again."""
     with ServiceProcess([sys.executable, "-c", SERVER], {"GREETING": "hello"}) as service:
         log = service.log
         assert "greeting hello" in service.log_text()
@@ -141,8 +141,8 @@ def test_a_service_gets_its_environment_and_is_awaited() -> None:
     assert not log.exists()
 
 
-def test_a_service_that_fails_leaves_nothing(tmp_path: Path) -> None:
-    """The error has the log, and the block is not entered."""
+def test_failed_service_start_leaves_no_process(tmp_path: Path) -> None:
+    """The error includes the service's log, and the `with` block is not entered."""
     log = tmp_path / "own.log"
     service = ServiceProcess([sys.executable, "-c", "raise SystemExit('bad settings')"], {}, log=log)
     with pytest.raises(StartFailed, match="bad settings"), service:

@@ -34,14 +34,14 @@ def own_redis() -> Iterator[RedisServer]:
 
 @pytest.fixture
 def installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let `rabbitmq()` start a private node, which accepts our configuration; skip the test if that is impossible."""
+    """Make `rabbitmq()` start a private, configurable node, or skip the test if RabbitMQ is not installed."""
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
     if rabbit_node.scripts() is None:
         pytest.skip("RabbitMQ is not installed here")
 
 
 async def test_a_test_gets_a_vhost_of_its_own(broker: BrokerServer, amqp_url: str, vhost: str) -> None:
-    """The next test does not see what this one declares."""
+    """A test's virtual host contains only the queues that the test declared."""
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         await channel.declare_queue("jobs", durable=True, arguments={"x-queue-type": "quorum"})
@@ -49,7 +49,7 @@ async def test_a_test_gets_a_vhost_of_its_own(broker: BrokerServer, amqp_url: st
 
 
 def test_a_test_gets_an_empty_database_of_its_own(redis_url: str, redis_server: RedisServer) -> None:
-    """Other tests do not see its keys."""
+    """A test's Redis database starts empty, and its keys are invisible to other tests."""
     with redis_client.Redis.from_url(redis_url) as mine:
         assert mine.dbsize() == 0
         mine.set("key", 1)
@@ -71,7 +71,7 @@ def test_a_killed_redis_comes_back_with_port_and_data(own_redis: RedisServer) ->
         assert client.get("kept") == b"yes"
 
 
-def test_a_paused_redis_is_silent_not_gone(own_redis: RedisServer) -> None:
+def test_paused_redis_times_out_without_disconnecting(own_redis: RedisServer) -> None:
     """A paused server looks like a hung one: the connection stays open without a reply."""
     with redis_client.Redis.from_url(own_redis.url, socket_timeout=0.3, retry=None) as client:
         client.ping()
@@ -103,14 +103,14 @@ async def _check_routes(url: str) -> None:
             assert message.body == body
 
 
-def test_no_test_can_stop_the_broker_that_all_share(broker: BrokerServer) -> None:
-    """The error says how to get another."""
+def test_shared_broker_cannot_be_stopped_by_a_test(broker: BrokerServer) -> None:
+    """The error says to start a private broker with `rabbitmq()` instead."""
     with pytest.raises(NotControllable, match=r"rabbitmq\(\)"):
         broker.kill()
 
 
 @pytest.mark.slow
-def test_the_machine_s_own_configuration_does_not_count(installed: None, tmp_path: Path) -> None:
+def test_system_rabbitmq_configuration_is_ignored(installed: None, tmp_path: Path) -> None:
     """A private node starts even if /etc/rabbitmq/conf.d has an invalid line."""
     if subprocess.run(["unshare", "--mount", "true"], check=False, capture_output=True).returncode != 0:
         pytest.skip("only a root with namespaces of mounts can show a node another /etc/rabbitmq")
@@ -135,7 +135,7 @@ def test_a_broker_that_cannot_boot_shows_its_log(installed: None) -> None:
 
 
 @pytest.mark.slow
-def test_a_stack_comes_back_when_killed_and_is_gone_after_its_block() -> None:
+def test_stack_can_restart_its_broker_and_cleans_up_on_exit() -> None:
     """A killed broker restarts on its port; after the block, processes and directories are gone."""
     with Stack.running() as stack:
         first = stack.broker.pid

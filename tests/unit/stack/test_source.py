@@ -18,13 +18,13 @@ from worker.stack.store import redis
 
 @pytest.fixture(autouse=True)
 def unforced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """These tests describe their machines themselves."""
+    """Unset the variable that forces a server source, so that each test controls the choice."""
     monkeypatch.delenv(SOURCE_VARIABLE, raising=False)
 
 
 @pytest.fixture
 def source(monkeypatch: pytest.MonkeyPatch):
-    """The source that is chosen on a machine described by keywords."""
+    """Return a function that chooses the server source for a simulated machine."""
 
     def chosen(*, installed: bool = False, docker: bool = False, forced: str = "") -> str:
         monkeypatch.setenv(SOURCE_VARIABLE, forced)
@@ -34,8 +34,8 @@ def source(monkeypatch: pytest.MonkeyPatch):
     return chosen
 
 
-def test_the_order_of_the_sources(source) -> None:
-    """Installed programs, containers, conda-forge, unless one is forced."""
+def test_servers_come_from_installation_then_containers_then_conda(source) -> None:
+    """The first available source is used, unless an environment variable forces another."""
     assert source(installed=True, docker=True) == "installed"
     assert source(docker=True) == "containers"
     assert source() == "conda-forge"
@@ -44,8 +44,8 @@ def test_the_order_of_the_sources(source) -> None:
 
 
 @pytest.mark.parametrize(("forced", "message"), [("containers", "no Docker engine"), ("docker", "one of installed, ")])
-def test_a_forced_source_is_never_replaced(source, forced: str, message: str) -> None:
-    """A job that is to test containers must not pass without them."""
+def test_forced_source_has_no_fallback(source, forced: str, message: str) -> None:
+    """A CI job that is meant to test containers must fail if they are unavailable."""
     with pytest.raises(LocalStackError, match=message):
         source(installed=True, forced=forced)
 
@@ -65,7 +65,7 @@ async def install(records, prefix, cache_dir, **_):
 
 @pytest.fixture
 def downloading(tmp_path: Path, monkeypatch):
-    """Ask for Redis, with a library for downloads that runs a statement when it has made its folders."""
+    """Return a function that downloads Redis with a fake installer, which ends by running the given code."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
@@ -78,28 +78,28 @@ def downloading(tmp_path: Path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_download_is_announced_and_counts_only_when_complete(downloading, tmp_path: Path, capfd) -> None:
-    """The first attempt breaks off and leaves nothing, the second begins anew, and the third downloads nothing."""
+def test_download_is_announced_and_cached_only_when_complete(downloading, tmp_path: Path, capfd) -> None:
+    """A failed download leaves nothing behind, the retry starts afresh, and a third call uses the cache."""
     with pytest.raises(MissingProgram, match=r"redis-server could not be downloaded .*: connection reset"):
         downloading("raise RuntimeError('connection reset')")
-    assert [one.name for one in tmp_path.glob("heimdall/servers/*")] == ["lock"]
+    assert [path.name for path in tmp_path.glob("heimdall/servers/*")] == ["lock"]
     assert downloading("pass") == downloading("raise RuntimeError('again')")
     assert capfd.readouterr().err.count("2 packages, 14 MB") == 2
 
 
 def test_an_interrupted_download_leaves_no_folder(downloading, tmp_path: Path) -> None:
-    """Ctrl-C comes while the library is still at work."""
+    """Pressing Ctrl-C during a download removes the partial installation."""
     before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
             downloading(f"os.kill({os.getpid()}, signal.SIGUSR1); signal.pause()")
     finally:
         signal.signal(signal.SIGUSR1, before)
-    assert [one.name for one in tmp_path.glob("heimdall/servers/*")] == ["lock"]
+    assert [path.name for path in tmp_path.glob("heimdall/servers/*")] == ["lock"]
 
 
 def test_downloaded_scripts_work_in_a_folder_with_a_space(tmp_path: Path) -> None:
-    """These lines stand for those of RabbitMQ that leave a path unquoted."""
+    """RabbitMQ's shell scripts leave some paths unquoted, which the fake scripts here imitate."""
     scripts = tmp_path / "Ada Lovelace/lib/rabbitmq/sbin"
     scripts.mkdir(parents=True)
     (scripts / "rabbitmq-defaults").write_text(f"SYS_PREFIX={tmp_path}/Ada Lovelace\n")
@@ -113,8 +113,8 @@ def test_downloaded_scripts_work_in_a_folder_with_a_space(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("opened", [rabbitmq, redis])
-def test_a_named_source_comes_before_a_url_for_tests(monkeypatch, opened) -> None:
-    """Otherwise `up --servers containers` would use whatever server such a variable names."""
+def test_explicit_source_overrides_the_test_url_variables(monkeypatch, opened) -> None:
+    """`up --servers containers` must not connect to a server named in HEIMDALL_TEST_*_URL."""
     for variable in ("HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"):
         monkeypatch.setenv(variable, "amqp://127.0.0.1:1/")
     monkeypatch.setattr(containers, "engine_answers", lambda: False)
@@ -122,8 +122,8 @@ def test_a_named_source_comes_before_a_url_for_tests(monkeypatch, opened) -> Non
         pass
 
 
-def test_the_last_source_is_kept_while_it_is_there(tmp_path: Path, monkeypatch) -> None:
-    """A server that is installed later does not know the data; a change to or from a volume is told."""
+def test_previous_source_is_preferred_while_it_is_available(tmp_path: Path, monkeypatch) -> None:
+    """Switching sources can hide existing data, so a switch to or from containers is reported."""
     told = []
     home = Home(tmp_path, tell=told.append)
     monkeypatch.setattr(containers, "engine_answers", lambda: True)
@@ -137,8 +137,8 @@ def test_the_last_source_is_kept_while_it_is_there(tmp_path: Path, monkeypatch) 
     assert choose("redis-server", installed=True, preferred=last_source(home)) is Source.INSTALLED
 
 
-def test_a_container_is_removed_by_a_guard_without_a_port(tmp_path: Path, monkeypatch) -> None:
-    """Testcontainers' reaper would listen on all interfaces. Docker's client is replaced here, and in the guard."""
+def test_container_is_cleaned_up_without_the_testcontainers_reaper(tmp_path: Path, monkeypatch) -> None:
+    """A guard process removes the container, because the reaper would listen on all interfaces."""
     from testcontainers.core import config, container  # noqa: PLC0415 - slow
 
     removed = tmp_path / "removed"
@@ -162,7 +162,7 @@ def test_a_container_is_removed_by_a_guard_without_a_port(tmp_path: Path, monkey
     assert not reaper.mock_calls
 
 
-def test_a_server_by_url_refuses_control() -> None:
+def test_external_server_cannot_be_controlled() -> None:
     """The error names the variable with the URL of the external server."""
     server = Server("redis://x", Controls.given_by("SOME_URL", {}))
     for control in (server.start, server.stop, server.kill, server.pause, server.resume, lambda: server.pid):
@@ -170,8 +170,8 @@ def test_a_server_by_url_refuses_control() -> None:
             control()
 
 
-def test_only_servers_of_others_excuse_a_test(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Missing control over a server that the tests started, such as one without management, is an error."""
+def test_tests_are_skipped_only_for_external_or_container_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`NotControllable` from a server that the tests started themselves is an error, not a skip."""
     monkeypatch.setattr(rabbit_node, "scripts", lambda: "installed")
     monkeypatch.setattr(shutil, "which", lambda _: "installed")
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
@@ -195,7 +195,7 @@ def test_only_servers_of_others_excuse_a_test(monkeypatch: pytest.MonkeyPatch) -
         ("HEIMDALL_TEST_REDIS_URL", "redis://u:secret@127.0.0.1:1/0", redis),
     ],
 )
-def test_a_dead_url_is_reported_at_once_without_its_password(monkeypatch, variable, url, opened) -> None:
+def test_unreachable_server_url_is_reported_without_its_password(monkeypatch, variable, url, opened) -> None:
     """The error comes before the first test, and has only host and port."""
     monkeypatch.setenv(variable, url)
     with pytest.raises(LocalStackError, match=r"127\.0\.0\.1:1") as caught, opened():
@@ -204,15 +204,15 @@ def test_a_dead_url_is_reported_at_once_without_its_password(monkeypatch, variab
 
 
 @pytest.mark.parametrize("opened", [rabbitmq, redis])
-def test_a_server_that_would_ignore_its_configuration_is_refused(monkeypatch, opened) -> None:
-    """The URL leads to somebody else's server."""
+def test_external_server_cannot_be_configured(monkeypatch, opened) -> None:
+    """Passing a configuration is an error if the server is given by URL, since it would be ignored."""
     for variable in ("HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"):
         monkeypatch.setenv(variable, "amqp://127.0.0.1:1/")
     with pytest.raises(NotControllable, match=r"TEST_\w+_URL"), opened(config={"key": "value"}):
         pass
 
 
-def test_a_container_that_would_ignore_its_configuration_is_refused(monkeypatch) -> None:
+def test_rabbitmq_container_cannot_be_configured(monkeypatch) -> None:
     """RabbitMQ's image reads no settings from the command line."""
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
     monkeypatch.setattr(rabbit_node, "scripts", lambda: None)

@@ -27,7 +27,7 @@ VARIABLES = {"HEIMDALL_AMQP_URL": "amqp://guest:guest@127.0.0.1:1", "HEIMDALL_RE
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    """The folder of an `up` that was killed. Commands change neither this process's environment nor its signals."""
+    """Create the state folder of a killed `heimdall up`, and isolate the environment and signal handlers."""
     monkeypatch.setattr(os, "environ", {**os.environ, up_state.DIRECTORY_VARIABLE: str(tmp_path)})
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     (tmp_path / up_state.STATE).write_text(json.dumps({"variables": VARIABLES, "urls": {"map": "http://map"}}))
@@ -37,26 +37,26 @@ def folder(tmp_path, monkeypatch):
 
 @pytest.fixture
 def running(folder):
-    """The same while it runs."""
+    """Hold the state folder's lock, so that `heimdall up` appears to be running."""
     with (folder / up_state.LOCK).open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield folder
 
 
-def test_a_command_without_a_url_uses_the_running_one(running):
-    """Nothing listens there, and the error shows where the command went."""
+def test_command_without_a_url_uses_the_running_stack(running):
+    """The connection error shows that the command took its URL from the state file of `heimdall up`."""
     ran = CliRunner().invoke(app, ["result", "some-job"])
     assert "127.0.0.1:2" in ran.output
 
 
 def test_a_state_file_without_its_process_is_ignored(folder):
-    """SIGKILL leaves the file."""
+    """A state file left behind by SIGKILL provides no default URLs."""
     assert up_state.defaults(["locate"], {}) == {}
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"variables": 1}'])
 def test_a_damaged_state_file_is_ignored(running, text):
-    """No command fails because of it."""
+    """A corrupt state file provides no defaults and makes no command fail."""
     (running / up_state.STATE).write_text(text)
     assert up_state.defaults(["locate"], {}) == {}
 
@@ -73,21 +73,21 @@ def test_a_damaged_state_file_is_ignored(running, text):
         (["locate"], {"HEIMDALL_AMQP_URL": VARIABLES["HEIMDALL_AMQP_URL"] + "/"}, ["HEIMDALL_REDIS_URL"]),
     ],
 )
-def test_what_the_user_names_comes_first(running, arguments, environment, expected):
-    """A command for another broker must not get this one's Redis or registry."""
+def test_explicit_urls_override_the_running_stack(running, arguments, environment, expected):
+    """A command aimed at another broker must not use the local stack's Redis or registry."""
     assert list(up_state.defaults(arguments, environment)) == expected
 
 
-def test_a_second_one_names_the_first(running):
-    """It leaves the first one's state alone."""
+def test_second_up_reports_the_running_instance(running):
+    """A second `heimdall up` exits with an error and leaves the first one's state unchanged."""
     ran = CliRunner().invoke(app, ["up"])
     assert ran.exit_code == 2
     assert "already running, as process 123, with its map at http://map" in ran.output
     assert up_state.running_variables() == VARIABLES
 
 
-def test_a_model_that_cannot_serve_is_refused_before_anything_starts(folder):
-    """The registry would keep it in production."""
+def test_invalid_model_is_rejected_before_any_server_starts(folder):
+    """An invalid model must not be registered, because it would stay in production across restarts."""
     (folder / "bad.onnx").write_text("no model")
     ran = CliRunner().invoke(app, ["up", "--model", str(folder / "bad.onnx")])
     assert ran.exit_code == 2
@@ -95,15 +95,15 @@ def test_a_model_that_cannot_serve_is_refused_before_anything_starts(folder):
     assert not (folder / "data").exists()
 
 
-def test_a_model_with_weights_in_another_file_is_sent_to_register(folder):
-    """The registry would get the graph alone."""
+def test_model_with_external_weights_is_rejected_with_a_hint(folder):
+    """`up` would register the graph without its weights, so it points to `heimdall model register`."""
     onnx.save_model(onnx.load(TORINO_MODEL), folder / "split.onnx", save_as_external_data=True)
     ran = CliRunner().invoke(app, ["up", "--model", str(folder / "split.onnx")], env={"COLUMNS": "300"})
     assert (ran.exit_code, "use `heimdall model register`" in ran.output) == (2, True), ran.output
 
 
-def test_a_source_that_is_not_there_is_an_error_and_leaves_no_state(folder, monkeypatch):
-    """The old state file is gone, too."""
+def test_missing_server_program_is_an_error_and_leaves_no_state(folder, monkeypatch):
+    """A failed start also removes the state file of the previous run."""
     monkeypatch.setitem(os.environ, "PATH", str(folder))
     monkeypatch.delitem(os.environ, "HEIMDALL_TEST_REDIS_URL", raising=False)
     ran = CliRunner().invoke(app, ["up", "--servers", "installed"])
@@ -112,8 +112,8 @@ def test_a_source_that_is_not_there_is_an_error_and_leaves_no_state(folder, monk
     assert not (folder / up_state.STATE).exists()
 
 
-def test_a_server_is_restarted_once_and_alarms_are_told(tmp_path):
-    """One that ends again at once ends `up`, which names it."""
+def test_dead_server_is_restarted_once_and_alarms_are_reported(tmp_path):
+    """If a restarted server dies again immediately, `up` stops with an error that names it."""
     told, store = [], Mock(running=False)
     broker = Mock(running=True, alarm_changes=Mock(side_effect=[[("disk", True), ("disk", False)], []]))
     running = installation.Installation(Stack(broker, store, tmp_path), {}, "1", told.append)
@@ -129,8 +129,8 @@ def test_a_server_is_restarted_once_and_alarms_are_told(tmp_path):
     store.start.assert_called_once_with()
 
 
-def test_which_model_is_served(registry_file, tmp_path, monkeypatch):
-    """The user's choice lasts, a restart registers nothing again, and the built-in model follows the release."""
+def test_served_model_persists_and_the_builtin_model_is_upgraded(registry_file, tmp_path, monkeypatch):
+    """A restart keeps the chosen model without re-registering it, but picks up a new built-in model."""
     registry = Registry(copied_registry(registry_file, tmp_path), "heimdall")
     assert installation.serve_model(registry, None, tmp_path) == "1"
     assert installation.serve_model(registry, BUILTIN, tmp_path) == "2"
@@ -141,8 +141,8 @@ def test_which_model_is_served(registry_file, tmp_path, monkeypatch):
     assert registry.find(alias="production").digest == file_digest(TORINO_MODEL)
 
 
-def test_a_contract_file_counts_only_where_the_worker_would_read_it(tmp_path):
-    """Another model's contract may lie in the same folder."""
+def test_unrelated_contract_file_next_to_a_model_is_ignored(tmp_path):
+    """A contract.json in the same folder may belong to a different model."""
     contract = tmp_path / "contract.json"
     contract.write_text("{}")
     assert contract_file(shutil.copy(TORINO_MODEL, tmp_path / "own.onnx")) is None

@@ -11,7 +11,7 @@ from worker.store.connection import StoreConnection
 
 @pytest.fixture
 async def connection(redis_url):
-    """A connection to the test's own database, which knows that Redis is up."""
+    """Connect to the test's own Redis database, and wait until the connection is marked as up."""
     failures = Counter("failures", "x", registry=CollectorRegistry())
     made = StoreConnection(connect(redis_url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
     watching = asyncio.create_task(made.watch())
@@ -24,6 +24,6 @@ async def connection(redis_url):
 
 @pytest.fixture
 async def admin(redis_url):
-    """Another client of the same database."""
+    """Open a plain Redis client for inspecting the test's database."""
     async with Redis.from_url(redis_url) as client:
         yield client

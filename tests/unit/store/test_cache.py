@@ -25,8 +25,8 @@ arrays = dtypes.flatmap(
 
 
 @given(st.dictionaries(st.text(max_size=10), arrays, max_size=4))
-def test_a_row_reads_back_bit_by_bit(row):
-    """Any outputs, of any dtype and shape, NaN included, are what they were."""
+def test_model_outputs_round_trip_exactly(row):
+    """Cached outputs keep their dtype, shape and bytes, including NaNs."""
     read = _read_row(_write_row(row))
     assert list(read) == list(row)
     for name, values in row.items():
@@ -34,22 +34,22 @@ def test_a_row_reads_back_bit_by_bit(row):
         assert read[name].tobytes() == values.tobytes()
 
 
-def test_a_row_may_be_a_view():
-    """One item of a batch is written as it is, contiguous or not."""
+def test_non_contiguous_outputs_round_trip():
+    """A view into a batch array is cached correctly whether or not it is contiguous."""
     batch = np.arange(24.0).reshape(2, 3, 4)
     for values in (batch[1], batch[:, 1], batch.T):
         np.testing.assert_array_equal(_read_row(_write_row({"a": values}))["a"], values)
 
 
 @given(st.binary(max_size=40), st.lists(st.integers(-1, 63), max_size=64), st.booleans())
-def test_a_front_entry_reads_back(key, channels, clipped):
-    """Row key, rows and the flag."""
+def test_front_cache_entry_round_trips(key, channels, clipped):
+    """An entry keeps its output key, channel list and clipping flag."""
     entry = FrontEntry(key, tuple(channels), clipped)
     assert _read_front(_write_front(entry)) == entry
 
 
-def test_keys_tell_inputs_apart():
-    """Model, body, description, range and index each make another key; equal input makes the same."""
+def test_different_inputs_have_different_cache_keys():
+    """The key depends on the model, body, metadata, sample range and index, and on nothing else."""
     plain = (b"s", b"b", b"d", (0, 10), 0)
     keys = [
         front_key(*plain),
@@ -70,8 +70,8 @@ ROW = {"position": np.array([45.0, 7.6], np.float32), "sigma": np.array([0.1], n
 ENTRY = FrontEntry(b"r1", (0, -1), clipped=True)
 
 
-async def test_what_is_stored_is_found(connection):
-    """Both levels, several at once, equal keys once; what is not there is left out."""
+async def test_stored_entries_are_found(connection):
+    """Both cache levels support multi-key lookups, which omit missing and duplicate keys."""
     cache = OutputCache(connection, 60)
     await cache.store({b"f1": ENTRY}, {b"r1": ROW})
     assert await cache.fronts([b"f1", b"f2", b"f1"]) == {b"f1": ENTRY}
@@ -82,7 +82,7 @@ async def test_what_is_stored_is_found(connection):
     await cache.store({}, {})
 
 
-async def test_entries_live_for_their_time(connection, admin):
+async def test_entries_expire_after_the_cache_ttl(connection, admin):
     """Every entry has the cache's TTL."""
     await OutputCache(connection, 60).store({b"f1": ENTRY}, {b"r1": ROW})
     for key in (b"f1", b"r1"):
@@ -90,16 +90,16 @@ async def test_entries_live_for_their_time(connection, admin):
 
 
 @pytest.mark.parametrize("garbage", [b"", b"garbage", b"{}", b'{"a": ["<f4", [9]]}\nx', b'["zz", [], false]', b"[1]"])
-async def test_an_entry_that_cannot_be_read_is_a_miss(connection, garbage, admin):
-    """A failure of the cache is a miss, never more: whatever lies under a key."""
+async def test_corrupt_entry_is_a_cache_miss(connection, garbage, admin):
+    """An unreadable value is treated as a miss instead of raising an error."""
     await admin.mset({b"f1": garbage, b"r1": garbage})
     cache = OutputCache(connection, 60)
     assert await cache.fronts([b"f1"]) == {}
     assert await cache.rows([b"r1"]) == {}
 
 
-async def test_a_cache_that_is_away_is_a_miss(redis_url, admin):
-    """While Redis is not known to be up, nothing is asked, nothing found and nothing raised."""
+async def test_cache_is_bypassed_while_redis_is_down(redis_url, admin):
+    """While Redis is down, the cache sends no commands, finds nothing and raises no error."""
     failures = Counter("failures", "x", registry=CollectorRegistry())
     down = StoreConnection(connect(redis_url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
     cache = OutputCache(down, 60)

@@ -20,13 +20,13 @@ PATIENCE_S = 30.0
 
 @pytest.fixture(scope="module")
 def server():
-    """A Redis that may be stopped."""
+    """Run a private Redis server that tests may stop."""
     with redis() as started:
         yield started
 
 
 class Station:
-    """A connection, what it was told, and the watch over it."""
+    """A monitored `StoreConnection` that records each change between up and down."""
 
     def __init__(self, url, *, hold=PATIENCE_S, timeout=0.2):
         self.changes = []
@@ -40,37 +40,37 @@ class Station:
         self.watching = asyncio.create_task(self.connection.watch())
 
     async def until(self, *changes):
-        """Wait until it was told all of this."""
+        """Wait until exactly this sequence of up and down changes has been reported."""
         await until(lambda: self.changes == list(changes))
 
     @property
     def failures(self):
-        """Calls that failed."""
+        """The number of Redis calls that have failed."""
         return self.registry.get_sample_value("failures_total")
 
     async def set(self, value):
-        """A call that writes."""
+        """Write a test key, retrying while Redis is down."""
         return await self.connection.call_with_retry(lambda: self.connection.commands.execute("SET", "key", value))
 
     async def get(self):
-        """A call that reads."""
+        """Read the test key, retrying while Redis is down."""
         return await self.connection.call_with_retry(lambda: self.connection.commands.execute("GET", "key"))
 
 
 @pytest.fixture
 async def station(server):
-    """A station on the server, which is up before and after."""
-    made = Station(server.url)
-    await made.until(True)
-    yield made
-    made.watching.cancel()
-    await asyncio.gather(made.watching, return_exceptions=True)
-    await made.connection.close()
+    """Return a monitored connection to the private Redis, once it is up."""
+    probe = Station(server.url)
+    await probe.until(True)
+    yield probe
+    probe.watching.cancel()
+    await asyncio.gather(probe.watching, return_exceptions=True)
+    await probe.connection.close()
 
 
 @pytest.mark.parametrize(("away", "back"), [("pause", "resume"), ("stop", "start"), ("kill", "start")])
-async def test_a_call_insists_until_redis_is_back(server, station, away, back):
-    """A call that began while Redis is away ends when it is back; both changes are told, once."""
+async def test_call_is_retried_until_redis_is_back(server, station, away, back):
+    """A call made during an outage completes afterwards, and each state change is reported once."""
     await station.set(b"before")
     assert station.connection.up
     getattr(server, away)()
@@ -89,8 +89,8 @@ async def test_a_call_insists_until_redis_is_back(server, station, away, back):
     assert await station.get() == b"after"
 
 
-async def test_limits_stay_while_redis_is_away(server, station):
-    """Otherwise, publishers over their share, and the cache, could fill it with what was held in the meantime."""
+async def test_memory_figures_are_kept_during_an_outage(server, station):
+    """Forgetting the memory usage would lift the quotas just when the delayed writes arrive."""
     connection = station.connection
     connection.max_memory, connection.used_memory = 1000, 500
     server.pause()
@@ -101,8 +101,8 @@ async def test_limits_stay_while_redis_is_away(server, station):
         server.resume()
 
 
-async def test_an_attempt_is_none_while_redis_is_away(server, station):
-    """What may be missing is asked once: it fails quietly, and is not asked at all while Redis is known to be away."""
+async def test_optional_call_returns_none_during_an_outage(server, station):
+    """`attempt` makes one try without raising, and none at all while Redis is known to be down."""
     ping = partial(station.connection.commands.execute, "PING")
     assert await station.connection.attempt(ping)
     assert await station.connection.memory_bytes() > 0
@@ -126,24 +126,24 @@ async def test_an_attempt_is_none_while_redis_is_away(server, station):
     await asyncio.wait_for(calling, PATIENCE_S)
 
 
-async def test_a_call_gives_up_after_the_hold(server):
-    """Jobs are held for so long and no longer; the text says for how long."""
-    made = Station(server.url, hold=0.5, timeout=0.1)
-    await made.until(True)
+async def test_call_gives_up_after_the_retry_timeout(server):
+    """The call raises `Unavailable`, with a message that says how long it retried."""
+    probe = Station(server.url, hold=0.5, timeout=0.1)
+    await probe.until(True)
     server.pause()
     try:
         with pytest.raises(Unavailable, match=r"for 0\.5 s"):
-            await made.set(b"x")
+            await probe.set(b"x")
     finally:
         server.resume()
-    await made.until(True, False, True)
-    made.watching.cancel()
-    await asyncio.gather(made.watching, return_exceptions=True)
-    await made.connection.close()
+    await probe.until(True, False, True)
+    probe.watching.cancel()
+    await asyncio.gather(probe.watching, return_exceptions=True)
+    await probe.connection.close()
 
 
-async def test_connections_that_redis_closed_are_no_failure(server, station):
-    """Redis closes what is idle (`timeout`), and an operator may: no job is held and nothing is reported for that."""
+async def test_connection_closed_by_redis_is_not_a_failure(server, station):
+    """If Redis or an operator closes an idle connection, the next call reconnects silently."""
     await station.get()
     with Redis.from_url(server.url) as operator:
         operator.client_kill_filter(_type="normal", skipme=True)
@@ -153,7 +153,7 @@ async def test_connections_that_redis_closed_are_no_failure(server, station):
     assert station.changes == [True]
 
 
-async def test_another_callers_answer_is_never_read(server, station):
+async def test_call_never_receives_the_reply_of_a_cancelled_call(server, station):
     """A cancelled call leaves no answer behind for the next one."""
     for i in range(50):
         await station.connection.commands.execute("SET", f"k{i}", f"v{i}")
@@ -172,19 +172,19 @@ async def test_another_callers_answer_is_never_read(server, station):
     await asyncio.gather(*cancelled, return_exceptions=True)
 
 
-async def test_the_watch_ends_whenever_it_is_cancelled(server):
-    """In Python 3.11 `asyncio.wait_for`, which redis-py uses, may ignore a cancellation: at one step in a hundred."""
+async def test_health_monitor_stops_whenever_it_is_cancelled(server):
+    """In Python 3.11, the `asyncio.wait_for` inside redis-py occasionally swallows a cancellation."""
     for steps in range(200):
-        made = Station(server.url)
+        probe = Station(server.url)
         for _ in range(steps):
             await asyncio.sleep(0)
-        made.watching.cancel()
-        await asyncio.wait_for(asyncio.wait([made.watching]), PATIENCE_S)
-        await made.connection.close()
+        probe.watching.cancel()
+        await asyncio.wait_for(asyncio.wait([probe.watching]), PATIENCE_S)
+        await probe.connection.close()
 
 
-async def test_a_bug_in_a_call_is_not_repeated(station):
-    """Only what Redis and the network raise is tried again."""
+async def test_programming_error_is_not_retried(station):
+    """Only Redis and network errors are retried."""
     calls = []
 
     async def broken():
@@ -199,27 +199,27 @@ async def test_a_bug_in_a_call_is_not_repeated(station):
     assert station.connection.up
 
 
-async def test_a_redis_that_was_never_up_is_not_counted_on(server):
-    """Before a first write has succeeded Redis is away; a call that fails says so, and success is told once."""
+async def test_redis_counts_as_down_until_the_first_successful_write(server):
+    """A new connection is not reported as up before a write has succeeded."""
     server.pause()
-    made = Station(server.url, hold=0.5, timeout=0.1)
+    probe = Station(server.url, hold=0.5, timeout=0.1)
     try:
-        assert not made.connection.up
+        assert not probe.connection.up
         with pytest.raises(Unavailable):
-            await made.set(b"x")
-        assert True not in made.changes
-        assert not made.connection.up
+            await probe.set(b"x")
+        assert True not in probe.changes
+        assert not probe.connection.up
     finally:
         server.resume()
-    await until(lambda: True in made.changes)
-    assert made.connection.up
-    made.watching.cancel()
-    await asyncio.gather(made.watching, return_exceptions=True)
-    await made.connection.close()
+    await until(lambda: True in probe.changes)
+    assert probe.connection.up
+    probe.watching.cancel()
+    await asyncio.gather(probe.watching, return_exceptions=True)
+    await probe.connection.close()
 
 
 class Work:
-    """What a worker does with Redis, and what it is told of it."""
+    """An outcome store on a monitored connection, usable as an async context manager."""
 
     def __init__(self, url):
         self.station = Station(url)
@@ -235,13 +235,13 @@ class Work:
 
 
 async def reason(log):
-    """Why the store counts as down, as the log has it."""
+    """Wait for a `store.down` log event, and return its error message."""
     reasons = await until(lambda: [entry["error"] for entry in log if entry["event"] == "store.down"])
     return reasons[-1]
 
 
-async def test_a_primary_that_became_a_replica_is_left_for_the_one_behind_the_same_address(start_redis):
-    """Connections that stayed open are not used again: what answers behind the address now is."""
+async def test_connection_follows_a_failover_behind_the_same_address(start_redis):
+    """When the primary becomes a replica, old connections are dropped and the new primary is used."""
     first, second = start_redis(), start_redis()
     with Redis.from_url(first.url) as old, Redis.from_url(second.url) as new, through(first.url) as (address, url):
         port = new.connection_pool.connection_kwargs["port"]
@@ -264,8 +264,8 @@ async def test_a_primary_that_became_a_replica_is_left_for_the_one_behind_the_sa
         ("+@all -incrby", "incrby"),
     ],
 )
-async def test_a_login_that_may_not_do_the_work_is_no_store(start_redis, grants, missing):
-    """A write that works says nothing of the calls of the work; the reason names the permission and its cure."""
+async def test_store_stays_down_if_a_required_command_is_denied(start_redis, grants, missing):
+    """The error names the missing permission and points to users.acl."""
     server = start_redis()
     with Redis.from_url(server.url) as admin:
         admin.execute_command("ACL", "SETUSER", "worker", "on", ">pw", "~*", *grants.split())
@@ -279,7 +279,7 @@ async def test_a_login_that_may_not_do_the_work_is_no_store(start_redis, grants,
                 await work.station.until(True)
 
 
-async def test_a_login_that_may_not_read_the_memory_usage_fails_no_call(start_redis):
+async def test_missing_info_permission_is_not_a_failure(start_redis):
     """The permission `info` is optional: without it, the usage is unknown, which is not a failure of the store."""
     server = start_redis()
     with Redis.from_url(server.url) as admin:
@@ -290,8 +290,8 @@ async def test_a_login_that_may_not_read_the_memory_usage_fails_no_call(start_re
         assert work.station.failures == 0
 
 
-async def test_a_redis_that_may_evict_is_no_store(start_redis):
-    """An outcome must not be dropped before its time; with the right policy, work begins."""
+async def test_store_stays_down_if_redis_may_evict_keys(start_redis):
+    """Outcomes must not be evicted, so the worker waits until the policy is `noeviction`."""
     server = start_redis(maxmemory_policy="volatile-lru")
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         async with Work(server.url) as work:
@@ -301,8 +301,8 @@ async def test_a_redis_that_may_evict_is_no_store(start_redis):
             await work.station.until(True)
 
 
-async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):
-    """Redis closes such a connection with its reason, which must be read before the connection is lost."""
+async def test_redis_client_limit_is_reported(start_redis):
+    """Redis sends its reason and then disconnects, so the reason must be read before the connection is lost."""
     server = start_redis()
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.config_set("maxclients", 1)
@@ -315,8 +315,8 @@ async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):
             await work.station.until(True)
 
 
-async def test_a_cluster_behind_a_plain_url_is_refused_with_the_right_scheme(start_redis):
-    """Outcomes of a batch are stored by one script, whose keys lie in several slots of a cluster."""
+async def test_cluster_behind_a_plain_url_gets_a_hint_at_the_cluster_scheme(start_redis):
+    """A plain client cannot run the store script on a cluster, because its keys span several slots."""
     server = start_redis(cluster_enabled="yes", databases="1")
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -325,8 +325,8 @@ async def test_a_cluster_behind_a_plain_url_is_refused_with_the_right_scheme(sta
             assert work.station.changes == []
 
 
-def test_a_connection_that_closes_under_a_write_is_a_lost_one(server):
-    """uvloop, on which a worker runs, raises an error of its own there, which is none of the network's."""
+def test_write_to_a_closed_uvloop_transport_is_a_connection_failure(server):
+    """On a closed transport, uvloop raises its own error type, which must count as a lost connection."""
 
     async def write_to_what_is_closed():
         client = connect(server.url, PATIENCE_S)
@@ -341,8 +341,8 @@ def test_a_connection_that_closes_under_a_write_is_a_lost_one(server):
         runner.run(write_to_what_is_closed())
 
 
-async def test_redis_behind_a_unix_socket(start_redis, tmp_path):
-    """The settings accept such a URL, and the worker's own calls succeed on it."""
+async def test_redis_can_be_reached_through_a_unix_socket(start_redis, tmp_path):
+    """The worker's store comes up with a `unix://` URL."""
     start_redis(unixsocket=str(tmp_path / "redis.sock"))
     async with Work(f"unix://{tmp_path}/redis.sock?db=1") as work:
         await work.station.until(True)

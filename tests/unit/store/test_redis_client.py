@@ -17,19 +17,19 @@ async def commands(redis_url):
 
 
 async def named(client):
-    """Identifiers of the connections that the fixture's first one gave its name."""
+    """Return the ids of the Redis connections that carry the fixture's client name."""
     return [int(entry["id"]) for entry in await client.client_list() if entry["name"] == "heimdall-test-commands"]
 
 
 async def test_values_are_not_decoded(commands):
-    """Bytes, numbers, lists and nothing; what is sent may be text, bytes or a number."""
+    """Replies stay bytes, numbers, lists or None, while arguments may be text, bytes or numbers."""
     assert await commands.execute("SET", "n", 5) is True
     assert await commands.execute("INCR", b"n") == 6
     assert await commands.execute("MGET", "n", "absent") == [b"6", None]
 
 
-async def test_one_connection_serves_what_comes_one_after_another(admin, commands):
-    """A connection is opened once, and as many as commands are under way at once."""
+async def test_sequential_commands_reuse_one_connection(admin, commands):
+    """Additional connections are opened only for concurrent commands."""
     own = await commands.execute("CLIENT", "ID")
     for _ in range(3):
         assert await commands.execute("CLIENT", "ID") == own
@@ -41,28 +41,28 @@ async def test_one_connection_serves_what_comes_one_after_another(admin, command
 
 
 async def test_a_connection_that_redis_closed_is_opened_again(admin, commands):
-    """An idle connection may be closed by the server's own timeout: the next command does not fail of it."""
+    """The next command succeeds after the server has closed an idle connection."""
     (closed,) = await named(admin)
     await admin.client_kill_filter(_id=str(closed))
     await asyncio.sleep(0.1)  # The event loop hears of it.
     assert await commands.execute("CLIENT", "ID") != closed
 
 
-async def test_a_refused_command_leaves_the_connection_as_it_was(commands):
-    """An error is raised; one within a list is an element of it."""
+async def test_connection_stays_usable_after_an_error_reply(commands):
+    """A top-level error is raised, while an error nested in a list reply is returned as an element."""
     own = await commands.execute("CLIENT", "ID")
     await commands.execute("RPUSH", "list", "x")
     with pytest.raises(ResponseError, match="WRONGTYPE"):
         await commands.execute("GET", "list")
     script = "return {redis.pcall('GET', KEYS[1]), 1}"
-    refused, one = await commands.execute("EVAL", script, 1, "list")
+    refused, number = await commands.execute("EVAL", script, 1, "list")
     assert isinstance(refused, ResponseError)
-    assert one == 1
+    assert number == 1
     assert await commands.execute("CLIENT", "ID") == own
 
 
-async def test_the_answer_to_a_cancelled_command_is_read_by_nobody(commands):
-    """Its connection is closed, so that no later command takes that answer for its own."""
+async def test_reply_to_a_cancelled_command_is_discarded(commands):
+    """A cancelled command's connection is closed, so that no later command reads its reply."""
     waiting = asyncio.create_task(commands.execute("BLPOP", "absent", 1))
     await asyncio.sleep(0.05)
     waiting.cancel()
@@ -71,16 +71,16 @@ async def test_the_answer_to_a_cancelled_command_is_read_by_nobody(commands):
     assert await commands.execute("ECHO", "mine") == b"mine"
 
 
-async def test_a_refusal_in_a_pipeline_leaves_no_reply_behind(commands):
-    """The commands after it are executed, and the next call gets its own reply."""
+async def test_error_in_a_pipeline_leaves_no_unread_reply(commands):
+    """The rest of the pipeline still runs, and the next call gets its own reply."""
     assert await commands.pipeline([("RPUSH", "list", "x"), ("ECHO", "a")]) == [1, b"a"]
     with pytest.raises(ResponseError, match="WRONGTYPE"):
         await commands.pipeline([("GET", "list"), ("SET", "after", 1), ("GET", "list"), ("ECHO", "stale")])
     assert await commands.execute("GET", "after") == b"1"
 
 
-async def test_a_reply_that_comes_too_late_is_read_by_nobody(redis_url):
-    """The time limit is that of the client's socket, and the error states it."""
+async def test_late_reply_is_discarded_after_a_timeout(redis_url):
+    """The error gives the timeout, and the next command gets its own reply."""
     commands = connect(redis_url, 0.5)
     with pytest.raises(FAILURES, match=r"no answer within 0\.5 s"):
         await commands.pipeline([("BLPOP", "absent", 0), ("ECHO", "stale")])
@@ -89,9 +89,14 @@ async def test_a_reply_that_comes_too_late_is_read_by_nobody(redis_url):
 
 
 async def test_a_command_starts_no_task(commands):
-    """Each would cost a turn of the event loop, in which another batch may compute features."""
+    """An extra task would cost an event-loop iteration, during which another batch may compute features."""
     loop, started = asyncio.get_running_loop(), []
-    loop.set_task_factory(lambda loop, coroutine, **_: started.append(coroutine) or asyncio.Task(coroutine, loop=loop))
+
+    def record_task(loop, coroutine, **_):
+        started.append(coroutine)
+        return asyncio.Task(coroutine, loop=loop)
+
+    loop.set_task_factory(record_task)
     try:
         await commands.execute("PING")
     finally:
@@ -99,8 +104,8 @@ async def test_a_command_starts_no_task(commands):
     assert started == []
 
 
-async def test_nobody_listens():
-    """A Redis that is not there is a failure like any other, each time anew."""
+async def test_unreachable_redis_fails_on_every_call():
+    """Each command to a closed port raises an ordinary connection failure."""
     commands = connect(f"redis://{NOBODY}/0", 0.5)
     for _ in range(2):
         with pytest.raises(FAILURES):
@@ -108,10 +113,11 @@ async def test_nobody_listens():
     await commands.close()
 
 
-async def test_a_redis_that_requires_a_password(start_redis):
-    """The login comes before any other command; without one, the error says that it is needed."""
+async def test_client_authenticates_with_the_password_in_the_url(start_redis):
+    """Authentication precedes all other commands, and a missing password gives a clear error."""
     url = start_redis().url
-    await (without := connect(url, 30.0)).execute("CONFIG", "SET", "requirepass", "secret")
+    without = connect(url, 30.0)
+    await without.execute("CONFIG", "SET", "requirepass", "secret")
     await without.close()
     client = connect(url.replace("redis://", "redis://:secret@"), 30.0)
     assert await client.execute("PING") is True

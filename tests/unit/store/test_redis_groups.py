@@ -1,4 +1,4 @@
-"""Every user of Redis works under Sentinel and on a Cluster, with the shipped files."""
+"""Tests of all Redis clients on Sentinel and Cluster deployments, with the shipped configuration."""
 
 import asyncio
 import json
@@ -33,34 +33,34 @@ NAMES = [f"job-{number}" for number in range(30)]
 
 @pytest.fixture(scope="module")
 def sentinel():
-    """The smallest deployment with Sentinel."""
+    """Run a minimal Sentinel deployment: one primary, one replica and one Sentinel."""
     with redis_sentinel(replicas=1, sentinels=1, tls=True) as started:
         yield started
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    """Three primaries. Without TLS, whose handshakes cost too much time for the quick tests."""
+    """Run a cluster of three primaries without TLS, whose handshakes are too slow for the quick tests."""
     with redis_cluster(replicas=0) as started:
         yield started
 
 
 @pytest.fixture(scope="module")
 def cluster_with_tls():
-    """Three primaries with TLS."""
+    """Run a cluster of three primaries with TLS."""
     with redis_cluster(replicas=0, tls=True) as started:
         yield started
 
 
 @pytest.fixture(params=["sentinel", "cluster", pytest.param("cluster_with_tls", marks=pytest.mark.slow)])
 def group(request):
-    """Each kind of deployment."""
+    """Return each kind of replicated Redis deployment in turn."""
     return request.getfixturevalue(request.param)
 
 
 @asynccontextmanager
 async def worker_store(group):
-    """A worker's connection, once Redis has passed its test, and the outcomes in it."""
+    """Yield a worker's Redis connection and outcome store, once the connection is up."""
     connection = build_store(Settings(redis_url=group.url("worker")), Metrics(), lambda _: None)
     outcomes = OutcomeStore(connection, 60)
     watching = asyncio.create_task(connection.watch())
@@ -74,13 +74,13 @@ async def worker_store(group):
 
 
 async def complaints(url):
-    """What the doctor finds that is not well, as texts."""
+    """Return the doctor's warnings and errors about a Redis URL, as strings."""
     findings = [finding async for finding in examine_store(Settings(redis_url=url))]
     return [str(finding) for finding in findings if finding.state is not State.WELL]
 
 
-async def test_all_calls_of_a_worker_take_keys_of_many_slots(group):
-    """Outcomes, crash counts, cache, quotas, beacons' evidence and the fleet's messages."""
+async def test_all_worker_operations_work_across_hash_slots(group):
+    """Outcomes, crash counts, cache, quotas, beacon scores and fleet messages all work with many keys."""
     async with worker_store(group) as (connection, outcomes):
         first = {name: name.encode() for name in NAMES}
         assert await outcomes.save(list(first.items())) == list(first.values())
@@ -110,8 +110,8 @@ async def test_all_calls_of_a_worker_take_keys_of_many_slots(group):
         assert await own.notices(["1", "2", "3"]) == [b"rolled back"]
 
 
-async def test_a_replay_deletes_and_restores_the_error_that_a_client_reads(group):
-    """Each with its own shipped user."""
+async def test_replay_can_delete_and_restore_a_stored_error(group):
+    """The worker, operator and client each use their own restricted Redis user."""
     error, letter = json.dumps({"code": "internal"}).encode(), Mock(job_id="failed")
     writer, replay = connect(group.url("worker"), 30), StoredOutcomes(group.url("operator"))
     await writer.set_new([("heimdall:result:failed", error, 60)])
@@ -133,7 +133,7 @@ async def test_the_doctor_complains_only_of_missing_replicas(sentinel, cluster):
 
 @pytest.mark.parametrize("permission", ["cluster|slots", "command", "asking"])
 async def test_the_doctor_names_a_missing_permission_for_a_cluster(cluster, permission):
-    """The users of earlier releases have none of them."""
+    """The ACLs of earlier releases lack the commands that a cluster client needs."""
     for node in cluster.nodes:
         node.admin.execute_command("ACL SETUSER", "limited", "on", ">limited", "~*", "+@all", f"-{permission}")
     assert re.search(
@@ -143,7 +143,7 @@ async def test_the_doctor_names_a_missing_permission_for_a_cluster(cluster, perm
 
 
 async def test_any_full_primary_makes_the_cluster_full(cluster):
-    """The worker's test reaches every primary, and the quotas see the fullest."""
+    """The write probe reaches every primary, and quotas use the memory usage of the fullest one."""
     async with worker_store(cluster) as (connection, _):
         assert connection.max_memory == 3 * 2**31
         for node in cluster.nodes:
@@ -178,15 +178,15 @@ async def test_a_mistake_in_a_sentinel_url_is_named_without_the_password(sentine
 @pytest.mark.parametrize(
     ("kind", "path", "said"), [("sentinel", "/x", "not a Sentinel"), ("cluster", "", "not a Redis Cl")]
 )
-async def test_a_single_redis_behind_another_scheme_is_named(redis_url, kind, path, said):
-    """The error says what the server is not."""
+async def test_standalone_redis_behind_a_sentinel_or_cluster_url_is_reported(redis_url, kind, path, said):
+    """The error says that the server is not a Sentinel or not a cluster."""
     async with Outcomes(redis_url.replace("redis:", f"redis+{kind}:").rpartition("/")[0] + path) as outcomes:
         with pytest.raises(StoreUnreachable, match=said):
             await outcomes.stored("job")
 
 
 async def test_no_cancellation_is_swallowed_on_a_cluster(cluster):
-    """redis-py's `wait_for` may ignore one in Python 3.11, and a polling client would then go on."""
+    """In Python 3.11, redis-py may swallow a cancellation, which would leave a client polling."""
     async with Outcomes(cluster.url("client")) as outcomes:
         await outcomes.stored("absent")
         for steps in range(40):
@@ -198,8 +198,8 @@ async def test_no_cancellation_is_swallowed_on_a_cluster(cluster):
             assert polling.cancelled()
 
 
-async def test_a_client_leaves_the_old_primary_while_that_still_answers():
-    """After a planned failover. The old primary is kept from becoming a replica, which would end the connection."""
+async def test_client_switches_to_the_new_primary_after_a_planned_failover():
+    """The client switches even though the old primary keeps its role and its connections."""
     with redis_sentinel(replicas=1, sentinels=1) as group:
         old, new = group.nodes
         old.admin.execute_command("ACL SETUSER", "sentinel", "-slaveof", "-replicaof", "-failover", "-client|kill")

@@ -15,13 +15,16 @@ SHARE = 0.25
 
 @pytest.fixture
 def memory():
-    """What Redis reports of its memory: none is left to borrow. The server is shared, so it has no real limit."""
+    """Return fake Redis memory statistics that leave no spare memory beyond the quotas.
+
+    The statistics are faked because the shared test server has no memory limit.
+    """
     return {"maxmemory": MAX_MEMORY, "used_memory": int(0.6 * MAX_MEMORY)}
 
 
 @pytest.fixture
 async def connection(connection, memory, monkeypatch):
-    """A connection that has read these figures."""
+    """Return a connection that reports the fake memory statistics."""
 
     async def info(_section):
         return memory
@@ -33,24 +36,27 @@ async def connection(connection, memory, monkeypatch):
 
 @pytest.fixture
 def shares(connection):
-    """A megabyte for each publisher."""
+    """Return a quota tracker that allows each publisher one megabyte."""
     return Shares(connection, SHARE, LIFE_S)
 
 
 def stored(publisher, count, life_s=LIFE_S):
-    """So many outcomes of ten thousand bytes, all told."""
+    """Build `count` stored outcomes of 10,000 bytes each, including overhead."""
     return [Stored(f"job-{number}", publisher, 10_000 - OVERHEAD_BYTES, life_s) for number in range(count)]
 
 
-async def test_within_its_share_a_publisher_has_the_full_life(shares):
-    """A hundred outcomes that fill the share exactly live as long as any."""
+async def test_publisher_within_its_quota_gets_the_full_lifetime(shares):
+    """A publisher that uses 99 % of its quota is not restricted."""
     await shares.fill(stored("alice", 99))
     assert shares.life_s("alice") == LIFE_S
     assert shares.admits("alice", 10_000_000)
 
 
-async def test_beyond_it_outcomes_live_shorter_and_at_twice_large_ones_are_refused(shares, memory):
-    """Their lifetime falls to seconds at one and a half; others feel nothing."""
+async def test_exceeding_the_quota_shortens_lifetimes_then_rejects_large_results(shares, memory):
+    """Lifetimes reach their minimum at 1.5 times the quota, and large results are rejected at twice it.
+
+    Other publishers are not affected.
+    """
     await shares.fill(stored("eve", 125))
     assert shares.life_s("eve") == pytest.approx(LIFE_S / 2, rel=0.02)
     await shares.fill(stored("eve", 30))
@@ -73,10 +79,10 @@ async def test_beyond_it_outcomes_live_shorter_and_at_twice_large_ones_are_refus
         (0.86, 10, False, False),
     ],
 )
-async def test_beyond_its_quota_a_publisher_gets_what_redis_can_spare(
+async def test_publisher_over_its_quota_may_use_spare_redis_memory(
     shares, memory, usage, life_s, admits_large, admits_small
 ):
-    """Not even small results can fill Redis, and a modest publisher is never affected."""
+    """Restrictions tighten as Redis fills up, but never affect a publisher within its quota."""
     memory["used_memory"] = int(usage * MAX_MEMORY)
     await shares.fill(stored("eve", 300) + stored("alice", 4))
     assert (shares.life_s("eve"), shares.life_s("alice")) == (life_s, LIFE_S)
@@ -84,8 +90,8 @@ async def test_beyond_its_quota_a_publisher_gets_what_redis_can_spare(
     assert shares.admits("alice", SMALL_BYTES + 1)
 
 
-async def test_a_shortened_lifetime_is_reported_until_it_is_over(shares, monkeypatch):
-    """The log has a line whenever it has halved, not one for each job."""
+async def test_shortened_and_restored_lifetimes_are_logged(shares, monkeypatch):
+    """A log line is written each time the lifetime halves, not for every job."""
     with capture_logs() as log:
         for life_s in (LIFE_S, 3000, 2000, 1400, 1300):
             await shares.fill(stored("eve", 2, life_s) + stored("alice", 1))
@@ -104,7 +110,7 @@ async def test_a_shortened_lifetime_is_reported_until_it_is_over(shares, monkeyp
 
 @pytest.mark.parametrize("publishers", [2, 5, 20])
 async def test_publishers_cannot_fill_redis_together(shares, memory, publishers):
-    """Their shares shrink without a periodic check of the memory, and a small publisher keeps the full lifetime."""
+    """Quotas shrink as Redis fills, even between periodic checks, while a small publisher is unaffected."""
     size, memory["used_memory"] = 2 * SMALL_BYTES, 0
     await shares.maintain()
     await shares.fill(stored("alice", 4))
@@ -118,22 +124,22 @@ async def test_publishers_cannot_fill_redis_together(shares, memory, publishers)
     assert shares.admits("alice", size)
 
 
-async def test_admitted_outcomes_count_before_they_are_stored(shares):
-    """Otherwise all that a worker holds could be stored at once, and again if Redis refuses it because it is full."""
+async def test_quota_is_reserved_before_an_outcome_is_stored(shares):
+    """Without this reservation, all jobs in progress could exceed the quota together."""
     admitted = sum(shares.admits("eve", 1_000_000) for _ in range(100))
     assert admitted == 1
     assert shares.life_s("eve") == SHORTEST_LIFE_S
 
 
-async def test_what_lives_for_seconds_is_freed_and_no_longer_counted(shares, connection, monkeypatch, admin):
-    """Redis finds an expired key at random, which takes minutes among many others: each is read again instead."""
+async def test_short_lived_outcomes_are_freed_and_no_longer_counted(shares, connection, monkeypatch, admin):
+    """Redis frees expired keys lazily, so the worker reads each one to free it promptly."""
     others, count = 5000, 1
     brief = stored("eve", 150, life_s=1)
     async with admin.pipeline(transaction=False) as pipeline:
         for number in range(others):
             pipeline.set(f"other-{number}", b"", ex=600)
-        for one in brief:
-            pipeline.set(RESULT_KEY_PREFIX + one.job_id, b"x", px=1)
+        for outcome in brief:
+            pipeline.set(RESULT_KEY_PREFIX + outcome.job_id, b"x", px=1)
         await pipeline.execute()
     await shares.fill(brief)
     assert shares.life_s("eve") == SHORTEST_LIFE_S
@@ -146,16 +152,16 @@ async def test_what_lives_for_seconds_is_freed_and_no_longer_counted(shares, con
     assert shares.life_s("eve") == LIFE_S
 
 
-async def test_a_worker_that_ends_leaves_nothing_in_the_bucket(shares, connection, admin):
-    """Nobody else would take out what it stored for seconds."""
+async def test_stopping_worker_releases_the_quota_of_short_lived_outcomes(shares, connection, admin):
+    """No other worker would subtract these outcomes from the publisher's usage."""
     await shares.fill(stored("eve", 100) + stored("eve", 100, life_s=SHORTEST_LIFE_S))
     await shares.close()
     level = (await admin.get("heimdall:publisher:eve")).partition(b":")[0]
     assert float(level) == pytest.approx(1_000_000, rel=0.02)
 
 
-async def test_a_fleet_counts_together_and_the_level_decays(shares, connection, admin):
-    """Another worker knows what was stored as soon as it stores; in a lifetime the level falls to 1/e."""
+async def test_usage_is_shared_between_workers_and_decays(shares, connection, admin):
+    """A worker sees the fleet's total usage when it stores, and usage decays to 1/e in one lifetime."""
     await shares.fill(stored("eve", 115))
     other = Shares(connection, SHARE, LIFE_S)
     assert other.life_s("eve") == LIFE_S
@@ -170,8 +176,8 @@ async def test_a_fleet_counts_together_and_the_level_decays(shares, connection, 
     assert float(decayed) == pytest.approx(float(level) / math.e + 10_000, rel=0.02)
 
 
-async def test_without_a_limit_nothing_is_counted(shares, connection, admin):
-    """Where Redis has no `maxmemory` nobody is held back, and nothing is asked of it."""
+async def test_quotas_are_off_without_a_redis_memory_limit(shares, connection, admin):
+    """Without `maxmemory`, no publisher is restricted and no usage is recorded."""
     connection.max_memory = 0
     await shares.fill(stored("eve", 10_000))
     assert shares.life_s("eve") == LIFE_S
@@ -179,16 +185,16 @@ async def test_without_a_limit_nothing_is_counted(shares, connection, admin):
     assert await admin.keys("heimdall:publisher:*") == []
 
 
-async def test_a_redis_that_refuses_to_count_costs_nothing_but_the_count(shares, connection, admin):
-    """A login without the key's right, or a key that is something else, holds nobody up."""
+async def test_failure_to_record_usage_does_not_block_jobs(shares, connection, admin):
+    """If the usage key cannot be updated, the publisher is unrestricted and the store stays up."""
     await admin.lpush("heimdall:publisher:eve", b"x")
     await shares.fill(stored("eve", 1000))
     assert shares.life_s("eve") == LIFE_S
     assert connection.up
 
 
-async def test_a_clock_that_was_ahead_stops_no_leak(shares, connection, admin):
-    """A worker that was a day ahead left a time at which nothing would have leaked until tomorrow."""
+async def test_future_timestamp_does_not_stop_usage_from_decaying(shares, connection, admin):
+    """A timestamp written by a worker whose clock was a day ahead is reset to the current time."""
     await admin.set("heimdall:publisher:eve", f"1400000:{time.time() + 86_400}")
     await shares.fill(stored("eve", 1))
     _, at = (await admin.get("heimdall:publisher:eve")).split(b":")

@@ -1,4 +1,4 @@
-"""Observations of a batch at once count as one by one."""
+"""Tests that recording a batch of histogram observations equals recording them individually."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,8 +10,8 @@ BOUNDS = (0.5, 1.0, 2.0)
 
 
 @given(st.lists(st.sampled_from([0.0, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 2.5, 1e9])))
-def test_a_batch_counts_as_its_observations(amounts: list[float]) -> None:
-    """The same buckets, count and sum, bounds included."""
+def test_observe_all_equals_repeated_observe(amounts: list[float]) -> None:
+    """Buckets, count and sum are identical, including for values on a bucket boundary."""
     shown = []
     for at_once in (True, False):
         registry = CollectorRegistry()

@@ -6,8 +6,8 @@ from prometheus_client import CollectorRegistry, Histogram
 from worker.operate.health import LoopBeat
 
 
-async def test_a_blocked_loop_is_seen():
-    """Each interval is an observation; a late one, after a blocking call, is counted as late."""
+async def test_blocked_event_loop_is_recorded_as_lag():
+    """A blocking call of 0.1 s appears in the event-loop lag histogram."""
     registry = CollectorRegistry()
     beat = LoopBeat(Histogram("lag", "x", registry=registry, buckets=(0.05,)), interval=0.001)
     before = beat.beat_at

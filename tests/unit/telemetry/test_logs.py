@@ -35,7 +35,7 @@ def lines(capsys):
 
 
 def test_an_event_is_one_json_object_with_its_fields(capsys):
-    """Name, level, time, instance and fields."""
+    """A log line contains the event name, level, timestamp, instance and all fields."""
     configure("INFO", "json", "worker-1")
     structlog.get_logger("x").info("delivery.dead_lettered", job_id="j", code="expired", nested={"a": [1]})
     (line,) = lines(capsys)
@@ -65,7 +65,7 @@ def test_any_field_is_written_on_one_line(capsys, field):
 
 
 @pytest.mark.parametrize("field", [2**70, {1: "x"}, "\ud800"])
-def test_no_field_loses_its_event(capsys, field):
+def test_event_is_logged_even_with_an_unserialisable_field(capsys, field):
     """An event is written whatever the values of its fields."""
     configure("INFO", "json", "w")
     structlog.get_logger().info("event", field=field)
@@ -73,7 +73,7 @@ def test_no_field_loses_its_event(capsys, field):
     assert line["event"] == "event"
 
 
-def test_a_traceback_is_a_field(capsys):
+def test_traceback_is_logged_as_a_json_field(capsys):
     """Tracebacks from structlog and from the standard logging are each on one line."""
     configure("INFO", "json", "w")
     try:
@@ -88,8 +88,8 @@ def test_a_traceback_is_a_field(capsys):
     assert theirs["event"] == "failed with this"
 
 
-def test_less_than_the_level_is_not_written(capsys):
-    """This applies to our events and to those of libraries."""
+def test_events_below_the_log_level_are_not_written(capsys):
+    """The log level applies both to the worker's events and to those of libraries."""
     configure("WARNING", "json", "w")
     structlog.get_logger().info("quiet")
     logging.getLogger("library").info("quiet")
@@ -97,8 +97,8 @@ def test_less_than_the_level_is_not_written(capsys):
     assert [line["event"] for line in lines(capsys)] == ["loud"]
 
 
-def test_talkative_libraries_are_heard_only_in_trouble(capsys):
-    """Only their errors are written."""
+def test_noisy_libraries_log_only_errors(capsys):
+    """Warnings from the AMQP and HTTP libraries are suppressed even at DEBUG level."""
     configure("DEBUG", "json", "w")
     for name in ("aio_pika.connection", "aiormq", "urllib3.pool", "aiohttp.access"):
         logging.getLogger(name).warning("chatter")
@@ -119,7 +119,7 @@ def test_a_library_with_a_handler_of_its_own_writes_json_too(capsys):
         logger.handlers[:] = before
 
 
-def test_warnings_of_python_are_json_too(capsys):
+def test_python_warnings_are_logged_as_json(capsys):
     """A warning about a forgotten coroutine has several lines of text, but is one object on one line."""
 
     async def forgotten():
@@ -138,7 +138,7 @@ def test_warnings_of_python_are_json_too(capsys):
     assert "DeprecationWarning: old\nways" in deprecated["event"]
 
 
-def test_context_travels_with_events(capsys):
+def test_bound_context_is_added_to_events(capsys):
     """Values bound to the context are in every line."""
     configure("INFO", "json", "w")
     with structlog.contextvars.bound_contextvars(batch=7):
@@ -146,8 +146,8 @@ def test_context_travels_with_events(capsys):
     assert lines(capsys)[0]["batch"] == 7
 
 
-def test_the_console_format_is_for_people(capsys):
-    """It has the event and its fields, without JSON."""
+def test_console_format_is_plain_text(capsys):
+    """The console format shows the event and its traceback without JSON."""
     configure("INFO", "console", "w")
     try:
         {}["bug"]
@@ -170,8 +170,8 @@ def test_configuring_twice_does_not_write_twice(capsys):
 
 
 @pytest.mark.parametrize("size", [100, 10_000])
-def test_a_pipe_that_nobody_reads_drops_lines_and_counts_them(monkeypatch, size):
-    """Logging returns, every line that arrives is whole, and the reader learns how many it has missed."""
+def test_full_log_pipe_drops_lines_and_reports_their_number(monkeypatch, size):
+    """Logging never blocks, never writes a partial line, and later reports how many lines it dropped."""
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     dropped, sent = [], 1000

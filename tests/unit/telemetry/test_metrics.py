@@ -28,7 +28,7 @@ CLOSED_LABELS = {
 
 @pytest.fixture
 def metrics():
-    """Create a catalogue for one test."""
+    """Create a fresh set of worker metrics."""
     return Metrics()
 
 
@@ -38,39 +38,39 @@ def families(metrics):
 
 
 def samples(metrics):
-    """Names of all exported series."""
+    """Return the names of all exported series."""
     return {sample.name for family in families(metrics).values() for sample in family.samples}
 
 
 @pytest.mark.parametrize("name", UPSTREAM)
-def test_existing_dashboards_find_their_names(metrics, name):
-    """Every metric of the Heimdall system has the same name here."""
+def test_upstream_metric_names_are_exported(metrics, name):
+    """Every metric of the upstream Heimdall system is exported, so existing dashboards keep working."""
     metrics.failed("expired")
     exported = samples(metrics)
     assert name in exported or f"{name}_count" in exported
 
 
-def test_own_names_have_a_prefix_and_base_units(metrics):
-    """All others start with heimdall_, and times are in seconds."""
+def test_native_metrics_have_a_prefix_and_base_units(metrics):
+    """Metrics that do not come from upstream start with `heimdall_` and use seconds and bytes."""
     upstream = {name.removesuffix("_total") for name in UPSTREAM}
     own = {n.removesuffix("_created") for n in families(metrics) if not n.startswith("process_")} - upstream
     assert all(name.startswith("heimdall_") for name in own)
     assert not [name for name in own if re.search(r"_(ms|milliseconds|kb|minutes)$", name)]
 
 
-def test_labels_come_from_closed_sets(metrics):
+def test_labels_have_bounded_cardinality(metrics):
     """Jobs, sessions and receivers are never labels."""
     used = {label for value in vars(metrics).values() for label in getattr(value, "_labelnames", ())}
     assert used <= CLOSED_LABELS
     assert used
 
 
-def test_every_metric_says_what_it_is(metrics):
-    """Each has a help text."""
+def test_every_metric_has_help_text(metrics):
+    """Each metric's help text is a sentence that ends with a full stop."""
     assert all(family.documentation.endswith(".") for family in families(metrics).values())
 
 
-def test_errors_are_there_from_the_start(metrics):
+def test_error_counters_are_initialised_to_zero(metrics):
     """All error codes start at zero, so that the first error has a rate."""
     for name in ("heimdall_errors_total", "heimdall_dead_letters_total"):
         counted = {
@@ -95,8 +95,8 @@ def test_retiring_a_version_removes_its_series(metrics):
     metrics.retire("never")
 
 
-def test_the_hit_rate_is_the_share_of_hits(metrics):
-    """It is 0 before the first sample; counters and gauge agree."""
+def test_cache_hit_rate_is_the_fraction_of_hits(metrics):
+    """The hit rate starts at 0, and the gauge agrees with the hit and miss counters."""
     assert metrics.cache_hit_rate == 0
     metrics.cache_result(3, 1)
     metrics.cache_result(0, 4)
@@ -105,8 +105,8 @@ def test_the_hit_rate_is_the_share_of_hits(metrics):
     assert (value("cache_hits_total"), value("cache_misses_total")) == (3, 5)
 
 
-def test_deliveries_and_errors_are_counted_under_both_names(metrics):
-    """The second half of the catalogue repeats the first."""
+def test_deliveries_and_errors_are_counted_under_native_and_upstream_names(metrics):
+    """Each upstream-compatible counter matches its `heimdall_*` counterpart."""
     metrics.delivered(redelivered=False)
     metrics.delivered(redelivered=True)
     metrics.failed("expired")
@@ -117,8 +117,8 @@ def test_deliveries_and_errors_are_counted_under_both_names(metrics):
     assert value("inference_errors_total", {"error_type": "expired"}) == 1
 
 
-def test_an_accuracy_goes_with_its_version(metrics):
-    """The next version may not state one, and must not seem to have that of its predecessor."""
+def test_accuracy_gauge_is_reset_for_a_version_without_accuracy(metrics):
+    """A version that declares no numeric accuracy must not inherit its predecessor's value."""
     for stated, shown in ((7.5, 7.5), (None, 0.0), ("7 m", 0.0)):
         metrics.serving([("heimdall", "1", "production")], stated)
         assert metrics.registry.get_sample_value("model_accuracy_meters") == shown

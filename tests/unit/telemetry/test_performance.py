@@ -4,8 +4,8 @@ import pytest
 from worker.telemetry.performance import Performance, summarise
 
 
-def test_percentiles_are_of_the_jobs_latencies():
-    """They are in milliseconds, with the number of located samples."""
+def test_summary_gives_job_latency_percentiles():
+    """The summary has latency percentiles in milliseconds and the number of located samples."""
     performance = Performance()
     seconds = np.random.default_rng(1).uniform(0.001, 0.1, 500)
     for value in seconds:
@@ -16,8 +16,8 @@ def test_percentiles_are_of_the_jobs_latencies():
         assert summary[f"latency_p{percent}_ms"] == pytest.approx(1000 * np.percentile(seconds, percent), abs=1e-3)
 
 
-def test_before_the_first_job_there_are_no_figures():
-    """The values are None, not zero."""
+def test_statistics_are_empty_before_the_first_job():
+    """Counts start at zero, while latencies and error statistics start as None."""
     assert Performance().summary("1") == {
         "job_count": 0,
         "error_count": 0,
@@ -47,7 +47,7 @@ def test_only_the_last_jobs_are_remembered():
 
 
 def test_a_retired_version_is_forgotten():
-    """Its statistics are deleted, and those of the others stay."""
+    """Retiring a version deletes its statistics and keeps those of other versions."""
     performance = Performance()
     performance.record("1", [1.0], 1)
     performance.record("2", [1.0], 1)
@@ -57,7 +57,7 @@ def test_a_retired_version_is_forgotten():
     assert performance.summary("2")["inference_count"] == 1
 
 
-def test_the_truths_of_several_processes_are_merged():
+def test_ground_truth_scores_of_several_processes_are_merged():
     """Samples without a fix lower the fix rate."""
     first, second = Performance(), Performance()
     first.record_truths("1", [(10.0, True), (20.0, True)])
@@ -66,8 +66,8 @@ def test_the_truths_of_several_processes_are_merged():
     assert [value for name, value in figures.items() if name.startswith("truth")] == [4, 25.0, 37.0, 0.75, 12, 0.25]
 
 
-def test_percentiles_of_a_fleet_are_those_of_all_its_jobs():
-    """A busy, fast process outweighs a slow one, and its report stays small."""
+def test_fleet_percentiles_are_computed_over_all_jobs():
+    """Processes are weighted by their job counts, and each process's report stays small."""
     rng = np.random.default_rng(2)
     loads = [rng.lognormal(-5, 0.5, 9000), rng.lognormal(-1, 0.5, 700), np.zeros(3)]
     reports = []

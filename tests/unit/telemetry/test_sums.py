@@ -12,23 +12,23 @@ from worker.telemetry.sums import ACROSS, Snapshot, Sums, snapshot
 
 @pytest.fixture
 def sums():
-    """What adds up."""
+    """Return the aggregator that sums the metrics of several processes."""
     return Sums()
 
 
 def sent(metrics, pid):
-    """A snapshot as another process gets it."""
+    """Return a metrics snapshot after a JSON round trip, attributed to process `pid`."""
     return replace(Snapshot(**orjson.loads(orjson.dumps(snapshot(metrics.registry)))), pid=pid)
 
 
 def read(text):
-    """Name and labels → value."""
+    """Parse Prometheus text into a mapping from (name, *label values) to value."""
     families = text_string_to_metric_families(text.decode())
     return {(s.name, *sorted(s.labels.values())): s.value for family in families for s in family.samples}
 
 
 def counted(jobs, hits=0):
-    """Metrics of a process that has done something."""
+    """Return the metrics of a process that has located `jobs` jobs and had one error."""
     metrics = Metrics()
     metrics.ended(results=jobs, errors=1)
     metrics.cache_result(hits, 1)
@@ -40,8 +40,8 @@ def counted(jobs, hits=0):
     return metrics
 
 
-def test_a_single_process_is_shown_as_it_is(sums):
-    """Every series but the times of creation, with the same value."""
+def test_metrics_of_a_single_process_are_unchanged(sums):
+    """Every series is kept with its value, except the `_created` timestamps."""
     metrics = counted(3, hits=3)
     alone = {series: value for series, value in read(metrics.render()).items() if not series[0].endswith("_created")}
     shown = read(sums.render({"a": sent(metrics, 1)}))
@@ -53,7 +53,7 @@ def test_a_single_process_is_shown_as_it_is(sums):
 
 
 def test_counters_and_histograms_add_up(sums):
-    """Buckets too."""
+    """Counters and histogram counts, sums and buckets are summed over processes."""
     found = read(sums.render({"a": sent(counted(3), 1), "b": sent(counted(2), 2)}))
     assert found["heimdall_jobs_total", "result"] == 5
     assert found["heimdall_jobs_total", "error"] == 2
@@ -62,13 +62,13 @@ def test_counters_and_histograms_add_up(sums):
     assert (found["heimdall_batch_size_bucket", "2.0"], found["heimdall_batch_size_bucket", "4.0"]) == (0, 5)
 
 
-def test_gauges_are_what_they_mean(sums):
-    """Jobs held add up, a model is the same in both, and Redis is away for whoever cannot reach it."""
-    one, other = counted(1, hits=1), counted(1, hits=0)
-    one.in_flight.set(3)
-    other.in_flight.set(4)
-    other.store_up.set(0)
-    found = read(sums.render({"a": sent(one, 1), "b": sent(other, 2)}))
+def test_each_gauge_is_aggregated_according_to_its_meaning(sums):
+    """Jobs in flight are summed, model info is not, and Redis is down if any process says so."""
+    first, second = counted(1, hits=1), counted(1, hits=0)
+    first.in_flight.set(3)
+    second.in_flight.set(4)
+    second.store_up.set(0)
+    found = read(sums.render({"a": sent(first, 1), "b": sent(second, 2)}))
     assert found["heimdall_in_flight",] == 7
     assert found["heimdall_consuming",] == 2
     assert found["heimdall_store_up",] == 0
@@ -76,8 +76,8 @@ def test_gauges_are_what_they_mean(sums):
     assert found["cache_hit_rate",] == pytest.approx(1 / 3)
 
 
-def test_what_a_dead_process_counted_stays(sums):
-    """Prometheus would take a sum that falls for a restart, and count all of it once more."""
+def test_counts_of_a_dead_process_are_kept(sums):
+    """Prometheus would treat a falling total as a restart, and would count all of it again."""
     other = counted(10)
     sums.render({"a": sent(counted(5), 1), "b": sent(other, 2)})
     assert read(sums.render({"b": sent(other, 2)}))["heimdall_jobs_total", "result"] == 15
@@ -86,37 +86,37 @@ def test_what_a_dead_process_counted_stays(sums):
     assert found["heimdall_jobs_total", "result"] == 5 + 2 + 1 + 10
 
 
-def test_a_retired_version_is_gone(sums):
-    """Its series go from the sum as from each process, though a dead one had counted it."""
+def test_series_of_a_retired_version_is_removed(sums):
+    """A series disappears once no live process has it, even if a dead process counted it."""
     metrics = counted(1)
     metrics.samples.labels("retired").inc(5)
     assert ("heimdall_samples_total", "retired") in read(sums.render({"a": sent(metrics, 1)}))
     assert ("heimdall_samples_total", "retired") not in read(sums.render({"a": sent(counted(1), 2)}))
 
 
-def test_a_version_that_one_process_retires_first(sums):
-    """What it counted stays in the sum while another still serves that version, and also if it comes back."""
-    one, other = counted(1), counted(1)
+def test_total_does_not_drop_when_one_process_retires_a_version_first(sums):
+    """A process's count stays in the total while another process still serves that version."""
+    first, second = counted(1), counted(1)
     shown = []
     for number in (5, 0, 0, 2):
         if number:
-            one.samples.labels("1").inc(number)
+            first.samples.labels("1").inc(number)
         else:
-            one.retire("1")
-        other.samples.labels("1").inc(1)
-        found = read(sums.render({"a": sent(one, 1), "b": sent(other, 2)}))
+            first.retire("1")
+        second.samples.labels("1").inc(1)
+        found = read(sums.render({"a": sent(first, 1), "b": sent(second, 2)}))
         shown.append(found["heimdall_samples_total", "1"])
     assert shown == [5 + 1, 5 + 2, 5 + 3, 5 + 2 + 4]
 
 
-def test_a_value_that_json_does_not_know(sums):
-    """A gauge may be no number."""
+def test_nan_gauge_survives_aggregation(sums):
+    """A NaN value is preserved even though snapshots are sent as JSON."""
     metrics = counted(1)
     metrics.up_redis_memory.set(float("nan"))
     assert isnan(read(sums.render({"a": sent(metrics, 1)}))["redis_memory_bytes",])
 
 
-def test_every_gauge_with_its_own_way_exists():
-    """By the name under which it is exported."""
+def test_every_aggregation_rule_names_an_existing_gauge():
+    """The keys of `ACROSS` match the exported gauge names."""
     described = {metric._name for metric in vars(Metrics()).values() if isinstance(metric, Gauge)}
     assert {name for name in ACROSS if not name.startswith("process_")} <= described

@@ -15,8 +15,8 @@ from worker.telemetry import tracing
         ("iq", "service.name=radio", "iq"),
     ],
 )
-def test_traces_bear_the_service_name_of_the_environment(monkeypatch, service_name, attributes, expected):
-    """Both of the SDK's variables count, in its order; the worker's own name is the default."""
+def test_service_name_is_taken_from_the_environment(monkeypatch, service_name, attributes, expected):
+    """OTEL_SERVICE_NAME overrides OTEL_RESOURCE_ATTRIBUTES, and the default is `heimdall-worker`."""
     monkeypatch.setenv("OTEL_SERVICE_NAME", service_name)
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", attributes)
     provider = tracing._provider("w-1")
@@ -40,8 +40,8 @@ def test_traces_bear_the_service_name_of_the_environment(monkeypatch, service_na
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://me:1/secret@collector"}, "tracing.unavailable", "percent-encoded"),
     ],
 )
-def test_the_environment_is_obeyed_or_refused(monkeypatch, variables, event, text):
-    """Off, all spans are one object that does nothing. No password is logged."""
+def test_tracing_is_enabled_only_for_supported_otel_settings(monkeypatch, variables, event, text):
+    """Unsupported settings are logged without the password, and disabled tracing uses a no-op span."""
     for name, value in ({"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://me:secret@{NOBODY}"} | variables).items():
         monkeypatch.setenv(name, value)
     with capture_logs() as log:
@@ -53,8 +53,8 @@ def test_the_environment_is_obeyed_or_refused(monkeypatch, variables, event, tex
     assert "secret" not in str(log)
 
 
-def test_without_the_extra_the_worker_says_what_to_install(monkeypatch):
-    """It is a warning: the worker serves without traces."""
+def test_missing_tracing_extra_logs_an_install_hint(monkeypatch):
+    """Without the exporter package, the worker logs a warning and runs without traces."""
     monkeypatch.setitem(sys.modules, "opentelemetry.exporter.otlp.proto.http.trace_exporter", None)
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://{NOBODY}")
     with capture_logs() as log:

@@ -24,7 +24,7 @@ from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG
 
 @pytest.fixture(scope="module")
 def three_versions(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Create a registry with three versions, the first in production, once for all tests, as it takes seconds."""
+    """Create a registry with three versions and version 1 in production. It is shared, as this is slow."""
     directory = tmp_path_factory.mktemp("three")
     model = write_model(directory / "model.onnx")
     registry = Rollouts(f"sqlite:///{directory}/mlflow.db", "heimdall")
@@ -35,13 +35,13 @@ def three_versions(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def rollouts(three_versions: Path, tmp_path: Path) -> Rollouts:
-    """Copy the registry."""
+    """Return a private copy of the three-version registry."""
     shutil.copy(three_versions, tmp_path)
     return Rollouts(f"sqlite:///{tmp_path}/mlflow.db", "heimdall")
 
 
 def promote(rollouts: Rollouts, version: str, before: str | None = None) -> Change:
-    """Promote a version, chosen at once."""
+    """Promote a version directly in the registry, without involving workers."""
     return rollouts.promote(rollouts.chosen(version), before)
 
 
@@ -51,7 +51,7 @@ def contents(rollouts: Rollouts) -> tuple[dict[str, str], dict[str, dict[str, st
 
 
 def tags(rollouts: Rollouts, version: str) -> dict[str, str]:
-    """Read our tags of a version."""
+    """Return the tags of a version, excluding its digest."""
     found = rollouts._version(version).tags
     return {name: value for name, value in found.items() if name != "heimdall.digest"}
 
@@ -65,7 +65,7 @@ def answer(instance: str, *, ok: bool = True, state: str = "serving", **parts: s
 
 
 def status(command: str, *answers: CommandReply, called: tuple[str, ...] = (), parts: dict[str, str] | None = None):
-    """The status of an order with these replies, if every worker answered the ping."""
+    """Build the status of a command from worker replies, assuming that every worker answered the ping."""
     order = Order(command, command, "heimdall")
     names = [*called, *(reply.instance for reply in answers)]
     change = None if parts is None else Change(("done",), parts)
@@ -76,8 +76,8 @@ def status(command: str, *answers: CommandReply, called: tuple[str, ...] = (), p
 @pytest.mark.parametrize(
     "version", ["http://evil/7", "/tmp/7", "7.0", "-1", "latest", "0", "\N{ARABIC-INDIC DIGIT SEVEN}", ""]
 )
-def test_a_version_is_a_number(version: str) -> None:
-    """Anything else is refused before a connection is made."""
+def test_version_argument_must_be_a_positive_integer(version: str) -> None:
+    """An invalid version is rejected before any connection is made."""
     for command in (["promote"], ["canary", "--weight", "5"], ["shadow"]):
         result = CliRunner().invoke(app, [*command, "--", version])
         assert result.exit_code == ExitCode.USAGE
@@ -105,12 +105,12 @@ def test_a_version_is_a_number(version: str) -> None:
         ["promote", "2", "--tracking-uri", "mlflow.db"],
     ],
 )
-def test_usage(arguments: list[str]) -> None:
-    """Invalid arguments are named, with exit code 2."""
+def test_invalid_arguments_exit_with_a_usage_error(arguments: list[str]) -> None:
+    """Missing, conflicting or malformed arguments give exit code 2."""
     assert CliRunner().invoke(app, arguments).exit_code == ExitCode.USAGE
 
 
-def test_a_broker_that_is_away(rollouts: Rollouts) -> None:
+def test_promote_changes_nothing_when_the_broker_is_unreachable(rollouts: Rollouts) -> None:
     """Nothing is changed in the registry, and the exit code says that no worker was reached."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -122,14 +122,14 @@ def test_a_broker_that_is_away(rollouts: Rollouts) -> None:
     assert rollouts.parts() == {"production": "1"}
 
 
-def test_a_user_without_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a certificate as login, and a user id that the system does not know, the id is recorded."""
+def test_numeric_user_id_is_recorded_when_no_user_name_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With certificate authentication and no passwd entry, the operator is identified by user id."""
     monkeypatch.setattr(ctl, "getuser", lambda: getpwuid(2**31 - 7).pw_name)
     assert ctl._user("amqps://broker/?auth=external") == f"user id {os.getuid()}"
     assert ctl._user("amqps://alice@broker/") == "alice"
 
 
-def test_promote_notes_the_way_back(rollouts: Rollouts) -> None:
+def test_promote_records_the_previous_version(rollouts: Rollouts) -> None:
     """The previous version is recorded; promoting the same version again changes nothing."""
     change = promote(rollouts, "2", "1")
     assert change.parts == {"production": "2"}
@@ -139,15 +139,15 @@ def test_promote_notes_the_way_back(rollouts: Rollouts) -> None:
     assert tags(rollouts, "2") == {PREVIOUS_TAG: "1"}
 
 
-def test_what_never_served_is_no_way_back(rollouts: Rollouts) -> None:
-    """The previous version is the one that workers serve, whatever the registry names."""
+def test_version_that_never_served_is_not_a_rollback_target(rollouts: Rollouts) -> None:
+    """The recorded previous version is the one that workers serve, even if the registry names another."""
     promote(rollouts, "2", "1")
     promote(rollouts, "3", "1")
     assert tags(rollouts, "3") == {PREVIOUS_TAG: "1"}
 
 
-def test_promote_ends_the_canary(rollouts: Rollouts) -> None:
-    """The alias of a promoted canary is removed; another canary stays."""
+def test_promoting_the_canary_removes_its_canary_alias(rollouts: Rollouts) -> None:
+    """Promoting the canary ends the canary rollout, while promoting another version does not."""
     rollouts.canary("2", 10)
     assert promote(rollouts, "2").parts == {"production": "2"}
     assert WEIGHT_TAG not in tags(rollouts, "2")
@@ -155,8 +155,8 @@ def test_promote_ends_the_canary(rollouts: Rollouts) -> None:
     assert promote(rollouts, "1").parts == {"production": "1", "canary": "3"}
 
 
-def test_promote_after_a_failure(rollouts: Rollouts) -> None:
-    """The previous version is the one that served in place of the failed one; the failed one may be promoted again."""
+def test_promote_does_not_record_a_failed_version_as_previous(rollouts: Rollouts) -> None:
+    """The fallback version is recorded as previous, and the failed version can be promoted again."""
     promote(rollouts, "2", "1")
     rollouts.mark_failed("2", "answers nonsense")
     promote(rollouts, "3", "1")
@@ -165,8 +165,8 @@ def test_promote_after_a_failure(rollouts: Rollouts) -> None:
     assert tags(rollouts, "2") == {PREVIOUS_TAG: "3"}
 
 
-def test_rollback(rollouts: Rollouts) -> None:
-    """The previous version serves again, a tag says who did it, and the first version cannot be rolled back."""
+def test_rollback_restores_the_previous_version(rollouts: Rollouts) -> None:
+    """A rollback records who ran it, and fails if no earlier version has served."""
     promote(rollouts, "2", "1")
     choice = rollouts.rollback_choice("2")
     assert choice == Choice("1", served=True, left="2")
@@ -177,8 +177,8 @@ def test_rollback(rollouts: Rollouts) -> None:
         rollouts.rollback_choice("1")
 
 
-def test_rollback_goes_to_the_newest_that_served(rollouts: Rollouts) -> None:
-    """It selects the version that served last, except failed ones, or the one that workers serve meanwhile."""
+def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollouts) -> None:
+    """Failed versions are skipped. If workers never loaded production, the version they serve is chosen."""
     for version, before in (("3", "1"), ("1", "3")):
         promote(rollouts, version, before)
         rollouts.note_served(version)
@@ -191,15 +191,15 @@ def test_rollback_goes_to_the_newest_that_served(rollouts: Rollouts) -> None:
     assert rollouts.rollback_choice("3").version == "1", "what most workers serve yet has failed"
 
 
-def test_rollback_in_a_registry_of_an_earlier_release(rollouts: Rollouts) -> None:
-    """Without records of what served, the tag `heimdall.previous` is used."""
+def test_rollback_falls_back_to_the_previous_tag_in_old_registries(rollouts: Rollouts) -> None:
+    """If the registry has no record of served versions, rollback uses the `heimdall.previous` tag."""
     rollouts._client().set_registered_model_alias("heimdall", "production", "2")
     rollouts._client().set_model_version_tag("heimdall", "2", PREVIOUS_TAG, "1")
     assert rollouts.rollback_choice("2").version == "1"
 
 
 @pytest.mark.parametrize("failed", [False, True])
-def test_what_is_put_back_is_as_it_was(rollouts: Rollouts, *, failed: bool) -> None:
+def test_undo_restores_aliases_and_tags(rollouts: Rollouts, *, failed: bool) -> None:
     """Aliases and tags are restored after a promotion that ended a canary, and after a rollback."""
     rollouts.canary("2", 10)
     if failed:
@@ -218,7 +218,7 @@ def test_what_is_put_back_is_as_it_was(rollouts: Rollouts, *, failed: bool) -> N
     assert contents(rollouts) == before
 
 
-def test_rollback_keeps_the_workers_reason(rollouts: Rollouts) -> None:
+def test_rollback_keeps_the_failure_reason_recorded_by_a_worker(rollouts: Rollouts) -> None:
     """If a worker has marked a version as failed, the mark stays."""
     promote(rollouts, "2", "1")
     rollouts.mark_failed("2", "fails on every job")
@@ -226,8 +226,8 @@ def test_rollback_keeps_the_workers_reason(rollouts: Rollouts) -> None:
     assert tags(rollouts, "2")[FAILED_TAG] == "fails on every job"
 
 
-def test_canary_and_shadow(rollouts: Rollouts) -> None:
-    """They are set with their weight and removed, and cannot be the production version."""
+def test_canary_and_shadow_aliases_can_be_set_and_removed(rollouts: Rollouts) -> None:
+    """A canary or shadow can be started and ended, but cannot be the production version."""
     rollouts.mark_failed("2", "once")
     assert rollouts.canary("2", 12.5).parts == {"production": "1", "canary": "2"}
     assert tags(rollouts, "2") == {WEIGHT_TAG: "12.5"}
@@ -241,8 +241,8 @@ def test_canary_and_shadow(rollouts: Rollouts) -> None:
     assert rollouts.parts() == {"production": "1"}
 
 
-def test_pause_and_resume(rollouts: Rollouts) -> None:
-    """The tag has user and reason."""
+def test_pause_is_recorded_in_the_registry_until_resumed(rollouts: Rollouts) -> None:
+    """The pause tag contains the operator's name and reason."""
     rollouts.pause("alice", "maintenance")
     assert rollouts.view().paused == "alice: maintenance"
     rollouts.resume()
@@ -250,7 +250,7 @@ def test_pause_and_resume(rollouts: Rollouts) -> None:
     assert rollouts.resume().messages == ("nothing to change",)
 
 
-def test_agreement_on_versions() -> None:
+def test_worker_serving_the_wrong_version_is_reported() -> None:
     """All workers must serve exactly what the registry asks for."""
     good = answer("a", production="2", canary="3")
     wanted = {"production": "2", "canary": "3"}
@@ -262,16 +262,16 @@ def test_agreement_on_versions() -> None:
     assert refuses.complaints == {"b": "message"}
 
 
-def test_agreement_without_a_change() -> None:
-    """Workers that differ from the majority are named."""
+def test_worker_that_differs_from_the_majority_is_reported() -> None:
+    """`info` flags a worker whose version differs from the majority, whereas `ping` does not."""
     two = [answer(name, production="2") for name in "ab"]
     assert status("info", *two).agreed
     assert set(status("info", *two, answer("c", production="1")).complaints) == {"c"}
     assert status("ping", *two, answer("c", production="1")).agreed
 
 
-def test_a_registry_that_names_something_else() -> None:
-    """Workers may agree with each other but not with the registry: a new worker would serve something else."""
+def test_worker_that_differs_from_the_registry_is_reported() -> None:
+    """A mismatch with the registry matters because a new worker would serve a different version."""
     differs, follows = (
         answer(name, production=version).model_copy(update={"named": {"production": "3"}})
         for name, version in (("a", "2"), ("b", "3"))
@@ -282,8 +282,8 @@ def test_a_registry_that_names_something_else() -> None:
     assert exit_code(requested) == ExitCode.FAILED
 
 
-def test_one_that_refuses_the_user_hides_nobody() -> None:
-    """The others are still asked, and the refusing worker is named; commands that would change the registry stop."""
+def test_worker_denying_the_user_does_not_hide_other_workers() -> None:
+    """Read-only commands report the denial and continue, while commands that change the registry stop."""
     requested = status("info", answer("a", production="2"))
     requested.called["b"] = answer("b", ok=False, production="2")
     assert requested.complaints == {"b": "message"}
@@ -293,15 +293,15 @@ def test_one_that_refuses_the_user_hides_nobody() -> None:
     assert OrderStatus(order, requested.called).stopped
 
 
-def test_who_has_not_answered() -> None:
-    """Workers that answered the ping but not the command are named; without any replies, no worker was reached."""
+def test_workers_that_do_not_reply_are_reported_as_missing() -> None:
+    """A worker is missing if it answers the ping but not the command. No replies at all means unreachable."""
     partly = status("reload", answer("a", production="2"), called=("b",))
     assert (partly.missing, partly.agreed, exit_code(partly)) == (["b"], False, ExitCode.FAILED)
     assert exit_code(status("reload", called=("b",))) == ExitCode.UNREACHABLE
     assert exit_code(status("reload")) == ExitCode.UNREACHABLE
 
 
-def test_paused_and_resumed() -> None:
+def test_pause_and_resume_check_the_state_of_each_worker() -> None:
     """All workers must have the requested state."""
     assert status("pause", answer("a", state="the fleet is paused by an operator")).agreed
     assert not status("pause", answer("a")).agreed
@@ -309,15 +309,15 @@ def test_paused_and_resumed() -> None:
     assert not status("resume", answer("a", state="the fleet is paused by an operator")).agreed
 
 
-def test_for_scripts() -> None:
-    """The output is valid JSON."""
+def test_status_document_is_json_serialisable() -> None:
+    """The JSON status lists missing workers, each worker's agreement and the expected versions."""
     document = status("reload", answer("a", production="1"), called=("b",), parts={"production": "2"}).document()
     assert json.loads(json.dumps(document))["missing"] == ["b"]
     assert document["workers"][0]["agrees"] is False
     assert document["expected"] == {"production": "2"}
 
 
-def test_the_line_of_figures() -> None:
+def test_swap_statistics_are_formatted_on_one_line() -> None:
     """Unknown values are shown as a dash."""
     figures = SwapFigures(1, 10, None, None, 0, 0, 1.234, None)
     assert figures.clean
@@ -328,8 +328,8 @@ def test_the_line_of_figures() -> None:
     assert p99_ratio([2.0], [1.0]) == 2.0
 
 
-async def test_live_figures(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Events before the promotion are the baseline for those after it; samples of batch jobs have no latency."""
+async def test_live_report_compares_events_before_and_after_a_promotion(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Events before the promotion give the latency baseline. Batch samples carry no latency."""
     monkeypatch.setattr("worker.commands.ctl.swap_figures.AFTERMATH_S", 0.0)
     message = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
     good = read_event("localization.complete", json.dumps(message).encode())
@@ -342,8 +342,8 @@ async def test_live_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     assert figures.p99_ratio == 1.0
 
 
-def test_every_command_has_help() -> None:
-    """All commands are in the help."""
+def test_all_ctl_commands_are_registered() -> None:
+    """The `ctl` application exposes exactly the ten expected commands."""
     names = {command.name or command.callback.__name__ for command in ctl.app.registered_commands}
     assert names == {
         *("promote", "rollback", "canary", "shadow"),

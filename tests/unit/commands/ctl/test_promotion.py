@@ -1,9 +1,10 @@
-"""Workers test a version before it goes to production, and it is reverted if they do not serve it."""
+"""Tests of promotion, in which workers validate a version first and a failed switch is reverted."""
 
 import asyncio
 import random
 import threading
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import structlog
@@ -36,7 +37,7 @@ def quick(monkeypatch: pytest.MonkeyPatch):
 
 
 async def a_site(workers: int = 2) -> Site:
-    """Version 1 is in production and is served."""
+    """Return a simulated deployment whose workers serve version 1 as production."""
     site = Site()
     site.mlflow.aliases[PRODUCTION] = site.register(bad=False)
     for _ in range(workers):
@@ -57,7 +58,7 @@ async def rolled_back(site: Site) -> OrderStatus:
     return await promote(site, order, 1.0)  # type: ignore[arg-type]
 
 
-async def test_a_version_that_cannot_serve_is_never_named():
+async def test_version_that_fails_validation_is_not_promoted():
     """The registry is unchanged, and each worker gives its reason."""
     site = await a_site()
     before = dict(site.mlflow.tags["1"])
@@ -69,15 +70,15 @@ async def test_a_version_that_cannot_serve_is_never_named():
     assert (await site.start()).serving == {PRODUCTION: "1"}
 
 
-async def test_a_mistyped_model_is_no_silence():
-    """Workers of another model are not commanded, and their model is named."""
+async def test_wrong_model_name_reports_the_model_that_workers_serve():
+    """Workers of a different model get no command, and the error says which model they serve."""
     site = await a_site()
     status = await carry_out(site, Order("info", "info", "typo"), 1.0)  # type: ignore[arg-type]
     assert (status.called, status.other_models, exit_code(status)) == ({}, {NAME}, 3)
     assert status.silence == f"every worker serves {NAME}, not typo: correct --name"
 
 
-async def test_one_worker_that_cannot_is_enough_to_stop_it():
+async def test_validation_failure_on_one_worker_blocks_the_promotion():
     """The results of the other workers are shown, and nothing changes."""
     site = await a_site()
     site.workers[1].moods = 1
@@ -87,8 +88,8 @@ async def test_one_worker_that_cannot_is_enough_to_stop_it():
     assert site.mlflow.aliases == {PRODUCTION: "1"}
 
 
-async def test_a_commit_that_fails_is_put_back(monkeypatch):
-    """If a worker does not serve the tested version, the registry is restored and all serve the previous one."""
+async def test_promotion_is_reverted_if_a_worker_fails_to_switch(monkeypatch):
+    """If a worker cannot serve the validated version, the registry and all workers return to the old one."""
     site = await a_site()
     version, worker = site.register(bad=False), site.workers[1]
     ready = worker.swapper.prove
@@ -104,23 +105,28 @@ async def test_a_commit_that_fails_is_put_back(monkeypatch):
     assert (exit_code(status), site.mlflow.aliases) == (1, {PRODUCTION: "1"})
     assert status.reverted is not None
     assert "production is version 1 again" in status.reverted.messages
-    assert [one.serving for one in site.workers] == 2 * [{PRODUCTION: "1"}]
+    assert [member.serving for member in site.workers] == 2 * [{PRODUCTION: "1"}]
     assert PREVIOUS_TAG not in site.mlflow.tags[version]
 
 
-async def test_a_promotion_that_is_proven_loads_once():
-    """The version loaded for the test is served after the commit."""
+async def test_promotion_loads_the_model_once_per_worker():
+    """Each worker serves the copy that it loaded for validation."""
     site = await a_site()
     version, loads = site.register(bad=False), []
+
+    def record_load(load, *wanted):
+        loads.append(wanted)
+        return load(*wanted)
+
     for worker in site.workers:
         load = worker.swapper._source._load
-        worker.swapper._source._load = lambda *wanted, load=load: loads.append(wanted) or load(*wanted)
+        worker.swapper._source._load = partial(record_load, load)
     assert (await promoted(site, version)).agreed
     assert len(loads) == len(site.workers)
 
 
-async def test_nobody_there_to_prove_it():
-    """Without workers, only versions that served before can be promoted; a rollback needs no workers."""
+async def test_new_version_cannot_be_promoted_without_workers():
+    """Promoting a new version needs a worker to validate it, but a rollback does not."""
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
     site.workers.clear()
@@ -132,8 +138,8 @@ async def test_nobody_there_to_prove_it():
     assert (await site.start()).serving == {PRODUCTION: "1"}
 
 
-async def test_the_first_version_of_all():
-    """Workers without a model test the first version, too."""
+async def test_first_version_can_be_promoted_to_workers_without_a_model():
+    """Workers that have no model yet still validate the first version."""
     site = Site()
     version = site.register(bad=False)
     await site.start()
@@ -141,8 +147,8 @@ async def test_the_first_version_of_all():
     assert site.mlflow.aliases == {PRODUCTION: "1"}
 
 
-async def test_a_rollback_of_what_the_registry_names_and_nobody_serves():
-    """If something else changed production, rollback leads to the version that workers serve."""
+async def test_rollback_from_an_unloaded_version_returns_to_the_served_one():
+    """If the alias was moved to a version that no worker loaded, rollback restores the version they serve."""
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
     site.mlflow.aliases[PRODUCTION] = site.register(bad=True)
@@ -155,8 +161,8 @@ async def test_a_rollback_of_what_the_registry_names_and_nobody_serves():
 
 
 @pytest.mark.parametrize("command", ["rollback", "promote"])
-async def test_a_choice_that_another_operator_has_overtaken(command):
-    """It is refused: a second rollback would mark the version as failed to which the first has just returned."""
+async def test_command_fails_if_another_operator_changed_production_first(command):
+    """Without this check, a second rollback would mark the freshly restored version as failed."""
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
     rollouts, new = site.rollouts(), site.register(bad=False)
@@ -168,8 +174,8 @@ async def test_a_choice_that_another_operator_has_overtaken(command):
     assert rollouts.parts() == {PRODUCTION: "1"}
 
 
-async def test_what_others_have_changed_is_not_undone():
-    """A promotion that is undone respects a rollback, and what a worker has marked as failed, in the meantime."""
+async def test_undo_keeps_changes_made_by_others():
+    """Undoing a promotion preserves a rollback and failure tags that were written in the meantime."""
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
     alice = site.rollouts()
@@ -183,20 +189,20 @@ async def test_what_others_have_changed_is_not_undone():
 
 
 def goes_away(*_):
-    """The registry, from now on."""
+    """Raise `Unavailable` to simulate a registry outage."""
     raise Unavailable("the registry does not answer")
 
 
-async def test_a_version_that_serves_but_cannot_be_recorded():
-    """The promotion stands, with a warning that says how to record it."""
+async def test_promotion_succeeds_even_if_it_cannot_be_recorded_as_served():
+    """The new version stays in production, and a warning says how to record it."""
     site = await a_site()
     status = await promoted(site, site.register(bad=False), served=goes_away)
     assert (exit_code(status), site.mlflow.aliases) == (0, {PRODUCTION: "2"})
     assert "`heimdall ctl promote 2`" in status.change.messages[-1]
 
 
-async def test_a_promotion_that_cannot_be_undone():
-    """The operator learns which version to return to."""
+async def test_failed_undo_names_the_previous_version():
+    """If a promotion cannot be reverted, the error tells the operator which version to restore."""
     site = await a_site()
     site.workers.pop()
     site.dies_at = "reload"
@@ -205,7 +211,7 @@ async def test_a_promotion_that_cannot_be_undone():
 
 
 async def test_an_interrupted_promotion_is_undone(monkeypatch):
-    """Also if the registry is being changed at that moment. Workers are told, and drop the version they have ready."""
+    """Cancelling during the registry write restores the alias, and workers discard the prepared version."""
     monkeypatch.undo()  # What runs in a thread cannot be cancelled.
     site = await a_site()
     promotion, seen = site.rollouts().promotion(site.register(bad=False)), []
@@ -230,20 +236,20 @@ async def test_an_interrupted_promotion_is_undone(monkeypatch):
 
 
 async def tries_a_canary(site: Site, rng: random.Random) -> bool:
-    """Start or end a canary; True if that succeeded."""
+    """Start or end a canary at random, and return whether the command succeeded."""
     rollouts, version = site.rollouts(), rng.choice(list(site.mlflow.tags))
     change = rng.choice((lambda: rollouts.canary(version, 10), lambda: rollouts.end("canary")))
     return await succeeded(carry_out(site, Order("canary", "reload", NAME, change=change), 1.0))
 
 
 async def changes_production(site: Site, rng: random.Random) -> bool:
-    """Promote or roll back; True if that succeeded."""
+    """Promote or roll back at random, and return whether the command succeeded."""
     back = rng.random() < 0.3
     return await succeeded(rolled_back(site) if back else promoted(site, rng.choice(list(site.mlflow.tags))))
 
 
 async def is_killed(site: Site, rng: random.Random) -> bool:
-    """Promote or roll back, killed after a few writes; True if that succeeded."""
+    """Run `changes_production`, but kill the command after a random number of registry writes."""
     site.mlflow.writes_left = rng.randrange(5)
     try:
         return await changes_production(site, rng)
@@ -252,7 +258,7 @@ async def is_killed(site: Site, rng: random.Random) -> bool:
 
 
 async def changes_otherwise(site: Site, rng: random.Random) -> bool:
-    """Register a version, add a worker, or let one refuse for a while."""
+    """Randomly register a version, replace a worker, or make a worker fail its next few model loads."""
     match rng.randrange(3):
         case 0:
             site.register(bad=rng.random() < 0.4)
@@ -269,7 +275,7 @@ EVENTS = (changes_production, changes_production, changes_production, changes_ot
 
 
 async def succeeded(command) -> bool:
-    """Whether the command's exit code would be 0."""
+    """Await a command, and return whether its exit code would be 0."""
     try:
         return not exit_code(await command)
     except HeimdallError:
@@ -277,14 +283,15 @@ async def succeeded(command) -> bool:
 
 
 @pytest.mark.parametrize("sequences", [200, pytest.param(2000, marks=pytest.mark.slow)])
-async def test_whatever_happens_a_worker_that_starts_has_a_model(sequences):
-    """Random registrations, promotions, rollbacks and canaries, with workers and commands killed half way.
+async def test_new_worker_has_a_model_after_any_sequence_of_operations(sequences):
+    """A newly started worker always finds a usable model, even in the middle of a command.
 
-    A worker may start at any moment: after each write to the registry, of which a command makes several.
+    The test runs random registrations, promotions, rollbacks and canaries, and kills workers and commands part way. It
+    starts a worker on a fresh machine after every registry write.
 
-    Production names a version that some worker served, or the command failed and left the alias as it was; the way
-    back is one that served; and a worker on a new machine has a model, always. A command that was killed could not put
-    back what it did: what it named was proven, and is all that is said of it.
+    Production must point to a version that some worker has served, unless the command failed and left the alias
+    unchanged. Every rollback target must also have served. A killed command cannot revert its changes, so its version
+    only needs to be valid.
     """
     changed = failed = killed_half_way = in_the_middle = 0
     for seed in range(sequences):
@@ -316,8 +323,8 @@ async def test_whatever_happens_a_worker_that_starts_has_a_model(sequences):
     assert tried > sequences / 5, "the sequences try what they should"
 
 
-async def test_a_role_of_a_newer_release_is_no_disagreement(monkeypatch):
-    """This release cannot know what the registry names for it."""
+async def test_unknown_role_from_a_newer_worker_is_ignored(monkeypatch):
+    """An alias that this release does not know cannot be checked, so it is not treated as a mismatch."""
     site = await a_site()
     serving = Worker.serving.fget
     monkeypatch.setattr(Worker, "serving", property(lambda worker: serving(worker) | {"mirror": "9"}))

@@ -1,4 +1,4 @@
-"""What `heimdall ctl` prints: a line per worker, and a verdict that names those that disagree."""
+"""Tests of the output of `heimdall ctl`: one line per worker, followed by a verdict."""
 
 from dataclasses import replace
 
@@ -12,7 +12,7 @@ from worker.commands.ctl.view import live, show
 
 
 def reply(instance: str, version: str = "2", *, ok: bool = True, detail: str = "done") -> CommandReply:
-    """What a worker answers."""
+    """Build a worker's reply to a reload command."""
     serving = [ServedVersion(name="heimdall", version=version, alias="production", digest="sha256:0")]
     return CommandReply(
         command_id="c", command="reload", instance=instance, ok=ok, detail=detail, state="serving", serving=serving
@@ -26,7 +26,7 @@ AGREED = OrderStatus(ORDER, BOTH, replies={name: reply(name) for name in BOTH}, 
 
 
 def printed(status: OrderStatus, *, terminal: bool = False) -> str:
-    """The final status as text."""
+    """Render a final status as text."""
     console = Console(width=120, force_terminal=terminal)
     with console.capture() as capture:
         show(status, console)
@@ -65,15 +65,15 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
         ),
     ],
 )
-def test_the_final_status(status: OrderStatus, message: list[str]) -> None:
-    """It tells what changed, what each worker answered, and the verdict."""
+def test_final_status_shows_changes_replies_and_verdict(status: OrderStatus, message: list[str]) -> None:
+    """The output lists the registry changes, each worker's reply and the overall verdict."""
     text = " ".join(printed(status).split())
     for part in message:
         assert part in text
 
 
-def test_workers_appear_as_they_answer() -> None:
-    """On a terminal the table is live; elsewhere, and with `--json`, nothing is printed before the end."""
+def test_live_table_is_shown_only_on_a_terminal() -> None:
+    """With redirected output or `--json`, nothing is printed until the command ends."""
     waiting = replace(AGREED, replies={})
     for terminal, wanted, shown in ((True, True, True), (True, False, False), (False, True, False)):
         console = Console(width=120, force_terminal=terminal)
@@ -82,8 +82,8 @@ def test_workers_appear_as_they_answer() -> None:
         assert ("no answer" in capture.get()) is shown
 
 
-def test_what_an_interrupted_order_has_changed(capsys: pytest.CaptureFixture[str]) -> None:
-    """Ctrl-C does not undo a pause or a canary, so it is printed."""
+def test_interrupted_command_prints_its_registry_changes(capsys: pytest.CaptureFixture[str]) -> None:
+    """Ctrl-C does not undo a pause or a canary, so the changes made so far are printed."""
 
     def interrupted() -> None:
         with live(Console(), wanted=False) as watch:

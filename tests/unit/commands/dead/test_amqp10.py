@@ -29,8 +29,8 @@ LETTER = bytes.fromhex(
 UUID = "98dc679f-a280-4e2b-a923-025c4c158bc1"
 
 
-def test_a_letter_of_rabbitmq() -> None:
-    """Properties, headers (as text if AMQP 0-9-1 lacks the type), body, and the broker's reason for dead-lettering."""
+def test_real_rabbitmq_dead_letter_is_decoded() -> None:
+    """Properties, body and death reason are decoded. Types that AMQP 0-9-1 lacks become text headers."""
     message = read_message(LETTER)
     assert (message.message_id, message.user_id, message.content_type, message.body) == ("i", "guest", None, b"b")
     assert message.foreign == {"p": Foreign("uuid", UUID)}
@@ -39,14 +39,14 @@ def test_a_letter_of_rabbitmq() -> None:
     assert message.headers == {"p": UUID, "q": 1, "x-death": [death | {"time": when}]}
 
 
-def test_a_publisher_writes_no_death() -> None:
-    """Publishers can set a property of that name; the broker's is among the annotations or missing."""
+def test_x_death_property_set_by_a_publisher_is_ignored() -> None:
+    """Only the broker's message annotations are trusted as a source of `x-death`."""
     properties = b"\x00\x53\x74\xc1\x0e\x02\xa1\x07x-death\xa1\x02me"
     assert read_message(properties).headers == {"x-death": [{}]}
 
 
 FOREIGN = b"\x00\x53\x74\xc1\x15\x02\xa1\x01p\x98" + bytes(16)
-"""Application properties with a uuid, for which the letter is read by AMQP 1.0."""
+"""Encoded application properties that contain a UUID, which forces reading over AMQP 1.0."""
 
 
 @pytest.mark.parametrize(
@@ -59,8 +59,8 @@ FOREIGN = b"\x00\x53\x74\xc1\x15\x02\xa1\x01p\x98" + bytes(16)
     ],
     ids=["truncated", "nested", "nested data", "four billion nulls"],
 )
-def test_a_body_that_the_broker_did_not_check(body: bytes, readable: bool) -> None:  # noqa: FBT001 - a parameter
-    """It hides no other letter, and can be dropped."""
+def test_dead_letter_with_a_malformed_body_is_still_listed(body: bytes, readable: bool) -> None:  # noqa: FBT001 - a parameter
+    """A truncated or deeply nested body neither aborts the listing nor prevents dropping the message."""
     aside = Amqp10Letters(cast("Any", None))
     assert aside._keep(Received(7, FOREIGN + body))
     ((letter, _, tag),) = aside.letters()
@@ -69,7 +69,7 @@ def test_a_body_that_the_broker_did_not_check(body: bytes, readable: bool) -> No
 
 
 @pytest.mark.parametrize("value", [None, True, False, 7, b"\x00\x01", "ä", [], [1, ["x"], None], Described(0x24, [])])
-def test_values_are_read_as_they_were_written(value: object) -> None:
+def test_values_round_trip(value: object) -> None:
     """Decoding inverts encoding, with no bytes left over."""
     reader = Reader(encode(value))
     assert reader.value() == value
@@ -79,8 +79,8 @@ def test_values_are_read_as_they_were_written(value: object) -> None:
 @pytest.mark.parametrize(
     ("value", "octets"), [(Ulong(3), b"\x80" + struct.pack(">Q", 3)), (Symbol("a"), b"\xb3\0\0\0\1a")]
 )
-def test_values_of_a_type(value: object, octets: bytes) -> None:
-    """Values that the specification requires to have a certain type."""
+def test_ulong_and_symbol_use_their_own_type_codes(value: object, octets: bytes) -> None:
+    """`Ulong` and `Symbol` are encoded with the exact types that the AMQP 1.0 specification requires."""
     assert encode(value) == octets
 
 
@@ -96,26 +96,26 @@ def test_values_of_a_type(value: object, octets: bytes) -> None:
         (b"\x45", []),
     ],
 )
-def test_values_of_others(octets: bytes, value: object) -> None:
-    """One value per kind of constructor."""
+def test_each_kind_of_type_constructor_is_decoded(octets: bytes, value: object) -> None:
+    """The reader also decodes types that the encoder never writes, such as floats, chars and arrays."""
     assert Reader(octets).value() == value
 
 
 @pytest.mark.parametrize("octets", [b"\x70\x00", b"\xa1\x05ab", b"\x99", b"\xff\x00\x00\x00\x01\x00\x00\x00\x00"])
-def test_what_is_no_value_is_refused(octets: bytes) -> None:
-    """Truncated values and unknown types."""
+def test_invalid_encoding_is_rejected(octets: bytes) -> None:
+    """Truncated values and unknown type codes raise `ValueError`."""
     with pytest.raises(ValueError, match=r"octets are announced|not a constructor"):
         Reader(octets).value()
 
 
-def test_ranges_keep_the_order_and_their_size() -> None:
-    """Each command has at most so many ids, and never spans a gap."""
+def test_delivery_ids_are_grouped_into_bounded_ranges() -> None:
+    """Each range has at most the given number of ids and never spans a gap."""
     assert ranges([1, 2, 3, 5, 6, 9], 2) == [(1, 2), (3, 3), (5, 6), (9, 9)]
     assert ranges([], 32) == []
 
 
-async def test_an_error_in_the_block_keeps_its_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What fails while letters are held aside is not blamed on AMQP 1.0."""
+async def test_error_raised_by_the_caller_keeps_its_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An error inside the `open_amqp10_letters` block is not reworded as an AMQP 1.0 failure."""
 
     class EmptyQueue:
         async def take(self, count: int) -> list[object]:

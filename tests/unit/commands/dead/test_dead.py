@@ -32,7 +32,7 @@ HEADERS = {
 
 
 def letter(body: bytes = b"iq", headers: dict[str, Any] | None = None, **properties: Any) -> Any:
-    """Build a letter with these headers and properties."""
+    """Build a dead letter with the given headers and properties."""
     fields = (
         dict.fromkeys(("message_id", "content_type", "content_encoding", "correlation_id", "user_id", "reply_to"))
         | properties
@@ -40,21 +40,21 @@ def letter(body: bytes = b"iq", headers: dict[str, Any] | None = None, **propert
     return read_letter(SimpleNamespace(body=body, headers=HEADERS if headers is None else headers, **fields))
 
 
-def test_headers_that_came_as_bytes_are_text() -> None:
+def test_byte_headers_are_decoded_to_text() -> None:
     """Some clients send text as bytes."""
     read = letter(headers={name: value.encode() for name, value in HEADERS.items()})
     assert (read.job_id, read.code, read.publisher) == ("a", "internal", "alice")
 
 
-def test_a_letter_that_says_nothing_is_read_too() -> None:
+def test_dead_letter_without_headers_is_readable() -> None:
     """Any message in the queue can be listed, shown and dropped."""
     read = letter(headers={})
     assert (read.job_id, read.code, read.failed_at) == (None, "broker:unknown", None)
     assert json.loads(json.dumps(read.document()))["reason"] == "the letter does not say why"
 
 
-def test_a_letter_of_the_broker() -> None:
-    """Reason, time and queue come from its first death; the reply address is kept, because no reply was sent."""
+def test_broker_dead_letter_is_described_by_its_x_death_header() -> None:
+    """Reason, time and queue come from `x-death`. `reply_to` is kept, because no reply was ever sent."""
     death = {"reason": "delivery_limit", "queue": "heimdall.inference", "time": datetime(2026, 1, 1, tzinfo=UTC)}
     headers = {"x-death": [death | {"routing-keys": ["localize.other"]}]}
     read = letter(headers=headers, message_id="a", user_id="bob", reply_to="amq.gen-x")
@@ -68,8 +68,8 @@ def test_a_letter_of_the_broker() -> None:
     assert "heimdall.inference" in read.reason
 
 
-def test_a_claim_of_a_letter_of_the_broker() -> None:
-    """The claim's digest replaces that of the body, as in the worker, so that its stored outcome is recognised."""
+def test_input_digest_of_a_claim_job_uses_the_claim_checksum() -> None:
+    """The digest is computed as in the worker, so that the job's stored outcome is recognised."""
     sha256 = "0f" * 32
     headers = {"claim": json.dumps({"url": "s3://jobs/iq/x", "size": 8, "sha256": sha256}), "sigmf": "{}"}
     read = letter(b"", headers=headers, message_id="a", user_id="bob", content_type="application/octet-stream")
@@ -80,16 +80,16 @@ def test_a_claim_of_a_letter_of_the_broker() -> None:
 
 
 @given(st.text(max_size=200), st.binary(max_size=50))
-def test_a_new_id_is_valid_and_always_the_same(job_id: str, body: bytes) -> None:
-    """Any id of a message gives a valid new id, which depends on the body."""
+def test_new_job_id_is_valid_and_deterministic(job_id: str, body: bytes) -> None:
+    """Any original id yields a valid replay id, which changes if the body changes."""
     first = letter(body, headers=HEADERS | {"heimdall-job-id": job_id}).new_id()
     assert is_job_id(first)
     assert letter(body, headers=HEADERS | {"heimdall-job-id": job_id}).new_id() == first
     assert letter(body + b"!", headers=HEADERS | {"heimdall-job-id": job_id}).new_id() != first
 
 
-def test_where_a_replay_goes() -> None:
-    """The requested key, else the job's own, else the default one."""
+def test_replay_routing_key_prefers_option_then_original_then_default() -> None:
+    """A replay uses the requested routing key if given, then the job's original key, then `localize`."""
     own = letter(headers=HEADERS | {"heimdall-routing-key": "localize.other"})
     assert ReplayOptions(False, "op", "localize.asked").key(own) == "localize.asked"
     assert ReplayOptions(False, "op").key(own) == "localize.other"
@@ -99,8 +99,8 @@ def test_where_a_replay_goes() -> None:
 @pytest.mark.parametrize(
     ("new_id", "user", "truth"), [(False, "op", "{}"), (True, "alice", "{}"), (True, "op", "null")]
 )
-def test_a_replay_lends_no_trust_to_a_truth(*, new_id: bool, user: str, truth: str) -> None:
-    """Under another user's name, the job has none."""
+def test_replay_as_another_user_removes_the_ground_truth(*, new_id: bool, user: str, truth: str) -> None:
+    """Ground truth is removed so that it does not gain the trust of the user who replays the job."""
     held = SimpleNamespace(letter=letter(headers=HEADERS | {"truth": "{}"}), body=b"")
     assert ReplayOptions(new_id, user).message(held).headers["truth"] == truth
 
@@ -108,21 +108,21 @@ def test_a_replay_lends_no_trust_to_a_truth(*, new_id: bool, user: str, truth: s
 @pytest.mark.parametrize(
     ("text", "ago_s"), [("90s", 90), ("30m", 1800), ("2h", 7200), ("1.5d", 129_600), ("1970-01-01T00:16:40Z", None)]
 )
-def test_since(text: str, ago_s: int | None) -> None:
-    """An age counts back from now; an instant is used as it is."""
+def test_since_parses_durations_and_timestamps(text: str, ago_s: int | None) -> None:
+    """A duration is counted back from now, while a timestamp is used as given."""
     now = 10**6 * NS
     assert since(text, lambda: now) == (1000 * NS if ago_s is None else now - ago_s * NS)
 
 
 @pytest.mark.parametrize("text", ["", "5", "m", "-5m", "5 m", "yesterday"])
-def test_since_neither(text: str) -> None:
-    """The message shows both formats."""
+def test_since_rejects_invalid_text(text: str) -> None:
+    """The error message describes the accepted formats."""
     with pytest.raises(ValueError, match="RFC 3339"):
         since(text)
 
 
-def test_every_condition_must_hold() -> None:
-    """A letter without a time matches no time."""
+def test_selection_requires_all_conditions_to_match() -> None:
+    """Id, code and time filters are combined, and an undated dead letter never matches a time filter."""
     dated = letter(headers=HEADERS | {"heimdall-failed-at": "2026-01-01T00:00:00Z"})
     assert dated in Selection(frozenset({"a"}), frozenset({"internal"}), dated.failed_ns)
     assert dated not in Selection(frozenset({"a"}), frozenset({"malformed_iq"}))
@@ -133,8 +133,8 @@ def test_every_condition_must_hold() -> None:
 
 @pytest.mark.parametrize("command", ["list", "replay", "drop"])
 @pytest.mark.parametrize("code", ["inference_faild", "expired"])
-def test_a_code_that_no_letter_has(command: str, code: str) -> None:
-    """It would match nothing, so the codes that exist are named; jobs that end as `expired` are not kept."""
+def test_unknown_error_code_filter_is_rejected(command: str, code: str) -> None:
+    """The error lists the valid codes. `expired` is not among them, as such jobs are not dead-lettered."""
     ran = CliRunner().invoke(
         app,
         [command, "--code", "internal", "--code", code],
@@ -145,11 +145,11 @@ def test_a_code_that_no_letter_has(command: str, code: str) -> None:
     assert "inference_failed, internal, broker:expired" in ran.stderr
 
 
-def test_every_letter_can_be_chosen_by_its_code() -> None:
-    """Codes of workers and of the broker are known."""
+def test_every_dead_letter_code_is_a_valid_filter() -> None:
+    """`CODES` includes the codes of dead letters from both workers and the broker."""
     deaths = [{"x-death": [{"reason": reason}]} for reason in ("expired", "delivery_limit", "maxlen", "rejected")]
     read = [letter(headers=headers) for headers in (HEADERS, {}, *deaths)]
-    assert {one.code for one in read} <= set(CODES)
+    assert {dead_letter.code for dead_letter in read} <= set(CODES)
 
 
 OWN = input_digest("alice", None, None, blake3(b"iq").digest())
@@ -166,12 +166,12 @@ OWN = input_digest("alice", None, None, blake3(b"iq").digest())
         ([], StoredState.TAKEN),
     ],
 )
-def test_what_may_be_deleted(stored: Any, way: StoredState) -> None:
+def test_replay_may_delete_only_a_stored_error_for_the_same_input(stored: Any, way: StoredState) -> None:
     """Only errors for the same input, or errors without an input digest, may be deleted."""
     assert judge(json.dumps(stored).encode(), letter()) is way
 
 
-def test_what_is_no_outcome_is_left_alone() -> None:
+def test_unparsable_redis_value_is_not_deleted() -> None:
     """Redis may hold data of other programs."""
     assert judge(b"\xff", letter()) is StoredState.TAKEN
 
@@ -186,8 +186,8 @@ NAMES = st.sampled_from(["sigmf", "claim", "x-death", "heimdall-failed-at", "hei
 
 @given(st.dictionaries(NAMES, ANY_VALUE, max_size=6), st.none() | st.text(max_size=20))
 @settings(max_examples=150)
-def test_any_letter_is_read_listed_and_shown(headers: dict[str, Any], message_id: str | None) -> None:
-    """An invalid job is listed as it is, and does not hide the others."""
+def test_dead_letter_with_arbitrary_headers_can_be_displayed(headers: dict[str, Any], message_id: str | None) -> None:
+    """No combination of header values makes reading, listing or showing a dead letter fail."""
     read = letter(headers=headers, message_id=message_id)
     with Path(os.devnull).open("w") as nowhere:
         console = Console(file=nowhere)
@@ -196,14 +196,14 @@ def test_any_letter_is_read_listed_and_shown(headers: dict[str, Any], message_id
     assert read in Selection()
 
 
-def test_a_header_that_is_no_text_disables_nothing() -> None:
-    """A common mistake in JavaScript: an object instead of its JSON."""
+def test_non_text_sigmf_header_is_tolerated() -> None:
+    """JavaScript clients often send the metadata as an object instead of a JSON string."""
     read = letter(headers={"sigmf": {"global": {}}, "x-death": [{"reason": "rejected"}]}, message_id="a", user_id="bob")
     assert (read.job_id, read.code, read.publisher) == ("a", "broker:rejected", "bob")
 
 
-def test_a_publisher_cannot_forge_a_letter() -> None:
-    """Headers that the publisher set do not count in messages dead-lettered by the broker."""
+def test_publisher_cannot_forge_dead_letter_diagnostics() -> None:
+    """`heimdall-*` headers are ignored on messages that the broker dead-lettered."""
     death = {"reason": "expired", "queue": "heimdall.inference"}
     forged = {"x-death": [death], "heimdall-publisher": "victim", "heimdall-code": "internal"}
     forged |= {"heimdall-job-id": "victims-job", "heimdall-input-digest": "blake3:0"}
@@ -215,7 +215,7 @@ def test_a_publisher_cannot_forge_a_letter() -> None:
 
 
 def test_a_replay_keeps_the_uncertainty_of_a_ground_truth() -> None:
-    """Its header is the job's own, although its name begins like those that workers add."""
+    """`heimdall-truth-sigma-m` belongs to the job, although its prefix matches the diagnostic headers."""
     held = SimpleNamespace(letter=letter(headers=HEADERS | {"heimdall-truth-sigma-m": "50"}), body=b"")
     assert ReplayOptions(False, "op").message(held).headers["heimdall-truth-sigma-m"] == "50"
     assert "truth-sigma-m" not in held.letter.diagnostics

@@ -1,4 +1,4 @@
-"""The question that `heimdall dead drop` asks."""
+"""Tests of the confirmation prompt of `heimdall dead drop`."""
 
 import asyncio
 import io
@@ -23,8 +23,8 @@ def typed(monkeypatch: pytest.MonkeyPatch) -> Iterator[IO[str]]:
 @pytest.mark.parametrize(
     ("line", "meant"), [("y\n", True), ("Yes\n", True), ("n\n", False), ("\n", False), ("yesterday\n", False)]
 )
-async def test_only_yes_is_yes(typed: IO[str], line: str, *, meant: bool) -> None:
-    """Other tasks run until there is an answer."""
+async def test_only_y_or_yes_confirms(typed: IO[str], line: str, *, meant: bool) -> None:
+    """The prompt accepts "y" or "yes", and does not block the event loop while it waits."""
     asking = asyncio.create_task(confirmed("Delete?", err=False))
     await asyncio.sleep(0.01)
     assert not asking.done()
@@ -33,8 +33,8 @@ async def test_only_yes_is_yes(typed: IO[str], line: str, *, meant: bool) -> Non
     assert await asking is meant
 
 
-async def test_a_question_can_be_interrupted(typed: IO[str]) -> None:
-    """Ctrl-C cancels the task, which does not wait for an answer."""
+async def test_prompt_can_be_cancelled(typed: IO[str]) -> None:
+    """A cancelled prompt, as after Ctrl-C, ends at once and does not consume the next line of input."""
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(confirmed("Delete?", err=False), 0.01)
     typed.write("y\n")
@@ -43,7 +43,7 @@ async def test_a_question_can_be_interrupted(typed: IO[str]) -> None:
 
 
 @pytest.mark.parametrize("stdin", [None, io.StringIO("")])
-async def test_nobody_to_ask(monkeypatch: pytest.MonkeyPatch, stdin: io.StringIO | None) -> None:
+async def test_missing_input_counts_as_no(monkeypatch: pytest.MonkeyPatch, stdin: io.StringIO | None) -> None:
     """Without input, the answer is no."""
     monkeypatch.setattr("sys.stdin", stdin)
     assert not await confirmed("Delete?", err=False)

@@ -1,4 +1,4 @@
-"""`heimdall dead explain` takes the steps of a worker, also for jobs without IQ."""
+"""Tests that `heimdall dead explain` repeats the worker's steps for time-of-arrival jobs."""
 
 import json
 import shutil
@@ -17,10 +17,10 @@ from worker.commands.model.onnx_file import read_onnx
 
 @pytest.fixture
 def steps(tmp_path):
-    """Run a job of times of arrival with the built-in model, and return the result of each step."""
+    """Return a function that reruns a time-of-arrival job and returns each step's result."""
     shutil.copy(BUILTIN, tmp_path / "model.onnx")
     vectors = json.loads(read_onnx(BUILTIN).metadata[METADATA_KEY])["golden"]
-    (tmp_path / "body").write_text(json.dumps(next(one["arrivals"] for one in vectors if "arrivals" in one)))
+    (tmp_path / "body").write_text(json.dumps(next(vector["arrivals"] for vector in vectors if "arrivals" in vector)))
     order = {"body": tmp_path / "body", "job_id": "a", "content_type": "application/json", "content_encoding": None}
     order |= {"headers": {}, "record": asdict(record(file_digest(BUILTIN))), "directory": tmp_path}
 
@@ -33,15 +33,15 @@ def steps(tmp_path):
 
 
 def test_times_of_arrival_are_located(steps):
-    """The steps speak of arrivals, not of samples."""
+    """All steps succeed, and the report refers to times of arrival instead of samples."""
     found = steps()
     assert [step for step in found.values() if not step["ok"]] == []
     assert "times of arrival" in found["metadata"]["found"]
     assert "1 sigma" in found["fix"]["found"]
 
 
-def test_a_refusal_after_the_run_is_reproduced(steps, monkeypatch):
-    """A worker also assesses the fix."""
+def test_rejection_after_inference_is_reproduced(steps, monkeypatch):
+    """The rerun applies the same checks to the fix as a worker does."""
 
     def refuse(*_):
         raise NoCommonSignal("nothing in common")

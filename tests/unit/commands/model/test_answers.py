@@ -1,4 +1,4 @@
-"""Golden vectors, synthetic recordings and batches of `heimdall model check`, with models that fail them."""
+"""Tests of the output checks of `heimdall model check`: golden vectors, synthetic recordings and batching."""
 
 import numpy as np
 import pytest
@@ -19,8 +19,8 @@ from tests.unit.commands.models import (
 )
 
 
-def test_golden_vectors_are_requested(tmp_path):
-    """Workers refuse models without golden vectors."""
+def test_model_without_golden_vectors_fails(tmp_path):
+    """The check fails because workers reject a model that has no golden vectors."""
     names = [name for name, _ in failures(report_on(tmp_path, document=contract()))]
     assert names == ["golden", "worker"]
 
@@ -36,14 +36,14 @@ def test_golden_vectors_are_requested(tmp_path):
         ({"tensors": {"mask": [[True]]}}, "golden[0] cannot be run"),
     ],
 )
-def test_a_golden_vector_that_is_not_met_fails(tmp_path, golden, found):
+def test_golden_vector_mismatch_fails(tmp_path, golden, found):
     """The deviation is given as a multiple of the tolerance; values that cannot be compared are reported, too."""
     document = contract(golden=[tensor_golden() | ABSOLUTE | golden])
     output = [output for name, output in failures(report_on(tmp_path, document=document)) if name == "golden"]
-    assert any(found in one for one in output), output
+    assert any(found in message for message in output), output
 
 
-def test_a_golden_recording_that_no_job_could_be_fails(tmp_path):
+def test_golden_recording_that_is_not_a_valid_job_fails(tmp_path):
     """A golden recording is validated like a job."""
     document = contract()
     vector = iq_golden(document)
@@ -62,8 +62,8 @@ def test_the_margin_of_a_golden_vector_is_reported(tmp_path):
     assert finding.figures["deviation_of_tolerance"]["position"] == pytest.approx(0.5, abs=0.05)
 
 
-def test_a_tolerance_of_kilometres_is_a_warning(tmp_path):
-    """A relative tolerance on absolute degrees is too large to prove anything."""
+def test_golden_tolerance_of_kilometres_is_a_warning(tmp_path):
+    """A relative tolerance on absolute coordinates is too loose to validate the model."""
     report = report_on(tmp_path, document=contract(golden=[tensor_golden()]))
     warned = [f.found for f in report.findings if f.state is State.NOTE]
     assert report.passed
@@ -71,7 +71,7 @@ def test_a_tolerance_of_kilometres_is_a_warning(tmp_path):
     assert any("no vector has a recording" in found for found in warned), warned
 
 
-def test_a_model_that_answers_nan_fails(tmp_path):
+def test_model_that_outputs_nan_fails(tmp_path):
     """The message names each recording and the output with NaN."""
     report = report_on(tmp_path, Shape(position=(float("nan"), 7.6)), contract())
     finding = next(f for f in report.findings if f.what == "answers")
@@ -81,8 +81,8 @@ def test_a_model_that_answers_nan_fails(tmp_path):
     assert {statuses(report)[name] for name in ("position", "uncertainty", "batch")} == {"skip"}
 
 
-def test_a_model_that_fails_on_silence_fails(tmp_path):
-    """Only silent recordings have no fix, with the fewest and with the most receivers."""
+def test_model_that_outputs_nan_for_silence_fails(tmp_path):
+    """The finding names exactly the two silent recordings."""
     report = report_on(tmp_path, change=nan_in_silence)
     [(name, output)] = failures(report)
     assert name == "answers"
@@ -109,7 +109,7 @@ def test_a_confidence_beyond_one_fails(tmp_path):
     assert "confidence is not within 0..1" in failures(report_on(tmp_path, shape, document))[0][1]
 
 
-def test_a_model_that_fails_on_loud_signals_fails(tmp_path):
+def test_model_that_raises_on_loud_signals_fails(tmp_path):
     """Only the failing recordings are named."""
     shape = Shape(fails_above=-10.0)
     finding = next(f for f in report_on(tmp_path, shape).findings if f.what == "answers")
@@ -117,7 +117,7 @@ def test_a_model_that_fails_on_loud_signals_fails(tmp_path):
     assert "these also fail alone: loud noise" in finding.cure
 
 
-def test_a_model_for_a_few_items_fails(tmp_path):
+def test_model_that_supports_only_small_batches_fails(tmp_path):
     """The message says that each item works alone."""
     report = report_on(tmp_path, Shape(fails_from_batch=8), max_batch=32)
     finding = next(f for f in report.findings if f.what == "answers")
@@ -125,15 +125,15 @@ def test_a_model_for_a_few_items_fails(tmp_path):
     assert "each item runs alone" in finding.cure
 
 
-def test_a_model_whose_largest_batch_fails_fails(tmp_path):
+def test_model_must_run_at_the_maximum_batch_size(tmp_path):
     """The check runs the largest batch that a worker would use."""
     report = report_on(tmp_path, Shape(fails_from_batch=64), max_batch=64)
     assert [name for name, _ in failures(report)] == ["timing", "worker"]
     assert "a batch of 64 fails" in failures(report)[0][1]
 
 
-def test_a_model_that_mixes_its_items_fails(tmp_path):
-    """The message has the distance between the fixes alone and in a batch."""
+def test_model_whose_output_depends_on_its_batch_fails(tmp_path):
+    """The finding gives the distance between a fix computed alone and the same fix computed in a batch."""
     document = proven()
     document["golden"] = [tensor_golden(level=0.0) | ABSOLUTE]
     report = report_on(tmp_path, document=document, change=against_the_batch)
@@ -144,8 +144,8 @@ def test_a_model_that_mixes_its_items_fails(tmp_path):
     assert "eval mode" in only(report, "batch").cure
 
 
-def test_jobs_that_a_contract_itself_refuses_fail(tmp_path):
-    """No job can have receivers at slots that are far from the area."""
+def test_contract_that_rejects_every_job_fails(tmp_path):
+    """If the contract's receivers lie far from its area, no job can ever be accepted."""
     slots = [{"id": f"rx{i}", "geolocation": {"type": "Point", "coordinates": [100 + 0.1 * i, 45]}} for i in range(3)]
     document = contract(receivers={"slots": slots, "min_present": 1}, golden=[tensor_golden() | ABSOLUTE])
     name, output = failures(report_on(tmp_path, document=document))[0]
@@ -155,7 +155,7 @@ def test_jobs_that_a_contract_itself_refuses_fail(tmp_path):
 
 
 def test_positions_outside_the_area_are_a_warning(tmp_path):
-    """Such positions may be right, so the model may serve."""
+    """A position outside the contract's area may still be correct, so the check passes with a warning."""
     report = report_on(tmp_path, document=proven(area=[8.0, 45.5, 9.0, 46.0]))
     assert report.passed
     assert only(report, "position").state is State.NOTE
@@ -172,7 +172,7 @@ def test_a_contract_without_area_is_a_warning(tmp_path):
 
 @pytest.mark.parametrize("sigma", [1e-7, 10.0])
 def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
-    """A sigma of a centimetre or of a thousand kilometres is not in degrees."""
+    """A sigma of one centimetre or a thousand kilometres suggests that the unit is wrong."""
     report = report_on(tmp_path, Shape(uncertainty=(sigma, sigma)))
     finding = only(report, "uncertainty")
     assert finding.state is State.NOTE
@@ -189,7 +189,7 @@ def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
     ],
 )
 def test_an_ellipse_larger_than_the_earth_fails_with_its_likely_cause(tmp_path, changes, sigma, cause):
-    """Both where a worker would send such fixes, and where it would refuse them."""
+    """The check suggests the likely unit error, whether or not a worker would reject such a fix."""
     shape = Shape(uncertainty=(sigma, sigma))
     document = proven(shape, uncertainty={"output": "uncertainty", "kind": "sigma"} | changes)
     finding = only(report_on(tmp_path, shape, document), "uncertainty")
@@ -199,8 +199,8 @@ def test_an_ellipse_larger_than_the_earth_fails_with_its_likely_cause(tmp_path, 
 
 
 @pytest.mark.parametrize(("sigma", "state", "cure"), [(80.0, State.WELL, ""), (0.001, State.NOTE, 'unit "deg"')])
-def test_sigmas_that_are_read_as_metres(tmp_path, sigma, state, cure):
-    """Metres pass; degrees give millimetres, and a warning."""
+def test_millimetre_sigma_suggests_that_the_unit_is_degrees(tmp_path, sigma, state, cure):
+    """With the unit "m", a sigma of 80 passes, while a sigma of 0.001 causes a warning."""
     shape = Shape(uncertainty=(sigma, sigma))
     stated = {"output": "uncertainty", "kind": "sigma", "unit": "m", "axes": ["east", "north"]}
     finding = only(report_on(tmp_path, shape, proven(shape, uncertainty=stated)), "uncertainty")
@@ -209,7 +209,7 @@ def test_sigmas_that_are_read_as_metres(tmp_path, sigma, state, cure):
 
 
 def test_an_output_may_have_a_tolerance_of_its_own(tmp_path):
-    """It holds for that output alone, in the check and in a worker."""
+    """A per-output tolerance applies only to that output, both in the check and in a worker."""
     document = proven()
     for vector in document["golden"]:
         vector["expected"]["uncertainty"] = (1.05 * np.array(vector["expected"]["uncertainty"])).tolist()
@@ -220,7 +220,10 @@ def test_an_output_may_have_a_tolerance_of_its_own(tmp_path):
 
 
 def in_half_precision(output_type):
-    """Round positions to float16, and give them as this type; converters leave the outputs float32 by default."""
+    """Return a graph edit that rounds positions to float16 and outputs them as `output_type`.
+
+    Half-precision converters leave the outputs as float32 by default.
+    """
 
     def change(model):
         next(node for node in model.graph.node if node.output[0] == "position").output[0] = "exact"
@@ -233,8 +236,8 @@ def in_half_precision(output_type):
 
 @pytest.mark.parametrize("output_type", [TensorProto.FLOAT16, TensorProto.FLOAT])
 @pytest.mark.parametrize(("sigma_deg", "status"), [(0.0027, "fail"), (0.03, "warn"), (0.3, "ok")])
-def test_steps_of_the_position_are_compared_with_sigma(tmp_path, output_type, sigma_deg, status):
-    """In float16, latitudes near 45° are 3.5 km apart: no ellipse of 300 m holds that."""
+def test_position_resolution_is_compared_with_sigma(tmp_path, output_type, sigma_deg, status):
+    """Float16 latitudes near 45° are 3.5 km apart, which is too coarse for a 300 m error ellipse."""
     shape = Shape(uncertainty=(sigma_deg, sigma_deg))
     document = proven(shape)
     document["golden"] = [vector | {"atol": 0.05} for vector in document["golden"]]
@@ -254,8 +257,8 @@ def quantised_dynamically(model):
     )
 
 
-def test_dynamic_quantisation_has_a_cure_that_works(tmp_path):
-    """Exporting in eval mode would not help."""
+def test_dynamic_quantisation_gets_a_working_remedy(tmp_path):
+    """The remedy suggests static quantisation or `max_batch`, since exporting in eval mode would not help."""
     report = report_on(tmp_path, change=quantised_dynamically)
     assert [name for name, _ in failures(report)] == ["batch", "worker"]
     for text in (only(report, "batch").cure, only(report, "worker").found):
@@ -264,8 +267,8 @@ def test_dynamic_quantisation_has_a_cure_that_works(tmp_path):
     assert report_on(tmp_path, document=proven(max_batch=1), change=quantised_dynamically).passed
 
 
-def test_rounding_along_a_long_ellipse_is_no_mixing(tmp_path):
-    """A solver with three receivers moves by metres along an axis of kilometres, whatever the other axis is."""
+def test_batch_difference_is_judged_relative_to_the_error_ellipse(tmp_path):
+    """A shift of a few metres passes along the ellipse's long axis, but fails along its short axis."""
     reports = {}
     for name, sigmas in {"long": (0.001, 0.5), "across": (0.5, 0.001)}.items():
 

@@ -1,4 +1,4 @@
-"""`heimdall model init` drafts what the graph shows, and asks for the rest."""
+"""Tests of `heimdall model init`, which drafts a contract from an ONNX graph and lists open questions."""
 
 import json
 import re
@@ -36,12 +36,12 @@ def drafted(directory, graph, known=None):
 
 
 def known_of(name):
-    """Load the known values of an upstream model."""
+    """Load the example contract of an upstream model."""
     return json.loads((EXAMPLES / f"contracts/{name}.json").read_text())
 
 
 def fill_in(document, place, right):
-    """Answer a question with the value in the right contract."""
+    """Copy the value at the JSON path `place` from the reference contract `right` into a draft."""
     *parents, last = place.split("/")
     for part in parents:
         document, right = (node[int(part) if isinstance(node, list) else part] for node in (document, right))
@@ -50,8 +50,8 @@ def fill_in(document, place, right):
 
 
 @pytest.mark.parametrize("name", UPSTREAM)
-def test_an_upstream_model_needs_its_questions_answered_and_nothing_else(tmp_path, name):
-    """With these answers, the draft passes the same checks as the right contract."""
+def test_upstream_draft_passes_once_its_questions_are_answered(tmp_path, name):
+    """Answering the draft's open questions is enough for it to pass `heimdall model check`."""
     right = UPSTREAM[name]()
     found = drafted(tmp_path, right.graph, known_of(name))
     stated = right.document()
@@ -62,7 +62,7 @@ def test_an_upstream_model_needs_its_questions_answered_and_nothing_else(tmp_pat
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate(name, tmp_path / "model.onnx", tmp_path / "contract.json"), 4)
     assert [f for f in report.findings if f.state is State.WRONG] == []
-    # Where nobody has a signal, these stand-ins have no answer, and no job is better off with one.
+    # These stand-in models give no fix when no receiver has a signal, which only merits a warning.
     warned = [f.found for f in report.findings if f.what == "answers" and f.state is State.NOTE]
     assert len(warned) == (name != "localization_net")
     assert all("no receiver has a signal there" in found for found in warned)
@@ -79,15 +79,15 @@ def test_an_upstream_model_needs_its_questions_answered_and_nothing_else(tmp_pat
         ),
     ],
 )
-def test_an_example_asks_only_for_what_differs_between_trainings(tmp_path, name, missing):
-    """All other values are copied from the example, except those fixed by the graph."""
+def test_draft_from_an_example_asks_only_for_training_specific_values(tmp_path, name, missing):
+    """Every other value is copied from the example contract or read from the graph."""
     found = drafted(tmp_path, UPSTREAM[name]().graph, known_of(name))
     assert set(found.missing) == missing
     assert {"sample_rate", "area"} <= set(found.unsure)
     assert found.document["receivers"]["set"]["max"] == (3 if name == "localization_net" else 10)
 
 
-def test_another_exporter_has_other_names(tmp_path):
+def test_example_contract_is_matched_to_renamed_tensors(tmp_path):
     """Inputs and outputs are recognised by their properties, and questions use the graph's names."""
     graph = onnx.ModelProto()
     graph.CopyFrom(UPSTREAM["triangulation_model"]().graph)
@@ -105,8 +105,8 @@ def test_another_exporter_has_other_names(tmp_path):
     assert "inputs/x_receiver_inputs/columns" in found.missing
 
 
-def test_nothing_is_filled_in_that_the_graph_does_not_tell(tmp_path):
-    """Known names do not show how the model was trained, so these values are null, with a question for each."""
+def test_draft_leaves_values_null_that_the_graph_does_not_determine(tmp_path):
+    """Tensor names do not reveal how a model was trained, so those settings become open questions."""
     found = drafted(tmp_path, UPSTREAM["localization_net"]().graph)
     mel = found.document["inputs"]["mel_spectrogram"]
     reported = {key for key, value in mel.items() if value is not None}
@@ -120,8 +120,8 @@ def test_nothing_is_filled_in_that_the_graph_does_not_tell(tmp_path):
         ModelContract.model_validate(found.document)
 
 
-def test_one_question_is_asked_once(tmp_path):
-    """This holds for any number of columns."""
+def test_each_open_question_is_reported_once(tmp_path):
+    """Several unfilled columns of one input produce a single question."""
     found = drafted(tmp_path, family("heimdall_net").graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate("heimdall_net", tmp_path / "model.onnx", tmp_path / "contract.json"), 2)
@@ -131,8 +131,8 @@ def test_one_question_is_asked_once(tmp_path):
     assert columns.found == "inputs/features/columns (6 places) is not filled in"
 
 
-def test_the_receiver_axis_is_found_by_the_mask(tmp_path):
-    """The axis with the size of the mask is that of the receivers, wherever it is."""
+def test_receiver_axis_is_identified_by_the_mask_size(tmp_path):
+    """The axis whose length matches the mask is taken as the receiver axis, in any position."""
     found = drafted(tmp_path, family("slot_net").graph).document
     spectrogram = found["inputs"]["spectrogram"]
     assert spectrogram["axes"] == ["batch", "mel", "frame", "receiver"]
@@ -142,8 +142,8 @@ def test_the_receiver_axis_is_found_by_the_mask(tmp_path):
     assert found["confidence"] == {"output": "confidence"}
 
 
-def test_scikit_learn_names_a_position_variable(tmp_path):
-    """This is the position and no variance, and such a model has no uncertainty."""
+def test_scikit_learn_output_named_variable_is_the_position(tmp_path):
+    """The output name "variable" is not mistaken for a variance, and the draft asks for the uncertainty."""
     features = helper.make_tensor_value_info("X", TensorProto.FLOAT, [None, 4, 2])
     position = helper.make_tensor_value_info("variable", TensorProto.FLOAT, [None, 2])
     mean = helper.make_node("ReduceMean", ["X"], ["variable"], axes=[1], keepdims=0)
@@ -153,7 +153,7 @@ def test_scikit_learn_names_a_position_variable(tmp_path):
 
 
 def test_the_demo_model_is_drafted_from_its_graph():
-    """Sixteen receivers, 31 bands and a float mask; the meaning of the mask and of the position are asked for."""
+    """The draft infers 16 receivers, 31 bands and a float mask, and asks what mask and position mean."""
     found = draft(read_onnx(DEMO))
     mel, mask = found.document["inputs"]["log_mel"], found.document["inputs"]["receiver_mask"]
     assert (mel["feature"], mel["n_mels"], mel["frames"]["count"]) == ("log_mel", 31, 31)
@@ -163,7 +163,7 @@ def test_the_demo_model_is_drafted_from_its_graph():
 
 
 @pytest.mark.parametrize("name", [*SET_FAMILIES, "slot_net"])
-def test_every_null_that_stops_a_draft_is_requested(tmp_path, name):
+def test_check_asks_exactly_the_open_questions_of_the_draft(tmp_path, name):
     """`model check` repeats the draft's questions for all nulls, and asks nothing else."""
     found = drafted(tmp_path, family(name).graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
@@ -194,7 +194,7 @@ def test_every_null_that_stops_a_draft_is_requested(tmp_path, name):
     ],
 )
 def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature, axes):
-    """Names decide first, then shapes; unknown inputs are asked for."""
+    """An input's feature is guessed from its name first and its shape second, or else left as a question."""
     file = OnnxFile(inputs=[Tensor(name, dtype, shape)], outputs=[Tensor("position", "float32", ("b", 2))])
     found = draft(file)
     assert found.document["inputs"][name]["feature"] == feature
@@ -225,8 +225,8 @@ def test_outputs_are_guessed_by_name_and_size(outputs, kind, requested):
     assert ("uncertainty/output" in found.missing) == (len(outputs) == 1)
 
 
-def test_a_draft_holds_known_keys_only(tmp_path):
-    """Once the nulls are replaced, nothing has to be removed: the questions are in the card."""
+def test_draft_contains_only_valid_contract_keys(tmp_path):
+    """Open questions are stored in the model card, so nothing has to be removed from a completed draft."""
     document = UPSTREAM["localization_net"]().document()
     found = drafted(tmp_path, UPSTREAM["localization_net"]().graph, known_of("localization_net")).document
     assert ModelContract.model_validate(found | {"golden": document["golden"]}).card["open_questions"]
@@ -265,8 +265,8 @@ def test_a_draft_holds_known_keys_only(tmp_path):
         max_leaves=12,
     )
 )
-def test_whatever_is_laid_over_there_is_a_draft(known):
-    """Invalid drafts are refused; others give a draft whose questions point to existing fields."""
+def test_drafting_works_with_an_arbitrary_template(known):
+    """Any JSON that `is_draft` accepts yields a draft whose model card lists its open questions."""
     file = OnnxFile(
         inputs=[Tensor("mel_spectrogram", "float32", ("b", 3, 8, 8))], outputs=[Tensor("position", "float32", ("b", 2))]
     )
@@ -275,8 +275,8 @@ def test_whatever_is_laid_over_there_is_a_draft(known):
         assert found.document["card"]["open_questions"] == found.missing | found.unsure
 
 
-def test_drafting_twice_gives_the_same(tmp_path):
-    """Drafting does not change the known values of a model."""
+def test_editing_a_draft_does_not_modify_its_template(tmp_path):
+    """A draft shares no mutable data with the example contract that it was built from."""
     known, again = known_of("triangulation_model"), known_of("triangulation_model")
     first = drafted(tmp_path, UPSTREAM["triangulation_model"]().graph, known)
     first.document["position"]["metres_per_degree"][0] = 0
@@ -285,7 +285,7 @@ def test_drafting_twice_gives_the_same(tmp_path):
 
 
 def test_a_graph_without_shapes_is_drafted(tmp_path):
-    """Even without known ranks there is a draft."""
+    """An input of unknown rank is drafted with its feature left open."""
     values = [helper.make_tensor_value_info(name, TYPES["float32"], None) for name in ("x", "position")]
     node = helper.make_node("Identity", ["x"], ["position"])
     model = helper.make_model(helper.make_graph([node], "g", values[:1], values[1:]))
@@ -301,15 +301,15 @@ def test_a_graph_without_shapes_is_drafted(tmp_path):
     ],
     ids=str,
 )
-def test_inputs_as_other_exporters_write_them(tensor):
+def test_unusual_input_names_and_shapes_are_drafted(tensor):
     """Names with slashes, as in TensorFlow, and inputs without a receiver axis get a draft with questions."""
     drafted = draft(OnnxFile([tensor], [Tensor("position", "float32", ("batch", 2))]))
     assert tensor.name in drafted.document["inputs"]
     assert drafted.missing
 
 
-def test_the_question_on_columns_names_them_all():
-    """Also those of times of arrival."""
+def test_column_question_lists_every_column_name():
+    """The question lists all valid column names, including the time-of-arrival columns."""
     file = OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], [Tensor("position", "float32", ("batch", 2))])
     asked = set(re.findall(r"\w+", draft(file).missing["inputs/features/columns"]))
     assert asked >= set(get_args(ColumnName))

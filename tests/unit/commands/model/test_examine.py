@@ -1,4 +1,4 @@
-"""Each check of `heimdall model check`, with a model that passes and one that fails."""
+"""Tests of each check in `heimdall model check`, with passing and failing models."""
 
 import json
 from pathlib import Path
@@ -34,7 +34,7 @@ ALL |= {"position", "uncertainty", "resolution", "batch", "timing", "worker"}
 
 
 def test_a_good_model_passes_every_check(tmp_path):
-    """Every check is listed, without a remedy."""
+    """The report lists every check with the status "ok"."""
     report = report_on(tmp_path)
     assert statuses(report) == dict.fromkeys(ALL, "ok"), report.findings
     assert report.facts["digest"] == file_digest(tmp_path / "model.onnx")
@@ -43,16 +43,16 @@ def test_a_good_model_passes_every_check(tmp_path):
     assert set(only(report, "timing").figures["run_ms"]) == {"1", "2", "4"}
 
 
-def test_arrivals_are_expected_without_a_batch_axis(tmp_path):
-    """As for a recording; only tensors have one."""
+def test_golden_arrival_outputs_must_not_have_a_batch_axis(tmp_path):
+    """Only golden vectors given as raw tensors have a batch axis in their expected outputs."""
     graph = onnx.load(BUILTIN)
     document = json.loads(graph.metadata_props[0].value)
-    golden = next(one for one in document["golden"] if "arrivals" in one)
+    golden = next(vector for vector in document["golden"] if "arrivals" in vector)
     document["golden"] = [golden | {"expected": {name: [values] for name, values in golden["expected"].items()}}]
     graph.metadata_props[0].value = json.dumps(document)
     onnx.save(graph, tmp_path / "m.onnx")
     report = examined(Candidate("m", tmp_path / "m.onnx", None), 1)
-    assert any("without batch axis" in one.cure for one in report.findings if one.state is State.WRONG)
+    assert any("without batch axis" in finding.cure for finding in report.findings if finding.state is State.WRONG)
 
 
 def in_child(directory, max_batch=2, limits=LIMITS):
@@ -61,8 +61,8 @@ def in_child(directory, max_batch=2, limits=LIMITS):
     return examine_in_child(found, max_batch, limits)
 
 
-def test_a_model_that_kills_the_process_is_a_finding(tmp_path, monkeypatch):
-    """The command goes on; the report has the findings so far, and where the process died."""
+def test_model_that_crashes_the_process_is_reported(tmp_path, monkeypatch):
+    """The report keeps the earlier findings and names the check during which the process died."""
     write(tmp_path, inside="deadly", beside=proven())
     monkeypatch.setenv("PYTHONPATH", str(DEADLY))
     report = in_child(tmp_path)
@@ -74,7 +74,7 @@ def test_a_model_that_kills_the_process_is_a_finding(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_features_that_fill_the_memory_are_a_finding(tmp_path):
+def test_features_that_exceed_the_memory_limit_are_reported(tmp_path):
     """The message gives the required memory and the limit, without a traceback."""
     frames = {"count": 200_000_000}
     document = contract(inputs={"mel": mel_input(frames=frames), "mask": mask_input()}, golden=[tensor_golden()])
@@ -93,8 +93,8 @@ def test_features_that_fill_the_memory_are_a_finding(tmp_path):
     ],
 )
 @pytest.mark.slow
-def test_a_model_that_takes_too_much_has_a_verdict(tmp_path, change, limits, verdict):
-    """An infinite loop and a tensor of 100 GB are reported, within the limits of the child."""
+def test_model_that_exceeds_time_or_memory_limits_fails(tmp_path, change, limits, verdict):
+    """An infinite loop and a 100 GB tensor are stopped by the child process's limits and reported."""
     changed(tmp_path, change=change)
     report = in_child(tmp_path, 2, limits)
     assert not report.passed
@@ -102,8 +102,8 @@ def test_a_model_that_takes_too_much_has_a_verdict(tmp_path, change, limits, ver
 
 
 @pytest.mark.parametrize("content", [b"", b"no model at all", b"\x08\x08"], ids=["empty", "text", "no graph"])
-def test_what_is_no_model_fails(tmp_path, content):
-    """The message names the file, and nothing is run."""
+def test_file_that_is_not_onnx_fails(tmp_path, content):
+    """The file check fails, and the checks that depend on it are skipped."""
     (tmp_path / "m.onnx").write_bytes(content)
     report = examined(Candidate("m", tmp_path / "m.onnx", None), 4)
     assert failures(report)[0][0] == "file"
@@ -111,7 +111,7 @@ def test_what_is_no_model_fails(tmp_path, content):
 
 
 def test_a_truncated_model_fails(tmp_path):
-    """True for a file truncated anywhere."""
+    """A model file fails the check wherever it is truncated."""
     report_on(tmp_path)
     path = tmp_path / "model.onnx"
     whole = path.read_bytes()
@@ -121,7 +121,7 @@ def test_a_truncated_model_fails(tmp_path):
         assert not report.passed, length
 
 
-def test_external_data_is_refused_before_anything_is_loaded(tmp_path):
+def test_external_weights_are_rejected_before_the_model_is_loaded(tmp_path):
     """The message names the external files, and ONNX Runtime never loads the model."""
     report_on(tmp_path)
     model = onnx.load(tmp_path / "model.onnx")
@@ -133,8 +133,8 @@ def test_external_data_is_refused_before_anything_is_loaded(tmp_path):
     assert statuses(report)["runtime"] == "skip"
 
 
-def test_an_operator_that_no_worker_has_fails(tmp_path):
-    """The message has the error of ONNX Runtime."""
+def test_unsupported_operator_fails(tmp_path):
+    """The finding quotes ONNX Runtime's error."""
     report = report_on(tmp_path, change=unknown_operator)
     assert failures(report)[0][0] == "runtime"
     assert "nobody" in failures(report)[0][1]
@@ -148,7 +148,7 @@ def test_an_operator_that_no_worker_has_fails(tmp_path):
         ("[]", "is not a JSON object"),
     ],
 )
-def test_a_contract_that_is_no_document_fails(tmp_path, text, found):
+def test_contract_that_is_not_a_json_object_fails(tmp_path, text, found):
     """The message gives line and column of the JSON error."""
     [(check_name, output)] = failures(report_on(tmp_path, document=text))
     assert check_name == "contract"
@@ -164,8 +164,8 @@ def test_a_model_without_contract_fails(tmp_path):
     assert "heimdall model init" in finding.cure
 
 
-def test_every_error_of_a_contract_is_named_with_its_place(tmp_path):
-    """All errors are listed, but none for alternatives that the author did not choose."""
+def test_every_contract_error_is_reported_with_its_json_path(tmp_path):
+    """All validation errors are listed, except those from union variants that the author did not use."""
     document = contract(
         receivers={"slots": [{"id": "a", "geolocation": {"type": "Point", "coordinates": [200, 45]}}]},
         area=[5.0, 43.0, "east", 47.0],
@@ -183,7 +183,7 @@ def test_every_error_of_a_contract_is_named_with_its_place(tmp_path):
     }
 
 
-def test_what_a_draft_leaves_open_is_requested(tmp_path):
+def test_unfilled_draft_field_is_reported_with_its_question(tmp_path):
     """A null is reported with the question that the draft has for it."""
     card = {"open_questions": {"inputs/mel/hop": "distance between frames in samples"}}
     document = contract(inputs={"mel": mel_input(hop=None), "mask": mask_input()}, card=card)
@@ -215,7 +215,7 @@ def test_open_questions_are_a_warning(tmp_path):
         (Shape(position_columns=4), {}, "the position is position float32 [batch, 4]: 4 numbers"),
     ],
 )
-def test_a_contract_that_does_not_fit_its_graph_fails(tmp_path, shape, changes, found):
+def test_contract_that_does_not_match_its_graph_fails(tmp_path, shape, changes, found):
     """Names, types, ranks, fixed dimensions and components are compared; each difference has its own line."""
     report = report_on(tmp_path, shape, contract(**changes))
     graph = [output for name, output in failures(report) if name == "graph"]
@@ -224,7 +224,7 @@ def test_a_contract_that_does_not_fit_its_graph_fails(tmp_path, shape, changes, 
 
 
 def test_several_differences_are_reported_at_once(tmp_path):
-    """All of them can then be fixed with one export."""
+    """All mismatches are listed together, so that a single re-export can fix them."""
     report = report_on(tmp_path, Shape(mel_type=onnx.TensorProto.DOUBLE, position_columns=4), contract())
     assert len(failures(report)) == 2
 
@@ -232,8 +232,8 @@ def test_several_differences_are_reported_at_once(tmp_path):
 @pytest.mark.parametrize(
     ("change", "found"), [(one_item_only, "fixed batch of 1"), (second_input, "nothing feeds the graph's input")]
 )
-def test_an_export_that_cannot_be_batched_or_fed_fails(tmp_path, change, found):
-    """A fixed batch size and an input without a feature are found before any run."""
+def test_fixed_batch_size_or_undeclared_input_fails(tmp_path, change, found):
+    """Both problems are detected from the graph, without running the model."""
     [(name, output)] = failures(report_on(tmp_path, change=change))
     assert name == "graph"
     assert found in output
@@ -255,7 +255,7 @@ def test_features_that_cannot_be_computed_fail(tmp_path, changes, found):
 
 
 def test_empty_mel_filters_are_a_warning(tmp_path):
-    """A worker accepts the model."""
+    """Mel filters that contain no frequency bin cause a warning, but a worker still accepts the model."""
     inputs = {"mel": mel_input(mel_scale="htk", fmin=-1000, fmax=1000), "mask": mask_input()}
     report = report_on(tmp_path, document=proven(inputs=inputs))
     assert statuses(report) == dict.fromkeys(ALL, "ok") | {"features": "warn"}
@@ -263,15 +263,15 @@ def test_empty_mel_filters_are_a_warning(tmp_path):
 
 
 @pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])
-def test_a_version_that_cannot_be_verified_fails(tmp_path, digest):
+def test_missing_or_wrong_digest_fails(tmp_path, digest):
     """If the digest is missing or wrong, the other checks still run."""
     report = report_on(tmp_path, version=record(digest))
     assert [name for name, _ in failures(report)] == ["digest", "worker"]
     assert statuses(report)["batch"] == "ok"
 
 
-def test_the_report_is_json(tmp_path):
-    """It has status, finding and numbers of every check."""
+def test_report_is_json_serialisable(tmp_path):
+    """The JSON report contains the verdict, the file size and an entry for every check."""
     document = json.loads(json.dumps(report_on(tmp_path).document()))
     assert document["passed"] is True
     assert {entry["check"] for entry in document["checks"]} == ALL

@@ -1,4 +1,4 @@
-"""`heimdall model familiar` fits the check `unfamiliar` to recordings."""
+"""Tests of `heimdall model familiar`, which fits an out-of-distribution check to recordings."""
 
 import json
 from pathlib import Path
@@ -20,7 +20,7 @@ LENGTH = 256
 
 @pytest.fixture
 def model(tmp_path: Path) -> Path:
-    """Write a model for up to three receivers, with another check."""
+    """Write a model for up to three receivers, whose contract already has a geometry check."""
     load(tmp_path, checks=[{"flag": "poor_geometry", "value": "dop", "above": 4}])
     return tmp_path / MODEL_NAME
 
@@ -41,8 +41,8 @@ def recordings(tmp_path: Path) -> Path:
     return folder
 
 
-def test_the_contract_is_written_with_the_check(model: Path, recordings: Path, tmp_path: Path) -> None:
-    """The contract is valid and keeps its other checks; a warning says that the limit is rough for so few jobs."""
+def test_out_of_distribution_check_is_added_to_the_contract(model: Path, recordings: Path, tmp_path: Path) -> None:
+    """The existing checks are kept, and a warning says that 240 jobs give only a rough threshold."""
     out = tmp_path / "familiar.json"
     done = CliRunner().invoke(
         app,
@@ -66,8 +66,8 @@ def test_the_contract_is_written_with_the_check(model: Path, recordings: Path, t
     assert "rough" in done.output
 
 
-def test_jobs_of_one_recording_stay_together() -> None:
-    """The limit must hold for recordings that did not determine the statistics."""
+def test_calibration_split_keeps_each_recording_in_one_half() -> None:
+    """The threshold must be set on recordings that were not used to fit the statistics."""
     recordings = [[np.full(len(STATISTICS), float(number))] * count for number, count in enumerate([5, 2, 2, 1])]
     first, second = halves(recordings)
     assert ([*first[:, 0]], [*second[:, 0]]) == ([0.0] * 5, [1.0, 1.0, 2.0, 2.0, 3.0])
@@ -75,8 +75,8 @@ def test_jobs_of_one_recording_stay_together() -> None:
         halves(recordings[:1])
 
 
-def test_an_output_is_not_overwritten_unasked(model: Path, recordings: Path, tmp_path: Path) -> None:
-    """It is overwritten with --force."""
+def test_existing_output_file_is_not_overwritten(model: Path, recordings: Path, tmp_path: Path) -> None:
+    """Without `--force`, the command exits with code 2 and leaves the file unchanged."""
     out = tmp_path / "familiar.json"
     out.write_text("mine")
     done = CliRunner().invoke(
@@ -87,8 +87,8 @@ def test_an_output_is_not_overwritten_unasked(model: Path, recordings: Path, tmp
 
 
 @pytest.mark.parametrize("wrong", ["nothing.sigmf-meta", "empty"])
-def test_wrong_input_ends_with_a_line(model: Path, tmp_path: Path, wrong: str) -> None:
-    """A missing recording, and a folder without any."""
+def test_missing_recordings_give_an_error_message(model: Path, tmp_path: Path, wrong: str) -> None:
+    """A missing file and an empty folder both exit with code 2."""
     (tmp_path / "empty").mkdir()
     done = CliRunner().invoke(
         app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(tmp_path / wrong)]
@@ -98,10 +98,10 @@ def test_wrong_input_ends_with_a_line(model: Path, tmp_path: Path, wrong: str) -
 
 
 def test_too_few_jobs_are_reported(model: Path, recordings: Path) -> None:
-    """Thirty jobs are too few for a limit of one in a hundred."""
-    (one, *_) = sorted(recordings.glob("*.sigmf-meta"))
+    """Thirty jobs are too few to set a threshold for a false-alarm rate of 1 %."""
+    (recording, *_) = sorted(recordings.glob("*.sigmf-meta"))
     done = CliRunner().invoke(
-        app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(one)]
+        app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(recording)]
     )
     assert done.exit_code == 2
     assert "too few" in done.output

@@ -1,4 +1,4 @@
-"""Our reading of ONNX files agrees with the onnx package, and invalid files are refused."""
+"""Tests that `read_onnx` agrees with the onnx package and rejects invalid files."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -17,20 +17,20 @@ DEMO = Path(__file__).parents[4] / "examples/models/torino.onnx"
 
 
 def said(value):
-    """Describe an input or output by the onnx package."""
+    """Return the name, dtype and shape of an input or output as parsed by the onnx package."""
     kind = value.type.tensor_type
     shape = tuple(dim.dim_value or dim.dim_param or None for dim in kind.shape.dim)
     return value.name, helper.tensor_dtype_to_np_dtype(kind.elem_type).name, shape
 
 
 def read(value):
-    """Describe an input or output by our own reading."""
+    """Return the name, dtype and shape of an input or output as parsed by `read_onnx`."""
     return value.name, value.dtype, value.shape
 
 
 @pytest.mark.parametrize("name", FAMILIES)
 def test_a_graph_is_read_as_the_onnx_package_reads_it(tmp_path, name):
-    """Compares inputs, outputs, opset and version for every model family."""
+    """Inputs, outputs, opset and IR version match the onnx package for every model family."""
     model = family(name).graph
     onnx.save(model, tmp_path / "m.onnx")
     file = read_onnx(tmp_path / "m.onnx")
@@ -47,8 +47,8 @@ def test_metadata_and_producer_are_read():
 
 
 @pytest.mark.parametrize("name", ["contract.json", "model.onnxtxt", "model.textproto"])
-def test_the_name_of_a_file_does_not_decide_how_it_is_read(tmp_path, name):
-    """The onnx package would read these as text, and end with an error of its parser."""
+def test_file_extension_does_not_affect_parsing(tmp_path, name):
+    """Files are always read as binary, although the onnx package treats these extensions as text."""
     (tmp_path / name).write_text('{"version": "1"}')
     with pytest.raises(ValueError, match="Error parsing message"):
         read_onnx(tmp_path / name)
@@ -56,7 +56,7 @@ def test_the_name_of_a_file_does_not_decide_how_it_is_read(tmp_path, name):
     assert read_onnx(tmp_path / name).opset == read_onnx(DEMO).opset
 
 
-def test_weights_are_no_inputs(tmp_path):
+def test_weights_are_not_listed_as_inputs(tmp_path):
     """Old exports list the weights among the inputs."""
     model = family("localization_net").graph
     old = onnx.ModelProto()
@@ -76,25 +76,25 @@ def external(name):
 
 
 def in_a_constant():
-    """Build nodes with the tensor as an attribute."""
+    """Return the nodes and weights of a graph with external data in a Constant node."""
     return [helper.make_node("Constant", [], ["y"], value=external("hidden"))], []
 
 
 def in_an_inner_graph():
-    """Build nodes with the tensor among the weights of a branch."""
+    """Return the nodes and weights of a graph with external data in an If branch."""
     out = helper.make_tensor_value_info("y", TensorProto.FLOAT, [4])
     branch = helper.make_graph([helper.make_node("Identity", ["hidden"], ["y"])], "b", [], [out], [external("hidden")])
     return [helper.make_node("If", ["x"], ["y"], then_branch=branch, else_branch=branch)], []
 
 
 def among_the_weights():
-    """Build a graph with the tensor among its weights."""
+    """Return the nodes and weights of a graph with external data in an initialiser."""
     return [helper.make_node("Identity", ["hidden"], ["y"])], [external("hidden")]
 
 
 @pytest.mark.parametrize("hidden", [in_a_constant, in_an_inner_graph, among_the_weights])
-def test_external_data_is_found_wherever_it_hides(tmp_path, hidden):
-    """It may be in weights, constants and branches."""
+def test_external_data_is_found_anywhere_in_the_graph(tmp_path, hidden):
+    """External tensors are detected in weights, constants and subgraphs."""
     nodes, weights = hidden()
     inputs = [helper.make_tensor_value_info("x", TensorProto.BOOL, [])]
     outputs = [helper.make_tensor_value_info("y", TensorProto.FLOAT, [4])]
@@ -104,7 +104,7 @@ def test_external_data_is_found_wherever_it_hides(tmp_path, hidden):
 
 
 def test_external_data_in_a_function_is_found(tmp_path):
-    """Functions in the model have their own nodes."""
+    """The search for external data includes the nodes of model-local functions."""
     function = helper.make_function("own", "f", [], ["y"], in_a_constant()[0], [helper.make_opsetid("", 17)])
     outputs = [helper.make_tensor_value_info("y", TensorProto.FLOAT, [4])]
     graph = helper.make_graph([helper.make_node("f", [], ["y"], domain="own")], "g", [], outputs)
@@ -116,8 +116,8 @@ def test_external_data_in_a_function_is_found(tmp_path):
 
 
 @given(st.integers(0, 20_000), st.integers(0, 255))
-def test_a_damaged_model_is_read_or_refused(tmp_path_factory, place, byte):
-    """One byte is changed anywhere in the structure."""
+def test_corrupted_model_is_parsed_or_raises_value_error(tmp_path_factory, place, byte):
+    """Changing an arbitrary byte of a model file causes no exception other than `ValueError`."""
     whole = bytearray(family("slot_net").graph.SerializeToString())
     whole[place % len(whole)] = byte
     path = tmp_path_factory.getbasetemp() / "damaged.onnx"

@@ -1,4 +1,4 @@
-"""`heimdall model init` with a preset, a recording and single answers."""
+"""Tests of the `--preset`, `--recording` and `--set` options of `heimdall model init`."""
 
 import json
 from itertools import permutations
@@ -26,22 +26,24 @@ ANSWERS = {
     "uncertainty/axes": ["east", "north"],
 }
 TORCHAUDIO = {"n_fft": 400, "hop_length": 200, "pad_mode": "reflect", "htk": True, "norm": None}
-"""torchaudio's documented defaults, as arguments of librosa."""
+"""The documented defaults of torchaudio, expressed as librosa arguments."""
 
 
 def graph(*more, name="mel", shape=("batch", 14, 128, 9), outputs=("positions", "uncertainties")):
-    """A spectrogram per receiver in, two pairs of numbers out."""
-    return OnnxFile([Tensor(name, "float32", shape), *more], [Tensor(one, "float32", (shape[0], 2)) for one in outputs])
+    """Describe a graph that takes one spectrogram per receiver and has two outputs of size 2."""
+    return OnnxFile(
+        [Tensor(name, "float32", shape), *more], [Tensor(output, "float32", (shape[0], 2)) for output in outputs]
+    )
 
 
 def contract_of(file, preset=Preset.LIBROSA, **values):
-    """The contract that all answers give."""
+    """Return the contract drafted from a preset, the example recording, `ANSWERS` and `values`."""
     return ModelContract.model_validate(draft(file, None, Stated(preset, RECORDING, ANSWERS | values)).document)
 
 
 @pytest.mark.parametrize("preset", Preset)
 def test_a_preset_leaves_at_most_ten_questions(preset):
-    """A recording and five answers leave only the optional area."""
+    """Adding a recording and five answers to a preset leaves only the optional area open."""
     assert len(draft(graph(), None, Stated(preset)).document["card"]["open_questions"]) <= 10
     found = draft(graph(), None, Stated(preset, RECORDING, ANSWERS))
     assert (found.missing, list(found.unsure)) == ({}, ["area"])
@@ -57,25 +59,25 @@ def test_a_preset_leaves_at_most_ten_questions(preset):
         (Preset.TORCHAUDIO, {"n_fft": 1024}, TORCHAUDIO | {"n_fft": 1024, "hop_length": 512}, {"top_db": None}),
     ],
 )
-def test_a_preset_computes_what_its_library_does(preset, values, of_mel, of_db):
-    """With its defaults, or one of them changed; the shortest job that is accepted needs no padding."""
+def test_preset_features_match_its_library(preset, values, of_mel, of_db):
+    """Each preset reproduces its library's spectrogram, without padding even at the minimum job length."""
     contract = contract_of(graph(), preset, **values)
     noise = np.random.default_rng(3).normal(size=(2, contract.required_samples, 2)) @ [1, 1j]
     iq = (noise * [[0.3], [0.001]]).astype(np.complex64)
-    power = [librosa.feature.melspectrogram(y=np.abs(one), sr=48_000, **of_mel) for one in iq]
-    expected = [librosa.power_to_db(one, **of_db) for one in power]
+    power = [librosa.feature.melspectrogram(y=np.abs(channel), sr=48_000, **of_mel) for channel in iq]
+    expected = [librosa.power_to_db(spectrogram, **of_db) for spectrogram in power]
     np.testing.assert_allclose(LogMel(contract.inputs["mel"].spec)(iq), expected, atol=0.01)
 
 
 @pytest.mark.parametrize(("earlier", "preset"), list(permutations(Preset)))
-def test_a_preset_leaves_nothing_of_an_earlier_spectrogram(earlier, preset):
-    """With `--like`, also hop, clamp and minimum length are those of the preset alone."""
+def test_preset_replaces_all_spectrogram_settings_of_a_template(earlier, preset):
+    """With `--like`, even the hop, clamp and minimum length come from the new preset."""
     like = draft(graph(), None, Stated(earlier, RECORDING, ANSWERS)).document
     assert ModelContract.model_validate(draft(graph(), like, Stated(preset)).document) == contract_of(graph(), preset)
 
 
-def test_a_recording_names_the_rate_and_the_rows():
-    """A model that is not told where receivers are has learnt that by row."""
+def test_recording_provides_the_sample_rate_and_receiver_order():
+    """A model without receiver positions as input depends on the row order, so the draft fixes that order."""
     contract = contract_of(graph())
     named = json.loads(SCENE.read_text())["global"]["heimdall:receivers"]
     assert [slot.id for slot in contract.receivers.slots] == [receiver["id"] for receiver in named]
@@ -85,29 +87,29 @@ def test_a_recording_names_the_rate_and_the_rows():
 @pytest.mark.parametrize(
     "file", [graph(shape=("batch", 3, 128, 9)), graph(Tensor("positions", "float32", ("batch", 14, 3)))]
 )
-def test_rows_stay_a_question_if_the_recording_does_not_tell(file):
-    """It has more receivers than the graph has rows, or the model is told their positions."""
+def test_receiver_order_stays_open_if_the_recording_does_not_imply_it(file):
+    """No receiver slots are drafted if the receiver count differs or the model takes positions as input."""
     found = draft(file, None, Stated(recording=RECORDING))
     assert ("slots" in found.document["receivers"], "receivers/set" in found.unsure) == (False, True)
 
 
-def test_fewer_receivers_than_rows_raise_the_question_of_padding():
-    """A mask leaves both open."""
+def test_draft_asks_for_padding_if_receivers_may_be_missing():
+    """Padding must be specified if `min_present` is below the row count or the model has a mask."""
     fewer = draft(graph(), None, Stated(Preset.LIBROSA, values={"receivers/min_present": 2}))
     masked = draft(graph(Tensor("mask", "bool", ("batch", 14))), None, Stated(Preset.LIBROSA))
     assert "inputs/mel/receiver_padding" in fewer.missing
     assert {"inputs/mel/receiver_padding", "receivers/min_present"} <= set(masked.missing)
 
 
-def test_an_export_without_any_option():
-    """PyTorch fixes the batch, and names outputs after operators: their order is a guess to check."""
+def test_default_pytorch_export_is_drafted():
+    """A default export has a fixed batch size and generic output names, so the output order is a guess."""
     contract = contract_of(graph(name="x", shape=(1, 14, 128, 9), outputs=("add", "mul")))
     assert (contract.max_batch, contract.position.output, contract.uncertainty.output) == (1, "add", "mul")
     assert "uncertainty/output" in contract.card["open_questions"]
 
 
-def test_an_answer_wins_over_what_would_follow():
-    """Also in an input whose name has a slash."""
+def test_explicit_value_overrides_a_derived_value():
+    """`--set` overrides preset and recording, even for an input whose name contains a slash."""
     values = {"hop": 100, "min_samples": 999, "inputs/a/mel/sample_rate": 16_000}
     values |= {"position/frame": "delta_deg", "position/origin/latitude": 45, "position/origin/longitude": 7}
     contract = contract_of(graph(name="a/mel"), Preset.TORCHAUDIO, **values)
@@ -128,12 +130,12 @@ def test_an_answer_wins_over_what_would_follow():
         ("a=null", None),
     ],
 )
-def test_values_are_read_as_people_type_them(text, value):
-    """Words need no quotes, and lists no brackets."""
+def test_set_values_are_parsed_leniently(text, value):
+    """Strings need no quotes, and lists need no brackets."""
     assert parse_value(text) == ("a", value)
 
 
 def test_a_preset_needs_a_spectrogram():
-    """It is not ignored."""
+    """Using a preset on a model without a spectrogram input is an error."""
     with pytest.raises(NoSuchModel, match="no input that looks like a spectrogram"):
         draft(graph(name="features", shape=("batch", 8, 3)), None, Stated(Preset.LIBROSA))

@@ -16,7 +16,7 @@ from worker.telemetry.metrics import Metrics
 
 
 def reading(metrics: Metrics, at: float):
-    """Parse a page of metrics."""
+    """Render the metrics and parse them as a scrape taken at time `at`."""
     return read_metrics(metrics.render().decode(), at)
 
 
@@ -24,15 +24,17 @@ def reading(metrics: Metrics, at: float):
 @pytest.mark.parametrize(
     "url", ["127.0.0.1:8080", "amqp://me:secret@host", "http://me:secret@host:port", "http://", ""]
 )
-def test_a_url_of_no_http_server(option: str, url: str) -> None:
-    """It is refused before anything is asked, and not repeated, as it may contain a password."""
+def test_invalid_http_url_is_rejected(option: str, url: str) -> None:
+    """An invalid URL is rejected without being echoed, because it may contain a password."""
     ran = CliRunner().invoke(app, ["--once", option, url], env={"COLUMNS": "200"})
     assert (ran.exit_code, option in ran.stderr, "secret" in ran.stderr) == (2, True, False)
 
 
 @pytest.mark.parametrize(("arguments", "code"), [([], 0), (["--once"], 130)])
-def test_ctrl_c(monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int) -> None:
-    """It is the way to end a display, but a single view that was not shown is no success."""
+def test_ctrl_c_exits_cleanly_except_in_single_shot_mode(
+    monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int
+) -> None:
+    """Ctrl-C ends the live display with code 0, but an interrupted `--once` exits with 130."""
 
     async def interrupted(*_: object, **__: object) -> bool:
         raise KeyboardInterrupt
@@ -41,8 +43,8 @@ def test_ctrl_c(monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int
     assert CliRunner().invoke(app, arguments).exit_code == code
 
 
-def test_figures_of_a_worker() -> None:
-    """Rates per second between two readings, and the served versions."""
+def test_worker_statistics_are_computed_from_two_scrapes() -> None:
+    """Two scrapes give the job and error rates, the p95 latency and the served versions."""
     metrics = Metrics()
     metrics.worker.labels("w-1").set(1)
     metrics.model.labels("heimdall", "7", "production").set(1)
@@ -60,7 +62,7 @@ def test_figures_of_a_worker() -> None:
     assert 10 < found.p95_ms <= 20
 
 
-def test_a_worker_that_answers_and_is_measured_is_one_row() -> None:
+def test_reply_and_metrics_of_one_worker_share_a_row() -> None:
     """Replies and metrics are matched by instance; a worker with metrics only has its own row."""
     answer = CommandReply(
         command_id="c", command="info", instance="w-1", ok=True, detail="", state="serving", serving=[]
@@ -76,8 +78,8 @@ def test_a_worker_that_answers_and_is_measured_is_one_row() -> None:
     assert [row.measured for row in rows] == list(measured.values())
 
 
-def test_sums_of_several_processes_are_a_row_of_their_own() -> None:
-    """They belong to none of the processes, each of which answers under its own name."""
+def test_multi_process_totals_get_their_own_row() -> None:
+    """Summed metrics are not attributed to any single process."""
     answers = {
         name: CommandReply(
             command_id="c", command="info", instance=name, ok=True, detail="", state="serving", serving=[]
@@ -96,8 +98,8 @@ def test_sums_of_several_processes_are_a_row_of_their_own() -> None:
     ]
 
 
-def test_a_restart_counts_from_zero() -> None:
-    """If a counter decreased, the process is new."""
+def test_counter_reset_is_treated_as_a_restart() -> None:
+    """If a counter has decreased, rates are computed from zero."""
     old, new = Metrics(), Metrics()
     for _ in range(50):
         old.jobs.labels("result").inc()
@@ -109,7 +111,7 @@ def test_a_restart_counts_from_zero() -> None:
     assert found.p95_ms < 30
 
 
-def test_the_first_look_has_no_rates() -> None:
+def test_first_scrape_gives_no_rates() -> None:
     """A rate needs two readings."""
     metrics = Metrics()
     metrics.jobs.labels("result").inc(5)
@@ -118,23 +120,23 @@ def test_the_first_look_has_no_rates() -> None:
     assert (found.jobs_per_s, found.p95_ms) == (0.0, None)
 
 
-def test_a_page_that_is_no_worker_s() -> None:
-    """Metrics of another program, or none at all."""
+def test_metrics_from_another_program_are_rejected() -> None:
+    """Metrics of another program and non-metrics text both raise `ValueError`."""
     with pytest.raises(ValueError, match="no metrics of a Heimdall worker"):
         read_metrics("up 1\n", 0.0)
     with pytest.raises(ValueError, match=r"."):
         read_metrics("<html>", 0.0)
 
 
-def test_the_quantile_of_a_histogram() -> None:
-    """Interpolated within its bucket, or the last finite bound if it is beyond."""
+def test_histogram_quantile_is_interpolated_within_its_bucket() -> None:
+    """A quantile is interpolated linearly, and is capped at the last finite bucket bound."""
     assert histogram_quantile(0.5, {}) is None
     assert histogram_quantile(0.5, {1.0: 0.0, math.inf: 0.0}) is None
     assert histogram_quantile(0.5, {1.0: 0.0, 3.0: 4.0, math.inf: 4.0}) == 2.0
     assert histogram_quantile(0.95, {1.0: 1.0, 3.0: 2.0, math.inf: 100.0}) == 3.0
 
 
-def test_versions_of_one_worker_are_taken_together() -> None:
+def test_histograms_are_summed_over_model_versions() -> None:
     """Buckets of several series are added."""
     registry = CollectorRegistry()
     histogram = Histogram("h", "", ["version"], buckets=(1.0, 2.0), registry=registry)

@@ -70,7 +70,7 @@ campus of the University of Utah in Salt Lake City.
 
 **Received powers, geometry and truth (GPS) are real; the waveforms are not.** The data set, *Wireless Device
 Localization Dataset*, [Zenodo 7259895]({card["source"]}), holds powers in a 6 kHz filter, not IQ. For
-each sample, IQ is made that has the measured power at every receiver. What that leaves out: see Limits.
+each sample, IQ is made that has the measured power at every receiver. See Limits for what this omits.
 
 | | |
 |---|---|
@@ -90,17 +90,19 @@ def _accuracy(near: dict[str, Any], far: dict[str, Any]) -> str:
     )
     return f"""## Accuracy: cross-validation through the queue
 
-Not figures of the file `powder.onnx`, which was trained on all samples: those of ten models that the same recipe
-gives, each asked only for cells of the map that neither its training nor its calibration saw. Every sample went as IQ
+The file `powder.onnx` was trained on all samples, so it cannot be tested on them. These figures come from ten models
+that were trained in the same way, each tested only on map cells that its training and calibration never saw.
+Every sample went as IQ
 through RabbitMQ, a worker, and back (`make powder`), {near["n"]:,} of them, {near["failed"]} without a fix. In
-brackets: 95 % intervals by bootstrap over 150 m cells, for samples of one cell are not independent.
+brackets: 95 % intervals by bootstrap over 150 m cells, because samples of one cell are not independent.
 
 | | unseen 150 m cells | unseen 300 m cells: extrapolation |
 |---|---|---|
 {rows}
 
-Receivers stand 237 m apart. Cells of 150 m put a sample as far from the nearest training sample (median about 40 m) as
-the published unseen cells of this data set are; cells of 300 m ask for more than the model was calibrated for."""
+Receivers stand 237 m apart. With 150 m cells, the median distance from a test sample to the nearest training
+sample is about 40 m, as in the data set's published test split. Cells of 300 m are a harder test than the model was
+calibrated for.
 
 
 def _estimate(report: dict[str, Any], name: str, unit: str, factor: float) -> str:
@@ -134,12 +136,13 @@ _LIMITS: Final = """## Limits
 - The waveform is a synthesised narrow-band FM voice in white noise at each receiver's measured floor. Multipath,
   interference, clock and frequency errors of the real recordings are not in it, beyond what the powers hold of them.
 - Powers are relative and not calibrated between receivers: the model knows these receivers with these gains, and one
-  fixed full scale. Per-job normalisation of the IQ would destroy what it goes by.
+  fixed full scale. Per-job normalisation of the IQ would destroy the information that it uses.
 - The transmitters were carried along few streets on five days; where nobody walked, the model extrapolates.
-- Width, steps and the form of the covariance were chosen by cross-validation on these same samples. No weight and no
-  scale saw the cells it is judged on, but the recipe did: expect a little less on new data.
-- One Gaussian describes what often has two places: the 50 % ellipses hold well over half. The
-  scale is set at 90 %, and a little wide there: the members judged together are better than the few that calibrate.
+- Width, steps and the form of the covariance were chosen by cross-validation on these same samples. The weights and
+  the calibration never saw their test cells, but these choices did, so expect slightly larger errors on new data.
+- The posterior often has two modes, but the model outputs one Gaussian, so the 50 % ellipses cover well over half.
+- The ellipses are calibrated at 90 %, and are slightly too wide there, because the whole ensemble is more accurate than
+  the subsets used for calibration.
 - It takes five receivers or more."""
 
 _AGAIN: Final = """## Make it again

@@ -159,11 +159,11 @@ def _limits(network: Network) -> str:
     return f"""## Limits
 
 - {_LIMITS[network.name]}
-- The ellipses are Gaussian and the posterior is not: the scale is set at 90 %, others hold a little more or less.
+- The ellipses are Gaussian but the posterior is not. They are calibrated at 90 %; other levels are slightly off.
 - Nothing here was learned from real recordings. Terrain, antennas, interference and several transmitters at once are
   not simulated; shadowing of neighbouring receivers is independent, which it is not outdoors.
 - It knows these receivers at these places only, and its answer means nothing outside its area.
-- It takes three receivers or more; it was trained on that few, but its figures are for the scenes described above."""
+- It takes three receivers or more; the figures apply only to the scenes described above."""
 
 
 def _again(network: Network) -> str:

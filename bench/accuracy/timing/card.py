@@ -104,7 +104,7 @@ Share of {count} other scenes per row, with clocks of 100 ns, no echoes and one 
 def _limits() -> str:
     return """## Limits
 
-- Echoes delay arrivals. If a receiver gets no direct path at all, the model cannot tell. Outdoors, commercial networks
+- Multipath adds delay. If a receiver gets no direct path at all, the model cannot tell. Outdoors, commercial networks
   of four sensors report median errors of 50 m and 90th percentiles of 800 m.
 - With echoes, `inconsistent` is raised more often than in one scene of a hundred, because the arrivals do contradict
   each other.

@@ -102,7 +102,7 @@ brackets: 95 % intervals by bootstrap over 150 m cells, because samples of one c
 
 Receivers stand 237 m apart. With 150 m cells, the median distance from a test sample to the nearest training
 sample is about 40 m, as in the data set's published test split. Cells of 300 m are a harder test than the model was
-calibrated for.
+calibrated for."""
 
 
 def _estimate(report: dict[str, Any], name: str, unit: str, factor: float) -> str:

@@ -23,7 +23,7 @@ _TOLD_EMISSIONS: Final = 5
 
 
 class Match(NamedTuple):
-    """A true transmitter, paired with the nearest located transmitter that overlaps it in time and frequency, if any."""
+    """A true transmitter and its match: the nearest located one that overlaps it in time and frequency."""
 
     truth: Placed
     found: LocatedTransmitter | None

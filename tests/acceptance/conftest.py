@@ -10,10 +10,10 @@ from worker.stack import MissingProgram
 
 @pytest.fixture(scope="module")
 def driver() -> Iterator[webdriver.Chrome]:
-    """One browser for all tests of the module."""
+    """Start one browser that all tests of a module share."""
     try:
         apt.program("chromium", "chromium")
     except MissingProgram as missing:
         pytest.skip(str(missing))
-    with browser() as it:
-        yield it
+    with browser() as chrome:
+        yield chrome

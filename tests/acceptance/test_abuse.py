@@ -1,4 +1,4 @@
-"""Attacks by publishers and by fake operators through the real queue."""
+"""Tests of a worker against hostile publishers and unauthorised operators, using a real broker."""
 
 import asyncio
 import json
@@ -31,26 +31,26 @@ QUIET = {"HEIMDALL_LOG_LEVEL": "WARNING", "HEIMDALL_EVENTS_ENABLED": "false"}
 
 
 async def in_portions(publish: Callable[[Any], Awaitable[Any]], messages: Iterable[Any]) -> None:
-    """Publish many messages, each confirmed."""
+    """Publish messages in chunks, waiting for each chunk to be confirmed."""
     pending = list(messages)
     for start in range(0, len(pending), AT_ONCE):
         await asyncio.gather(*(publish(message) for message in pending[start : start + AT_ONCE]))
 
 
 async def neighbours(jobs: Publisher) -> list[str | None]:
-    """Publish good jobs behind the hostile ones, and return their codes."""
+    """Publish valid jobs after the hostile ones and return their error codes (None for success)."""
     sent = [await jobs.publish(tone(seed)) for seed in range(NEIGHBOURS)]
     return [(await jobs.reply(correlation_id)).code for correlation_id in sent]
 
 
 async def shows(station: Station, name: str, peak: float, **labels: str) -> None:
-    """Wait until a metric of the worker has a value."""
+    """Wait until a metric of the worker reaches at least `peak`."""
     await until(lambda: value(station.workers[0], name, **labels) >= peak, name, timeout=3 * PATIENCE_S)
 
 
 @pytest.mark.slow
-async def test_thousands_of_hostile_reply_addresses(own_station: Station, broker: BrokerServer) -> None:
-    """Nothing is sent to our queues, control queues, other users' queues or similar names."""
+async def test_worker_sends_nothing_to_hostile_reply_addresses(own_station: Station, broker: BrokerServer) -> None:
+    """No reply goes to Heimdall's job or control queues, other users' queues, or similarly named queues."""
     own_station.worker(**QUIET)
     rng = Random(1)
     async with await aio_pika.connect(own_station.amqp_url) as connection:
@@ -74,7 +74,7 @@ async def test_thousands_of_hostile_reply_addresses(own_station: Station, broker
 
 
 def forged(rng: Random) -> aio_pika.Message:
-    """Build a command, or something similar, from a user who may not send any."""
+    """Build a random control command, possibly malformed, from an unauthorised user."""
     names = ("pause", "drain", "reload", "resume", "info", "ping", "stop", "load", "PAUSE")
     body: dict[str, Any] = {"command": rng.choice(names), "command_id": uuid4().hex}
     body |= rng.choice(({}, {"expect": "999"}, {"url": "http://127.0.0.1/x"}, {"user_id": "operator"}))
@@ -88,8 +88,8 @@ def forged(rng: Random) -> aio_pika.Message:
 
 
 @pytest.mark.slow
-async def test_thousands_of_forged_commands(own_station: Station, broker: BrokerServer) -> None:
-    """Commands from other users have no effect, and nobody can pretend to be an operator."""
+async def test_forged_control_commands_are_rejected(own_station: Station, broker: BrokerServer) -> None:
+    """Commands from unauthorised users have no effect, and nobody can impersonate an operator."""
     worker = own_station.worker(**QUIET, HEIMDALL_CONTROL_USERS="operator")
     rng = Random(2)
     async with publisher(own_station.amqp_url) as jobs:
@@ -112,8 +112,8 @@ async def test_thousands_of_forged_commands(own_station: Station, broker: Broker
     assert own_station.registry.view().paused is None
 
 
-async def test_a_job_id_that_another_user_took_first(shared_station: Station, broker: BrokerServer) -> None:
-    """The second user gets a conflict, and never sees the outcome of the first."""
+async def test_reusing_another_users_job_id_gives_a_conflict(shared_station: Station, broker: BrokerServer) -> None:
+    """A user who reuses another user's job id gets a conflict error instead of that user's outcome."""
     place, user = urlsplit(shared_station.amqp_url), f"eve-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "secret", "tags": ""})
     management(broker, "PUT", f"/permissions{place.path}/{user}", EVERYTHING)
@@ -129,8 +129,8 @@ async def test_a_job_id_that_another_user_took_first(shared_station: Station, br
         management(broker, "DELETE", f"/users/{user}")
 
 
-async def test_routes_in_headers_are_not_copied(shared_station: Station, broker: BrokerServer) -> None:
-    """`CC` and `BCC` of a job do not add routes to the worker's messages."""
+async def test_cc_and_bcc_headers_of_a_job_are_not_forwarded(shared_station: Station, broker: BrokerServer) -> None:
+    """A job's `CC` and `BCC` headers do not route the worker's messages to additional queues."""
     async with publisher(shared_station.amqp_url) as jobs:
         traps = await set_traps(jobs.channel, broker, shared_station)
         routes = {"CC": ["heimdall.reply.bob.q", "billing", "localize"], "BCC": ["billing", "heimdall.unrouted"]}
@@ -146,13 +146,15 @@ async def test_routes_in_headers_are_not_copied(shared_station: Station, broker:
 
 
 @pytest.mark.slow
-async def test_a_reply_into_the_workers_own_ear(own_station: Station, broker: BrokerServer) -> None:
-    """Results sent to a control queue, whose name somebody found out, are not commands and start no loop."""
+async def test_reply_sent_to_a_control_queue_is_not_run_as_a_command(
+    own_station: Station, broker: BrokerServer
+) -> None:
+    """Results addressed to a worker's control queue are rejected as commands and cause no message loop."""
     worker = own_station.worker(HEIMDALL_CONTROL_USERS="operator")
-    [ear] = control_queues(broker, own_station)
+    [control_queue] = control_queues(broker, own_station)
     async with publisher(own_station.amqp_url) as jobs:
         for seed in range(NEIGHBOURS):
-            await jobs.publish(tone(seed), job_id=f"echo-{seed}", properties={"reply_to": ear})
+            await jobs.publish(tone(seed), job_id=f"echo-{seed}", properties={"reply_to": control_queue})
         await shows(own_station, "heimdall_commands_total", NEIGHBOURS, result="refused")
         assert await neighbours(jobs) == [None] * NEIGHBOURS
         assert value(worker, "heimdall_commands_total", result="refused") == NEIGHBOURS
@@ -160,8 +162,8 @@ async def test_a_reply_into_the_workers_own_ear(own_station: Station, broker: Br
 
 
 @pytest.mark.slow
-async def test_events_that_are_led_back_to_the_worker(own_station: Station) -> None:
-    """If somebody binds the events to the job queue, an error does not cause the next one."""
+async def test_events_routed_into_the_job_queue_cause_no_loop(own_station: Station) -> None:
+    """Binding the job queue to the events exchange does not cause an endless chain of error events."""
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         queue = await jobs.channel.get_queue("heimdall.inference", ensure=False)
@@ -204,8 +206,11 @@ BOMBS: dict[str, tuple[str, Callable[[], dict[str, Any]]]] = {
 }
 
 
-async def test_bombs(shared_station: Station) -> None:
-    """Size, depth and NaN are refused by name, other jobs are answered, and memory does not grow."""
+async def test_oversized_or_deeply_nested_jobs_are_rejected_with_bounded_memory(shared_station: Station) -> None:
+    """Oversized, deeply nested and NaN inputs each get the right error code.
+
+    Other jobs are still answered, and the worker's memory use stays bounded.
+    """
     [worker] = shared_station.workers
     async with publisher(shared_station.amqp_url) as jobs:
         await neighbours(jobs)
@@ -220,7 +225,7 @@ async def test_bombs(shared_station: Station) -> None:
 
 
 def entry(key: bytes, tagged: bytes) -> bytes:
-    """Encode an entry of a table."""
+    """Encode one entry of an AMQP field table."""
     return bytes([len(key)]) + key + tagged
 
 
@@ -231,8 +236,10 @@ TABLES = {
 }
 
 
-async def test_headers_that_no_library_writes(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The job gets an error and a dead letter, and no connection is closed."""
+async def test_job_with_pathological_headers_is_dead_lettered(
+    shared_station: Station, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A job with pathological headers gets an error reply and is dead-lettered. The worker stays connected."""
     [worker] = shared_station.workers
     encode = pamqp.encode.field_table
 
@@ -251,8 +258,10 @@ async def test_headers_that_no_library_writes(shared_station: Station, monkeypat
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_delivery_mode_that_does_not_exist(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
-    """RabbitMQ 3 refuses the publisher; RabbitMQ 4 accepts the message, and the job is located."""
+async def test_invalid_delivery_mode_is_rejected_by_the_broker_or_ignored(
+    shared_station: Station, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """RabbitMQ 3 rejects an invalid delivery mode. RabbitMQ 4 accepts it, and the job then succeeds."""
     encode = pamqp.encode.METHODS["octet"]
     async with publisher(shared_station.amqp_url) as jobs:
         with monkeypatch.context() as patched:

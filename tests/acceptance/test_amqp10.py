@@ -1,4 +1,4 @@
-"""Jobs published over AMQP 1.0 with a real client, and the errors for those that cannot work."""
+"""Tests of valid and invalid jobs published by a real AMQP 1.0 client."""
 
 import asyncio
 import json
@@ -38,7 +38,7 @@ def rabbitmq_4(broker: BrokerServer) -> None:
 
 
 def job(number: int, **changes: object) -> Any:
-    """Build a job as AMQP 1.0 clients do: one data section, and named properties."""
+    """Build a job as an AMQP 1.0 message with one data section and application properties."""
     values = {
         "id": f"job-{number}",
         "body": tone(number),
@@ -50,7 +50,7 @@ def job(number: int, **changes: object) -> Any:
 
 
 def outcomes(station: Station, ids: list[str]) -> dict[str, str | None]:
-    """Wait until each job has an outcome; return codes by job id, None for a result."""
+    """Wait for all jobs to finish and return each job's error code (None for success)."""
     names = [f"heimdall:result:{job_id}" for job_id in ids]
     deadline = time.monotonic() + 120
     with station.redis as redis:
@@ -62,8 +62,10 @@ def outcomes(station: Station, ids: list[str]) -> dict[str, str | None]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("culprit", [uuid4(), proton.char("x")], ids=["uuid", "char"])
-async def test_a_message_that_the_broker_cannot_deliver(own_station: Station, culprit: object) -> None:
-    """Only its own delivery count rises: it reaches the limit, and every other job is located."""
+async def test_undeliverable_message_is_dead_lettered_without_affecting_other_jobs(
+    own_station: Station, culprit: object
+) -> None:
+    """Only the message that the broker cannot deliver reaches the delivery limit. All other jobs succeed."""
     own_station.worker()
     with amqp10_sender(own_station.amqp_url) as sender:
         for number in range(JOBS):
@@ -75,7 +77,7 @@ async def test_a_message_that_the_broker_cannot_deliver(own_station: Station, cu
 
 
 async def lengths(station: Station) -> dict[str, int]:
-    """Number of messages in each queue, once the broker has no jobs left."""
+    """Wait until the job queue is empty and a dead letter exists, then return both queue lengths."""
     async with await aio_pika.connect(station.amqp_url) as connection:
         channel = await connection.channel()
         while True:
@@ -87,7 +89,7 @@ async def lengths(station: Station) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("address", [QUEUE, EXCHANGE])
-def test_ids_and_bodies_of_amqp10(own_station: Station, address: str) -> None:
+def test_job_id_may_be_a_string_a_number_or_a_uuid(own_station: Station, address: str) -> None:
     """Job ids may be text, numbers and UUIDs; properties become headers, and the data section is the body."""
     own_station.worker()
     uuid, number = uuid4(), 10**15 + len(address)
@@ -99,8 +101,8 @@ def test_ids_and_bodies_of_amqp10(own_station: Station, address: str) -> None:
     assert set(codes.values()) == {None}
 
 
-async def test_what_amqp10_cannot_say_is_named(own_station: Station) -> None:
-    """A binary id and a value section are refused, and the dead letter has the reason."""
+async def test_binary_id_or_value_section_is_dead_lettered_with_a_reason(own_station: Station) -> None:
+    """A message with a binary id or an AMQP value section is rejected, and its dead letter says why."""
     own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         with amqp10_sender(own_station.amqp_url) as sender:
@@ -113,7 +115,7 @@ async def test_what_amqp10_cannot_say_is_named(own_station: Station) -> None:
 
 
 def login(broker: BrokerServer, station: Station, read: str) -> str:
-    """URL of a user who may publish jobs and read these queues."""
+    """Create a user who may publish jobs and read the queues matching `read`, and return their AMQP URL."""
     at = urlsplit(station.amqp_url)
     user = f"user-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": user, "tags": ""})
@@ -122,8 +124,8 @@ def login(broker: BrokerServer, station: Station, read: str) -> str:
     return at._replace(netloc=f"{user}:{user}@{at.hostname}:{at.port}").geturl()
 
 
-def test_direct_replies_of_amqp10(own_station: Station, broker: BrokerServer) -> None:
-    """From RabbitMQ 4.2 on, a link can have a reply address, with the permission in docs/wire.md."""
+def test_direct_reply_to_works_with_the_documented_permission(own_station: Station, broker: BrokerServer) -> None:
+    """On RabbitMQ 4.2 and later, direct reply-to works if the user has the permission given in docs/wire.md."""
     need_rabbitmq(broker, (4, 2))
     own_station.worker()
     (read,) = re.findall(r"permission to read\s+`(.*)`", (ROOT / "docs/wire.md").read_text(encoding="utf-8"))

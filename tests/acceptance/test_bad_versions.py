@@ -1,4 +1,4 @@
-"""Versions that each fail another check: the previous one keeps serving, and the reply gives the reason."""
+"""Tests that a worker rejects a faulty model version, says why, and keeps serving the previous version."""
 
 import asyncio
 import json
@@ -31,14 +31,14 @@ def corrupt(path: Path) -> None:
 
 
 def wrong_shape(path: Path) -> None:
-    """Let the graph expect another number of mel bands than the contract has."""
+    """Make the graph expect a different number of mel bands than its contract specifies."""
     model = onnx.load(path)
     model.graph.input[0].type.tensor_type.shape.dim[2].dim_value = 17
     onnx.save(model, path)
 
 
 def external_data(path: Path) -> None:
-    """Store a weight in another file."""
+    """Add a weight tensor that refers to an external file."""
     model = onnx.load(path)
     weight = numpy_helper.from_array(np.zeros(64, np.float32), "elsewhere")
     onnx.external_data_helper.set_external_data(weight, "weights.bin", 0, 256)
@@ -49,7 +49,7 @@ def external_data(path: Path) -> None:
 
 
 def nan_output(path: Path) -> None:
-    """Let every position be NaN."""
+    """Make the model output NaN for every position."""
     model = onnx.load(path)
     for initializer in model.graph.initializer:
         if initializer.name == "origin":
@@ -107,7 +107,7 @@ BAD: dict[str, tuple[Callable[[Path], None], dict[str, float], str]] = {
 
 
 async def steady(jobs: Publisher, enough: asyncio.Event) -> list[str]:
-    """Publish jobs until there are enough, and return their correlation ids."""
+    """Publish jobs at a steady rate until `enough` is set, and return their correlation ids."""
     sent = []
     while not enough.is_set():
         sent.append(await jobs.publish(tone(len(sent), n=600)))
@@ -116,7 +116,10 @@ async def steady(jobs: Publisher, enough: asyncio.Event) -> list[str]:
 
 
 async def refused(station: Station, jobs: Publisher) -> str:
-    """Reload under load, check that version 1 located all jobs, and return the reason of the rejection."""
+    """Request a reload under load and return the reason why the worker rejected the new version.
+
+    Also check that version 1 answered every job in the meantime.
+    """
     enough = asyncio.Event()
     load = asyncio.create_task(steady(jobs, enough))
     reply = await command(jobs, command="reload")
@@ -130,8 +133,8 @@ async def refused(station: Station, jobs: Publisher) -> str:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-async def test_a_bad_version_never_serves(own_station: Station, tmp_path: Path) -> None:
-    """Whichever check fails under load, the previous version keeps serving, and no process or download is left."""
+async def test_version_that_fails_validation_is_never_served(own_station: Station, tmp_path: Path) -> None:
+    """The previous version keeps serving when validation fails, and no child process or download is left over."""
     downloads = tmp_path / "tmp"
     downloads.mkdir()
     worker = own_station.worker(HEIMDALL_PROOF_TIMEOUT_S="2", TMPDIR=str(downloads))
@@ -148,8 +151,10 @@ async def test_a_bad_version_never_serves(own_station: Station, tmp_path: Path) 
 
 
 @pytest.mark.slow
-async def test_a_version_that_crashes_its_process(own_station: Station, tmp_path: Path) -> None:
-    """A crash in native code ends a child process, not the worker."""
+async def test_version_that_crashes_during_validation_does_not_kill_the_worker(
+    own_station: Station, tmp_path: Path
+) -> None:
+    """A native crash during model validation kills only the child process, not the worker."""
     own_station.worker(PYTHONPATH=str(DEADLY))
     model = write_model(tmp_path / "deadly.onnx", card={"mark": "deadly"})
     own_station.registry.register(model)
@@ -158,7 +163,7 @@ async def test_a_version_that_crashes_its_process(own_station: Station, tmp_path
 
 
 def left_behind(downloads: Path, pid: int) -> list[str]:
-    """List the directories of downloads, and the children of a process that prove a model."""
+    """List leftover model download directories and validation child processes."""
     children = [str(child) for child in psutil.Process(pid).children() if "worker.rollout.proof" in child.cmdline()]
     return [str(path) for path in downloads.glob("heimdall-model-*")] + children
 
@@ -180,7 +185,7 @@ async def test_fuzzed_commands_change_nothing(own_station: Station) -> None:
 
 
 def fuzzed(generator: random.Random) -> aio_pika.Message:
-    """Build a command without a user, or an invalid one by an allowed user."""
+    """Build either a valid command without a user id, or an invalid command from an authorised user."""
     name = generator.choice(["reload", "pause", "drain", "resume", "load", "info", "\u0000", ""])
     text = "".join(generator.choices(string.printable, k=generator.randrange(30)))
     places = ["http://example.invalid/m.onnx", "file:///etc/passwd", "../../model", "models:/other@production"]

@@ -1,4 +1,4 @@
-"""Micro-batches: one run for many jobs, and isolation of bad items."""
+"""Tests that micro-batching combines jobs into one model run and isolates jobs that fail."""
 
 import json
 from pathlib import Path
@@ -17,8 +17,8 @@ FULL = 32
 ONLY_FULL_BATCHES = {"HEIMDALL_MAX_WAIT_MS": "60000", "HEIMDALL_MAX_BATCH_SIZE": str(FULL)}
 
 
-async def test_one_run_serves_a_full_batch_unless_a_sample_is_poison(own_station: Station) -> None:
-    """Thirty-two waiting jobs are one ONNX run. If the model fails on one of them, the other 31 have results."""
+async def test_full_batch_takes_one_model_run_and_a_failing_job_is_isolated(own_station: Station) -> None:
+    """A batch of 32 jobs takes one ONNX run. If the model fails on one job, the other 31 still succeed."""
     worker = own_station.worker(**ONLY_FULL_BATCHES)
     poison = uuid4().hex
     async with publisher(own_station.amqp_url) as jobs:
@@ -39,7 +39,7 @@ async def test_one_run_serves_a_full_batch_unless_a_sample_is_poison(own_station
 
 
 @pytest.mark.slow
-async def test_a_lone_job_does_not_wait_for_a_window(own_station: Station) -> None:
+async def test_eager_worker_runs_a_single_job_without_waiting_for_a_batch(own_station: Station) -> None:
     """An eager worker starts a single job at once, whatever the batching window."""
     own_station.worker(HEIMDALL_MAX_WAIT_MS="600000", HEIMDALL_EAGER="true")
     async with publisher(own_station.amqp_url) as jobs:
@@ -48,8 +48,8 @@ async def test_a_lone_job_does_not_wait_for_a_window(own_station: Station) -> No
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-async def test_batches_that_wait_for_a_slow_model_share_a_run(own_station: Station, tmp_path: Path) -> None:
-    """Jobs that arrive one by one need fewer runs than micro-batches, and each has the position of its own input."""
+async def test_batches_waiting_for_a_slow_model_are_merged_into_one_run(own_station: Station, tmp_path: Path) -> None:
+    """Micro-batches queued behind a slow model are merged, and each job still gets its own position."""
     heavy = WORKLOADS["heavy"]
     sigmf, bodies = heavy.sigmf(), heavy.make_bodies(FULL)
     model = build(heavy.plan, tmp_path, RawJob("golden", sigmf, bodies[0]))

@@ -1,4 +1,4 @@
-"""The benchmark from its options to its report, with the shortest possible measurements."""
+"""End-to-end test of the benchmark, using the shortest possible measurements."""
 
 import json
 import os
@@ -11,8 +11,8 @@ from tests.support.own_servers import needs_own_servers
 pytestmark = [pytest.mark.slow, needs_own_servers]
 
 
-def test_every_figure_is_measured_in_every_round(tmp_path, monkeypatch):
-    """Also those under load, which only the full benchmark has."""
+def test_every_metric_is_measured_in_every_round(tmp_path, monkeypatch):
+    """Each round measures every metric, including the under-load metrics of the full benchmark."""
     monkeypatch.setattr(command, "OUT", tmp_path)
     arguments = ["--workloads", "tiny", "--under-load", "tiny", "--peers", "--rounds", "1", "--processes", "1"]
     assert command.main(arguments) == 0

@@ -1,4 +1,4 @@
-"""The short form of the fault tests, and proof that they can fail."""
+"""Run the quick chaos scenarios, and check that they can detect a faulty worker."""
 
 import json
 import subprocess
@@ -26,14 +26,17 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture(scope="session")
 def shared() -> Iterator[Site]:
-    """Servers for one scenario after another, as in `make chaos`. Starting them takes as long as most scenarios."""
-    with site() as it:
-        yield it
+    """Start the servers that all scenarios share, as `make chaos` does.
+
+    Starting the servers takes as long as running a typical scenario.
+    """
+    with site() as servers:
+        yield servers
 
 
 @pytest.mark.timeout(600)
-def test_the_short_form(tmp_path: Path) -> None:
-    """No fault of the short form loses a job, and the last line of the command says so."""
+def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
+    """No scenario of `--quick` loses a job, and the command's summary line says so."""
     argv = [sys.executable, "-m", "tests.chaos", "--quick", "--out", str(tmp_path)]
     done = subprocess.run(argv, cwd=ROOT, check=False, capture_output=True, text=True, timeout=590)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -47,15 +50,15 @@ def test_the_short_form(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED, CLUSTER_PRIMARY_KILLED])
-def test_what_is_no_part_of_the_short_form(shared: Site, number: int) -> None:
-    """A sample of the other scenarios, of which `make chaos` runs all: no job is lost, and all limits hold."""
+def test_selected_scenarios_of_the_full_run_pass(shared: Site, number: int) -> None:
+    """A sample of the scenarios that `--quick` omits loses no jobs and stays within all limits."""
     row = run_one(shared, number, Scale(jobs=150, rate=100.0, quick=True))
     assert row.clean, (row.failure, row.notes, [check for check in row.checks if not check.holds])
 
 
 @pytest.mark.timeout(300)
-def test_a_broken_build_is_caught(shared: Site) -> None:
-    """If a worker acknowledges before it stores the outcome, killing it loses jobs, and the oracle reports them."""
+def test_jobs_lost_by_a_deliberately_broken_worker_are_detected(shared: Site) -> None:
+    """The chaos tests report lost jobs when a worker that acknowledges jobs before storing them is killed."""
     row = run_one(shared, 1, Scale(jobs=200, rate=200.0, quick=True), broken=ACK_FIRST)
     assert row.failure == ""
     assert row.lost > 0

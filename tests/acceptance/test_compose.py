@@ -1,6 +1,7 @@
-"""docker-compose.yml on real programs without an engine: its command lines, configuration, logins and health checks.
+"""Tests of docker-compose.yml that run its services as ordinary processes, without Docker.
 
-What only Docker shows is not seen here: images of others, user ids, dropped capabilities and the read-only root.
+They cover command lines, configuration, credentials and health checks. They cannot cover third-party images, user ids,
+dropped capabilities or the read-only root file system.
 """
 
 import json
@@ -26,43 +27,43 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 @pytest.fixture(scope="module")
 def composed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Room]:
-    """All services, each healthy by its own check before those start that wait for it."""
+    """Start all services in dependency order, waiting for each health check to pass."""
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         pytest.skip("only root can give services names, a network and files of their own")
     missing = [name for name in ("redis-server", "prometheus", "wget") if shutil.which(name) is None]
     if missing or rabbit_node.scripts() is None:
         pytest.skip(f"needs what the images hold: RabbitMQ, {', '.join(missing) or 'which is missing'}")
     installed = worker_environment(tmp_path_factory.mktemp("image"))
-    with room(tmp_path_factory.mktemp("compose")) as it:
-        it.link("/opt/heimdall", installed)
-        it.link("/opt/mlflow", mlflow_environment())
-        servers = {name: it.start(Service.of(name)) for name in ("rabbitmq", "redis", "mlflow", "prometheus")}
+    with room(tmp_path_factory.mktemp("compose")) as sandbox:
+        sandbox.link("/opt/heimdall", installed)
+        sandbox.link("/opt/mlflow", mlflow_environment())
+        servers = {name: sandbox.start(Service.of(name)) for name in ("rabbitmq", "redis", "mlflow", "prometheus")}
         for name, process in servers.items():
-            it.await_healthy(Service.of(name), process)
+            sandbox.await_healthy(Service.of(name), process)
         register = Service.of("model")
-        it.run(register.argv, register.env)
-        worker = it.start(Service.of("worker"))
-        it.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/health/ready"], '"status":"ok"')
-        it.await_healthy(Service.of("worker"), worker)
-        yield it
+        sandbox.run(register.argv, register.env)
+        worker = sandbox.start(Service.of("worker"))
+        sandbox.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/health/ready"], '"status":"ok"')
+        sandbox.await_healthy(Service.of("worker"), worker)
+        yield sandbox
 
 
-def test_the_demo_is_located(composed: Room) -> None:
-    """As often as its loop asks, under the client's login."""
+def test_demo_service_locates_its_recording(composed: Room) -> None:
+    """The demo service's `locate` command succeeds repeatedly with the client's credentials."""
     demo = Service.of("demo")
     (once,) = re.findall(r"heimdall locate [^;]+", demo.argv[-1])
     for _ in range(JOBS):
         assert "model" in composed.run(once.split(), demo.env)
 
 
-def test_the_next_start_keeps_the_model(composed: Room) -> None:
-    """`up` runs the finished step again: it succeeds, and registers nothing."""
+def test_second_start_does_not_register_the_model_again(composed: Room) -> None:
+    """When `docker compose up` repeats the registration step, the step succeeds and registers nothing."""
     register = Service.of("model")
     assert "nothing was registered" in composed.run(register.argv, register.env)
 
 
-def test_demo_model_fills_only_an_empty_registry(composed: Room) -> None:
-    """Another model name stands in for the empty registry."""
+def test_demo_model_is_registered_only_if_the_registry_is_empty(composed: Room) -> None:
+    """The demo model is registered only once. An unused model name simulates an empty registry."""
     register = Service.of("demo-model")
     assert "nothing was registered" in composed.run(register.argv, register.env)
     empty = register.env | {"HEIMDALL_MODEL_NAME": "empty"}
@@ -70,8 +71,8 @@ def test_demo_model_fills_only_an_empty_registry(composed: Room) -> None:
     assert "nothing was registered" in composed.run(register.argv, empty)
 
 
-def test_an_operator_promotes(composed: Room) -> None:
-    """Another version is registered, promoted with the operator's login, and answers the client's next job."""
+def test_operator_can_promote_a_new_version(composed: Room) -> None:
+    """A version promoted with the operator's credentials answers the client's next job."""
     composed.run(["heimdall", "model", "register", "/examples/models/torino.onnx"], Service.of("model").env)
     tracking = ["--tracking-uri", "http://mlflow:5000", "--name", "heimdall"]
     output = composed.run(["heimdall", "ctl", "promote", "2", *tracking, *OPERATOR])
@@ -80,8 +81,8 @@ def test_an_operator_promotes(composed: Room) -> None:
     assert json.loads(located)["model_version"] == "2"
 
 
-def test_a_failed_job_is_read_and_dropped(composed: Room) -> None:
-    """By the login `replay`; a client may not read what others sent."""
+def test_replay_user_can_list_and_drop_dead_letters(composed: Room) -> None:
+    """The `replay` user can list and drop dead letters, but a client cannot read them."""
     publish = f"import pika; c = pika.BlockingConnection(pika.URLParameters({CLIENT[1]!r})); c.channel().basic_publish("
     publish += (
         "'heimdall.iq', 'localize', b'{}', pika.BasicProperties(message_id='bad', content_type='application/json'))"
@@ -94,7 +95,7 @@ def test_a_failed_job_is_read_and_dropped(composed: Room) -> None:
 
 
 def test_a_restart_of_the_servers_loses_nothing(composed: Room) -> None:
-    """Each starts again with its own command line and files, and has its results and dead letters."""
+    """Results and dead letters survive a restart of Redis and RabbitMQ."""
     composed.run(["heimdall", "locate", *CLIENT, "--job-id", "kept", "/examples/scene.sigmf-meta"])
     composed.ask(
         ["heimdall", "locate", *CLIENT, "--job-id", "short", "--samples", "8", "/examples/scene.sigmf-meta"], {}
@@ -113,8 +114,8 @@ def test_a_restart_of_the_servers_loses_nothing(composed: Room) -> None:
     composed.run(["heimdall", "locate", *CLIENT, "--timeout", "120", "/examples/scene.sigmf-meta"])
 
 
-def test_prometheus_sees_every_target(composed: Room) -> None:
-    """By name, as it will in compose: workers by DNS, the broker by its plugin."""
+def test_prometheus_scrapes_every_target(composed: Room) -> None:
+    """Prometheus discovers the workers through DNS and scrapes the broker through its metrics plugin."""
     query = "http://127.0.0.1:9090/api/v1/query?query=up"
     output = composed.until(["wget", "-q", "-O", "-", query], r'"value":\[[\d.]+,"1"\].*"value":\[[\d.]+,"1"\]')
     assert {found["value"][1] for found in json.loads(output)["data"]["result"]} == {"1"}

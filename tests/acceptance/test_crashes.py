@@ -1,4 +1,4 @@
-"""After killed processes and stopped servers no confirmed job is lost, and repeated replies are the same."""
+"""Tests that crashes and server outages lose no confirmed job, and that duplicate replies are identical."""
 
 import asyncio
 import signal
@@ -23,7 +23,10 @@ JOBS = 60
 async def publish_all(
     jobs: Publisher, count: int | None, pause: float = 0.0, enough: asyncio.Event | None = None
 ) -> dict[str, str]:
-    """Publish jobs one after the other, a fixed number or until enough; return correlation ids by job id."""
+    """Publish `count` jobs in sequence, stopping early if `enough` is set.
+
+    Return a mapping from job id to correlation id.
+    """
     sent: dict[str, str] = {}
     while len(sent) != count and not (enough and enough.is_set()):
         job_id = uuid4().hex
@@ -42,8 +45,8 @@ def assert_each_answered_alike(jobs: Publisher, station: Station, sent: dict[str
 
 
 @pytest.mark.slow
-async def test_kill_in_mid_batch(own_station: Station) -> None:
-    """Two kills under load lose no confirmed job, and repeated replies are identical to the byte."""
+async def test_killing_the_worker_under_load_loses_no_jobs(own_station: Station) -> None:
+    """Killing a busy worker twice loses no confirmed job, and duplicate replies are byte-identical."""
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         sent: dict[str, str] = {}
@@ -62,8 +65,8 @@ async def test_kill_in_mid_batch(own_station: Station) -> None:
 
 
 @pytest.mark.slow
-async def test_a_job_that_kills_the_process(own_station: Station) -> None:
-    """Only this job is dead-lettered as crashes_worker; the others have results."""
+async def test_job_that_crashes_the_worker_is_dead_lettered(own_station: Station) -> None:
+    """A job that crashes the worker is dead-lettered as `crashes_worker`, and all other jobs succeed."""
     argv = (sys.executable, "-m", "tests.support.crashing_worker")
     worker = own_station.worker(argv=argv)
     deadly = uuid4().hex
@@ -77,14 +80,14 @@ async def test_a_job_that_kills_the_process(own_station: Station) -> None:
         await jobs.until(lambda: jobs.dead)
         assert [letter.headers["heimdall-job-id"] for letter in jobs.dead] == [deadly]
         assert jobs.dead[0].headers["heimdall-code"] == "crashes_worker"
-        # Twice in company, twice alone; the third start alone does not come to computing.
+        # The job crashes the worker twice in a batch and twice alone. It is not computed a fifth time.
         assert restarts == [-signal.SIGKILL] * 4
         assert not own_station.redis.exists(f"heimdall:suspect:{deadly}")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("manner", ["stopped", "frozen"])
-async def test_redis_away(manner: str, own_station: Station) -> None:
+async def test_worker_pauses_during_a_redis_outage_and_then_answers_all_jobs(manner: str, own_station: Station) -> None:
     """Without Redis, the worker takes no jobs and is not ready; afterwards every job gets its result."""
     with shipped_redis() as server:
         own_station.redis_url = with_login(server.url, "worker")
@@ -106,8 +109,8 @@ async def test_redis_away(manner: str, own_station: Station) -> None:
 
 
 @pytest.mark.slow
-async def test_held_jobs_are_released_when_redis_stays_away(own_station: Station) -> None:
-    """After the time limit for held jobs they return to the queue, and are answered once Redis is back."""
+async def test_held_jobs_are_requeued_during_a_long_redis_outage(own_station: Station) -> None:
+    """Jobs held for longer than `HEIMDALL_REDIS_HOLD_S` are requeued, and answered once Redis is back."""
     with redis() as server:
         own_station.redis_url = server.url
         worker = own_station.worker(HEIMDALL_REDIS_TIMEOUT_S="1", HEIMDALL_REDIS_HOLD_S="2")
@@ -125,7 +128,7 @@ async def test_held_jobs_are_released_when_redis_stays_away(own_station: Station
 
 
 @pytest.mark.slow
-async def test_redis_away_at_start(own_station: Station) -> None:
+async def test_worker_waits_for_redis_at_startup(own_station: Station) -> None:
     """A worker takes no jobs until Redis is reachable."""
     with redis() as server:
         own_station.redis_url = server.url
@@ -143,8 +146,10 @@ async def test_redis_away_at_start(own_station: Station) -> None:
 
 
 @pytest.mark.slow
-async def test_connections_closed_by_the_broker(own_station: Station, broker: BrokerServer) -> None:
-    """The worker reconnects under load; no job is lost, and repeated replies are the same."""
+async def test_worker_reconnects_when_the_broker_closes_its_connections(
+    own_station: Station, broker: BrokerServer
+) -> None:
+    """The worker reconnects under load without losing a job, and duplicate replies are identical."""
     worker = own_station.worker()
     vhost = urlsplit(own_station.amqp_url).path.removeprefix("/")
     async with publisher(own_station.amqp_url) as jobs:
@@ -173,8 +178,8 @@ def close_connections(broker: BrokerServer, vhost: str) -> None:
                     closed += 1
 
 
-async def test_sigterm_finishes_what_is_held(own_station: Station) -> None:
-    """A drained worker exits with 0; each job was answered exactly once, by it or the next worker."""
+async def test_worker_finishes_in_flight_jobs_on_sigterm(own_station: Station) -> None:
+    """On SIGTERM a worker drains and exits with 0. Every job is answered exactly once across the restart."""
     first = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         publishing = asyncio.create_task(publish_all(jobs, JOBS, pause=0.002))
@@ -190,7 +195,7 @@ async def test_sigterm_finishes_what_is_held(own_station: Station) -> None:
 
 
 class restarted:  # noqa: N801 - a context manager, used as a statement
-    """Restart a worker whenever it dies, like a supervisor; yields the exit codes so far."""
+    """Context manager that restarts a worker whenever it dies, and yields the list of its exit codes."""
 
     def __init__(self, worker: ServiceProcess) -> None:
         self._worker = worker
@@ -214,5 +219,5 @@ class restarted:  # noqa: N801 - a context manager, used as a statement
 
 
 async def until_ready(worker: ServiceProcess, *, ready: bool) -> None:
-    """Wait until the worker reports that it is ready, or not ready."""
+    """Wait until the worker's readiness endpoint agrees with `ready`."""
     await until(lambda: (get(worker, "/health/ready")[0] == 200) == ready, timeout=PATIENCE_S)

@@ -1,4 +1,4 @@
-"""Thousands of jobs under conditions that could mix them up; each reply is compared with its input."""
+"""Stress test that no job ever receives another job's result."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -20,16 +20,19 @@ AT_ONCE = 250
 SWAP_EVERY = 1000
 LEVELS = 300
 STEP = 10 ** (0.1 / 20)
-"""A tenth of a decibel from level to level: 1e-4 degrees, of which the model's answers have 4e-6."""
+"""Amplitude ratio between adjacent signal levels (0.1 dB).
+
+One step moves the model's position by 1e-4 degrees, well above the output resolution of 4e-6 degrees.
+"""
 TOLERANCE_DEG = 3e-5
 OFFSETS = {"1": 0.0, "2": 1.0, "3": -1.0}
-"""By how much the versions' latitudes differ: an answer shows which of them made it."""
+"""Latitude offset of each model version, in degrees. It reveals which version computed a result."""
 LOUD = tone(1, n=600, amplitude=1e4)
 
 
 @dataclass(frozen=True)
 class Input:
-    """A body and the position that the model computes for it, east of LONGITUDE."""
+    """A job body and the position expected from the model, as an offset in degrees east of `LONGITUDE`."""
 
     body: bytes
     shift_deg: float
@@ -46,7 +49,7 @@ class Sent:
 
 
 def inputs() -> list[Input]:
-    """One input for each level."""
+    """Build one input for each signal level."""
     bodies = [tone(level, n=600, amplitude=0.9 / STEP**level) for level in range(LEVELS)]
     return [Input(body, expected_position(body, 1)[1] - LONGITUDE) for body in bodies]
 
@@ -88,29 +91,32 @@ class Traffic:
 
 def wrong(job_id: str, sent: Sent, answers: list[Any], conflicts: list[Any]) -> list[str]:
     """List the errors in the replies for one job id."""
-    found = []
+    problems = []
     if {answer.code for answer in conflicts} - {"job_id_conflict"}:
-        # Whoever is computed first owns the id: then the others are those in conflict.
+        # The job that is computed first owns the id, so the original may be the one that gets the conflict.
         return [] if {answer.code for answer in answers} == {"job_id_conflict"} else [f"{job_id}: no conflict"]
     if len({answer.body for answer in answers}) != 1:
-        found.append(f"{job_id}: answers differ")
+        problems.append(f"{job_id}: answers differ")
     document = answers[0].json
     if sent.first is None:
-        return found if answers[0].code == "inference_failed" else [*found, f"{job_id}: {answers[0].code}"]
+        return problems if answers[0].code == "inference_failed" else [*problems, f"{job_id}: {answers[0].code}"]
     if answers[0].code is not None:
-        return [*found, f"{job_id}: {document}"]
+        return [*problems, f"{job_id}: {document}"]
     if (document["job_id"], document["session_id"]) != (job_id, sent.session):
-        found.append(f"{job_id}: answers {document['job_id']} of {document['session_id']}")
+        problems.append(f"{job_id}: answers {document['job_id']} of {document['session_id']}")
     shift = sent.first.shift_deg
     latitude = LATITUDE + OFFSETS[document["model_version"]] + shift
-    place = document["position"]
-    if abs(place["longitude"] - LONGITUDE - shift) > TOLERANCE_DEG or abs(place["latitude"] - latitude) > TOLERANCE_DEG:
-        found.append(f"{job_id}: {place}, not {latitude}, {LONGITUDE + shift}")
-    return found
+    position = document["position"]
+    if (
+        abs(position["longitude"] - LONGITUDE - shift) > TOLERANCE_DEG
+        or abs(position["latitude"] - latitude) > TOLERANCE_DEG
+    ):
+        problems.append(f"{job_id}: {position}, not {latitude}, {LONGITUDE + shift}")
+    return problems
 
 
-async def test_no_answer_is_another_jobs(own_station: Station, tmp_path: Path) -> None:
-    """Two workers with cache, canary, swaps, repeated ids and bodies, and split runs: each job gets its own result."""
+async def test_no_job_receives_another_jobs_result(own_station: Station, tmp_path: Path) -> None:
+    """Each job gets its own result despite caching, a canary, model swaps, duplicates and split batches."""
     registry = own_station.registry
     for version, offset in OFFSETS.items():
         if version != "1":
@@ -130,14 +136,14 @@ async def test_no_answer_is_another_jobs(own_station: Station, tmp_path: Path) -
                 version = "2" if (start // SWAP_EVERY) % 2 else "1"
                 client.set_registered_model_alias("heimdall", "production", version)
                 await command(jobs, command="reload")
-        found: list[str] = []
+        problems: list[str] = []
         versions = set()
         for job_id, sent in traffic.sent.items():
             answers = [await jobs.reply(correlation) for correlation in sent.correlations]
             conflicts = [await jobs.reply(correlation) for correlation in sent.conflicts]
             versions |= {answer.json.get("model_version") for answer in answers}
-            found += wrong(job_id, sent, answers, conflicts)
-        assert found == []
+            problems += wrong(job_id, sent, answers, conflicts)
+        assert problems == []
         assert versions >= set(OFFSETS), "each version answered"
         assert any(sent.conflicts for sent in traffic.sent.values())
         hits = sum(answers[0].json.get("cache_hit", False) for answers in jobs.replies.values())

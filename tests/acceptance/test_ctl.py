@@ -1,4 +1,4 @@
-"""`heimdall ctl` with workers on real servers."""
+"""Tests of `heimdall ctl` with real workers and servers."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ from worker.commands.ctl import swap_figures
 
 @pytest.fixture
 def fleet(own_station: Station, tmp_path: Path) -> Station:
-    """Two workers, and two versions in addition to the one in production."""
+    """Start two workers, and register two model versions besides the production version."""
     for name in ("a", "b"):
         own_station.worker(HEIMDALL_INSTANCE=name)
     for number in (2, 3):
@@ -29,11 +29,11 @@ def fleet(own_station: Station, tmp_path: Path) -> Station:
 
 
 PATIENT = ("--timeout", "300")
-"""On a busy machine, a proof can take longer than the default."""
+"""Option for a longer timeout, because model validation can exceed the default on a busy machine."""
 
 
 def ctl(station: Station, *arguments: str, code: int = 0) -> dict[str, Any]:
-    """Run the command in this process, and parse its JSON."""
+    """Run `heimdall ctl` in this process and return its parsed JSON output."""
     registry = [] if arguments[0] in {"info", "ping", "reload"} else ["--tracking-uri", station.tracking_uri]
     done = CliRunner().invoke(app, ["ctl", *arguments, "--url", station.amqp_url, "--json", *registry])
     assert done.exit_code == code, done.output
@@ -41,14 +41,14 @@ def ctl(station: Station, *arguments: str, code: int = 0) -> dict[str, Any]:
 
 
 def served(station: Station) -> list[dict[str, str]]:
-    """Map each part to the version that every worker serves."""
+    """Return, for each worker, the model version that it serves under each alias."""
     return [{v["alias"]: v["version"] for v in page(worker, "/model/versions")} for worker in station.workers]
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_rollout(fleet: Station) -> None:
-    """After canary, promotion and rollback all workers agree, and a new worker serves the same."""
+def test_all_workers_follow_canary_promotion_and_rollback(fleet: Station) -> None:
+    """All workers serve the same versions after each rollout step, including a worker that starts later."""
     assert {worker["instance"] for worker in ctl(fleet, "ping")["workers"]} == {"a", "b"}
     ctl(fleet, "canary", "2", "--weight", "10")
     ctl(fleet, "shadow", "3")
@@ -64,10 +64,13 @@ def test_a_rollout(fleet: Station) -> None:
 
 
 @pytest.mark.slow
-def test_refusals(own_station: Station, tmp_path: Path) -> None:
-    """Invalid versions and a rollback to nowhere: exit code 1, and the registry is unchanged.
+def test_invalid_promotion_or_rollback_fails_and_leaves_the_registry_unchanged(
+    own_station: Station, tmp_path: Path
+) -> None:
+    """Promoting an invalid version, or rolling back without an earlier version, exits with code 1.
 
-    If something else names such a version, `info`, `top` and the metric show it, and a rollback corrects it.
+    The registry stays unchanged. If an invalid version becomes production by other means, `info`, `top` and a metric
+    report the mismatch, and a rollback corrects it.
     """
     worker = own_station.worker(HEIMDALL_INSTANCE="a")
     assert "99" in ctl(own_station, "promote", "99", code=1)["error"]
@@ -88,8 +91,11 @@ def test_refusals(own_station: Station, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_pause_and_resume(fleet: Station) -> None:
-    """Paused workers take no jobs, one can be paused alone, and one that refuses the user hides nobody."""
+async def test_workers_can_be_paused_and_resumed(fleet: Station) -> None:
+    """Paused workers take no jobs, and a single worker can be paused.
+
+    If one worker rejects the user's command, the replies of the other workers are still shown.
+    """
     await asyncio.to_thread(ctl, fleet, "drain", "--reason", "maintenance", *PATIENT)
     async with publisher(fleet.amqp_url) as jobs:
         waiting = await jobs.publish(tone(1))
@@ -108,17 +114,17 @@ async def test_pause_and_resume(fleet: Station) -> None:
     assert fleet.registry.view().paused is None
 
 
-def test_nobody_there(own_station: Station) -> None:
-    """The registry is changed without any worker, and the exit code says that none replied."""
+def test_pause_without_workers_updates_the_registry_and_exits_with_3(own_station: Station) -> None:
+    """With no worker running, `pause` still updates the registry, and the exit code says that nobody replied."""
     document = ctl(own_station, "pause", code=3)
     assert document["registry"]
     assert own_station.registry.view().paused is not None
 
 
-def test_workers_prove_what_replaces_production(
+def test_registering_as_production_has_workers_validate_the_version(
     own_station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`model register --alias production` promotes like `ctl promote`, which can report how jobs fared."""
+    """`model register --alias production` acts like `ctl promote`, and `--report` prints job statistics."""
     own_station.worker()
     options = ["--no-check", "--tracking-uri", own_station.tracking_uri, "--amqp-url", own_station.amqp_url]
     model = write_model(tmp_path / "2.onnx", latitude=LATITUDE + 1)
@@ -131,8 +137,8 @@ def test_workers_prove_what_replaces_production(
 
 
 @pytest.mark.slow
-def test_two_workers_of_one_name(own_station: Station) -> None:
-    """Both obey and are named, but their replies do not count as agreement; a single one works as before."""
+def test_duplicate_instance_names_are_reported_as_an_error(own_station: Station) -> None:
+    """Two workers with the same instance name are both listed, and `ctl` fails until one of them stops."""
     first = own_station.worker(HEIMDALL_INSTANCE="same")
     assert ctl(own_station, "ping", "--instance", "same")["agreed"]
     own_station.worker(HEIMDALL_INSTANCE="same")

@@ -1,4 +1,4 @@
-"""Hundreds of dead letters of five causes are listed, explained, and replayed after the fix without loss."""
+"""End-to-end test of listing, explaining and replaying hundreds of dead letters with five different causes."""
 
 import asyncio
 import json
@@ -28,7 +28,7 @@ SMALL_BODIES = "16384"
 
 
 def bad_job(cause: str) -> dict[str, Any]:
-    """Build a job that version 1, with small bodies only, cannot locate, but version 2 can."""
+    """Build a job that fails with error code `cause` until the model or the body size limit is changed."""
     if cause == "inference_failed":
         return {"body": tone(1, amplitude=1e5)}
     if cause == "sample_rate_mismatch":
@@ -44,14 +44,14 @@ def bad_job(cause: str) -> dict[str, Any]:
 
 @asynccontextmanager
 async def sender(amqp_url: str) -> AsyncIterator[Publisher]:
-    """A publisher that does not consume the dead letters."""
+    """Yield a publisher that leaves dead letters in their queue."""
     connection = await aio_pika.connect(amqp_url)
     async with connection:
-        it = Publisher(connection, await connection.channel(on_return_raises=True))
-        replies = await it.channel.declare_queue(exclusive=True)
-        it.reply_queue = replies.name
-        await replies.consume(it._on_reply, no_ack=True)
-        yield it
+        jobs = Publisher(connection, await connection.channel(on_return_raises=True))
+        replies = await jobs.channel.declare_queue(exclusive=True)
+        jobs.reply_queue = replies.name
+        await replies.consume(jobs._on_reply, no_ack=True)
+        yield jobs
 
 
 def dead(station: Station, *arguments: str, code: int = 0) -> dict[str, Any]:
@@ -62,7 +62,7 @@ def dead(station: Station, *arguments: str, code: int = 0) -> dict[str, Any]:
 
 
 def options(station: Station, *arguments: str) -> list[str]:
-    """Add the options with the URLs of this world."""
+    """Append the test servers' URL options to the arguments of `heimdall dead`."""
     where = ["--url", station.amqp_url, "--json"]
     where += ["--redis-url", station.redis_url] if arguments[0] == "replay" else []
     where += ["--tracking-uri", station.tracking_uri] if arguments[0] == "explain" else []
@@ -71,14 +71,17 @@ def options(station: Station, *arguments: str) -> list[str]:
 
 @pytest.fixture
 def mended(own_station: Station, tmp_path: Path) -> str:
-    """Register a version that can locate the jobs of all five causes; it does not serve yet."""
+    """Register, without promoting it, a model version that can handle all the failed jobs."""
     wide = {"sample_rate": None, "min_samples": 256, "area": [-179.0, -80.0, 179.0, 80.0]}
     model = write_model(tmp_path / "mended.onnx", poison_above_db=1e6, **wide)
     return own_station.registry.register(model, alias=None)
 
 
 async def fail_them_all(jobs: Publisher) -> dict[str, str]:
-    """Publish bad jobs among good ones, so that no batch blames the model; return the cause by job id."""
+    """Publish failing jobs and return a mapping from job id to expected error code.
+
+    Valid jobs are mixed in so that the worker does not attribute the failures to the model.
+    """
     await command(jobs, command="pause")
     causes = {f"{cause}-{number}": cause for number in range(EACH) for cause in CAUSES}
     sent = []
@@ -92,8 +95,8 @@ async def fail_them_all(jobs: Publisher) -> dict[str, str]:
     return causes
 
 
-async def test_dead_letters_of_five_causes(own_station: Station, mended: str) -> None:
-    """All are listed and explained, and a replay after the fix, killed half way and repeated, locates each."""
+async def test_dead_letters_are_listed_explained_and_replayed_without_loss(own_station: Station, mended: str) -> None:
+    """Once the causes are removed, a replay recovers every job, even if it is killed halfway and run again."""
     world = own_station
     first = world.worker(HEIMDALL_MAX_BODY_BYTES=SMALL_BODIES, HEIMDALL_EVENTS_ENABLED="false")
     async with sender(world.amqp_url) as jobs:
@@ -115,7 +118,7 @@ async def test_dead_letters_of_five_causes(own_station: Station, mended: str) ->
 
 
 async def check_list(world: Station, causes: dict[str, str]) -> None:
-    """Every letter is listed, oldest first, and reading changes nothing."""
+    """Check that every dead letter is listed, and that listing does not change their order."""
     listed = await asyncio.to_thread(dead, world, "list")
     assert {letter["job_id"]: letter["code"] for letter in listed["letters"]} == causes
     assert listed["counts"] == dict.fromkeys(CAUSES, EACH)
@@ -126,7 +129,7 @@ async def check_list(world: Station, causes: dict[str, str]) -> None:
 
 
 async def check_explanations(world: Station) -> None:
-    """Causes in the job and the model are reproduced; a cause in the worker's settings is not."""
+    """Check that `explain` reproduces a model failure, but not a failure caused by a worker setting."""
     steps = {}
     for cause in ("inference_failed", "too_large"):
         reported = await asyncio.to_thread(dead, world, "explain", f"{cause}-7")
@@ -148,7 +151,7 @@ def kill_a_replay(world: Station) -> None:
 
 
 def located(world: Station, cause: str) -> bool:
-    """Whether the first job of a cause has a result."""
+    """Return whether the first job that failed with `cause` now has a result."""
     return b'"position"' in (world.redis.get(f"heimdall:result:{cause}-0") or b"")
 
 

@@ -1,4 +1,4 @@
-"""Models of every family, configured by their contracts alone, give the fixes computed by hand."""
+"""Tests that each model family, configured only by its contract, gives the independently computed fixes."""
 
 import shutil
 from collections.abc import AsyncIterator, Iterator
@@ -19,7 +19,7 @@ from worker.stack import BrokerServer, RedisServer, ServiceProcess
 pytestmark = pytest.mark.slow
 
 POSITION_TOLERANCE_M, ELLIPSE_TOLERANCE = 1.0, 1e-3
-# In a run of several items a graph's single precision may round otherwise than in a run of one.
+# Single-precision rounding in a graph can depend on the batch size.
 ROUNDING_M, ROUNDING = 0.5, 1e-5
 CONFIDENCES = [0.5, 0.95]
 MIXED = {
@@ -34,14 +34,14 @@ WHOLE_BATCHES = {
     "HEIMDALL_EAGER": "false",
     "HEIMDALL_MAX_WAIT_MS": "400",
     "HEIMDALL_MAX_BATCH_SIZE": str(len(MIXED)),
-    # A remembered answer would prove nothing of the run that it stands for.
+    # A cached result would bypass the model run under test.
     "HEIMDALL_CACHE_ENABLED": "false",
 }
 
 
 @dataclass(frozen=True)
 class Served:
-    """A family that a worker serves."""
+    """A model family and the running worker that serves it."""
 
     family: Family
     worker: ServiceProcess
@@ -56,24 +56,24 @@ def served(
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Served]:
-    """Serve a family in a world of its own, which its tests share."""
+    """Start a worker for one model family, with its own virtual host, Redis database and registry."""
     directory = tmp_path_factory.mktemp(request.param)
     model = family(request.param)
     uri = f"sqlite:///{shutil.copy(registry_file, directory)}"
-    with fresh_vhost(broker) as amqp, fresh_database(redis_server) as redis, station(amqp, redis, uri) as it:
-        it.registry.register(model.write(directory / "model.onnx"))
-        yield Served(model, it.worker(**WHOLE_BATCHES), amqp)
+    with fresh_vhost(broker) as amqp, fresh_database(redis_server) as redis, station(amqp, redis, uri) as deployment:
+        deployment.registry.register(model.write(directory / "model.onnx"))
+        yield Served(model, deployment.worker(**WHOLE_BATCHES), amqp)
 
 
 @pytest.fixture
 async def jobs(served: Served) -> AsyncIterator[Publisher]:
-    """A publisher for the family's worker."""
-    async with publisher(served.amqp_url) as it:
-        yield it
+    """Yield a publisher that sends jobs to the model family's worker."""
+    async with publisher(served.amqp_url) as client:
+        yield client
 
 
-async def test_mixed_jobs_in_one_run_are_answered_as_alone(served: Served, jobs: Publisher) -> None:
-    """Jobs of one to seven receivers and several lengths share a run, and each gets the fix computed by hand."""
+async def test_batching_jobs_of_different_shapes_does_not_change_their_fixes(served: Served, jobs: Publisher) -> None:
+    """Jobs with different receiver counts and lengths share one model run, and each gets its expected fix."""
     alone = {name: (await jobs.locate(heard.body(), **job_of(heard))).json for name, heard in MIXED.items()}
     runs = value(served.worker, "heimdall_onnx_runs_total")
     sent = {name: await jobs.publish(heard.body(), **job_of(heard)) for name, heard in MIXED.items()}
@@ -84,8 +84,11 @@ async def test_mixed_jobs_in_one_run_are_answered_as_alone(served: Served, jobs:
         assert_same(name, together[name], alone[name])
 
 
-async def test_of_too_many_receivers_the_strongest_count(served: Served, jobs: Publisher) -> None:
-    """Of fourteen receivers the strongest are used, and the reply names the others. Slots refuse a stranger."""
+async def test_strongest_receivers_are_used_when_there_are_too_many(served: Served, jobs: Publisher) -> None:
+    """A model given too many receivers uses the strongest, and the reply lists those it ignored.
+
+    A model with fixed receiver slots rejects an unknown receiver instead.
+    """
     if served.family.name not in SET_FAMILIES:
         heard = scene(41, EVERYBODY[6:8])
         answer = await jobs.locate(heard.body(), **job_of(heard))
@@ -102,8 +105,8 @@ async def test_of_too_many_receivers_the_strongest_count(served: Served, jobs: P
     assert {receiver["reason"] for receiver in reply["receivers_ignored"]} == {reason}
 
 
-async def test_the_samples_of_a_batch_job_are_fixes_of_their_own(served: Served, jobs: Publisher) -> None:
-    """Each sample has the same fix as a recording of only this part."""
+async def test_each_segment_of_a_batch_job_gets_its_own_fix(served: Served, jobs: Publisher) -> None:
+    """Each segment of a batch job gets the same fix as a recording of that segment alone."""
     heard = scene(31, NETWORK, 24_000)
     parts = [(0, 10_000), (9_000, 3_000), (4_000, 20_000)]
     job = job_of(heard)
@@ -115,12 +118,15 @@ async def test_the_samples_of_a_batch_job_are_fixes_of_their_own(served: Served,
 
 
 def job_of(heard: Scene) -> dict[str, Any]:
-    """Headers and properties of a job."""
+    """Return the metadata and headers with which to publish a scene as a job."""
     return {"sigmf": heard.sigmf(), "headers": {"confidence": CONFIDENCES}}
 
 
 def assert_fix(name: str, got: dict[str, Any], expected: Expected) -> None:
-    """Check the position within 1 m, and covariance, axes and areas within 0.1 %, directions within 0.1°."""
+    """Check a fix against the expected values.
+
+    The tolerances are 1 m for the position, 0.1 % for covariance, axes and areas, and 0.1° for azimuths.
+    """
     assert "position" in got, (name, got)
     assert metres_between(got["position"], expected) < POSITION_TOLERANCE_M, name
     spread = ELLIPSE_TOLERANCE * np.trace(expected.covariance) / 2
@@ -146,7 +152,7 @@ def assert_same(name: str, got: dict[str, Any], other: dict[str, Any]) -> None:
 
 
 def metres_between(position: dict[str, float], expected: Expected) -> float:
-    """Geodesic distance of a reply's position from a fix."""
+    """Return the geodesic distance in metres between a reply's position and the expected fix."""
     ellipsoid = Geod(ellps="WGS84")
     distance = ellipsoid.inv(position["longitude"], position["latitude"], expected.longitude, expected.latitude)[2]
     return float(distance)

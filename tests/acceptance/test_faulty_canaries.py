@@ -1,4 +1,7 @@
-"""Faulty canaries on two worker processes and real servers: no good job fails, and the operator sees why."""
+"""Tests that a faulty canary fails no valid job, and that the operator sees why it was rolled back.
+
+The tests use two worker processes and real servers.
+"""
 
 import asyncio
 import json
@@ -38,7 +41,7 @@ SEEDS = count()
 
 
 def lacking_a_receiver(path):
-    """A contract that misspells the jobs' third receiver."""
+    """Write a model whose contract misspells the id of the third receiver."""
     slots = metadata(4)["global"]["heimdall:receivers"]
     slots[2]["id"] = "RX2"
     return write_model(path, receivers={"slots": slots})
@@ -57,45 +60,45 @@ FAULTS = {
     "rate": (lambda path: write_model(path, sample_rate=96_000), "sample rate 48000 Hz", "sample_rate_mismatch"),
     "length": (lambda path: write_model(path, min_samples=1024), "length below 1024", "too_few_samples"),
 }
-"""How each canary is written, the warning of `ctl canary`, and the reason of its rollback."""
+"""Canary faults, each as (model writer, expected `ctl canary` warning, expected rollback reason)."""
 
 
 @dataclass
 class Operator:
-    """Runs commands against a fleet."""
+    """Helper that runs operator commands against a fleet of workers."""
 
     fleet: Station
 
     async def run(self, *words):
-        """The output of a command that succeeds."""
+        """Run a `heimdall` command, check that it succeeds, and return its output."""
         env = {"HEIMDALL_AMQP_URL": self.fleet.amqp_url, "HEIMDALL_MLFLOW_TRACKING_URI": self.fleet.tracking_uri}
         ran = await asyncio.to_thread(CliRunner().invoke, app, list(map(str, words)), env=env)
         assert ran.exit_code == 0, ran.output
         return ran.stdout
 
     async def start_canary(self, model, weight=100):
-        """Register a canary; returns its version, and what `ctl canary` printed."""
+        """Deploy a model as the canary, and return its version and the output of `ctl canary`."""
         version = self.fleet.registry.register(model, alias=None)
         return version, await self.run("ctl", "canary", version, "--weight", weight, "--timeout", 240)
 
     async def listed(self, version):
-        """A version in `model list --json`."""
+        """Return a version's entry in the output of `model list --json`."""
         versions = json.loads(await self.run("model", "list", "--json"))["versions"]
         return next(listed for listed in versions if listed["version"] == version)
 
     def serving(self, version):
-        """The number of processes that serve a version."""
+        """Return the number of worker processes that serve a version."""
         pages = [page(worker, "/model/versions") for worker in self.fleet.workers]
         return sum(served["version"] == version for versions in pages for served in versions)
 
     def total(self, metric, **labels):
-        """The sum of a metric over the fleet."""
+        """Return the sum of a metric over all workers."""
         return sum(value(worker, metric, **labels) for worker in self.fleet.workers)
 
 
 @pytest.fixture(scope="module")
 def operator(broker, registry_file, tmp_path_factory):
-    """Two processes that never poll the registry, with the shipped user of Redis."""
+    """Start two workers that never poll the registry and that use the deployment's restricted Redis user."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("canaries"))
     with (
         shipped_redis() as store,
@@ -113,13 +116,16 @@ def operator(broker, registry_file, tmp_path_factory):
 
 
 async def good_job(jobs, **options):
-    """The answer to a new job that production can locate."""
+    """Send a new job that the production model can handle, and return the reply."""
     body = tone(next(SEEDS), n=800, channels=3, amplitude=LOUD)
     return (await jobs.locate(body, sigmf=metadata(3), **options)).json
 
 
 async def fail_in_one_process(operator, version):
-    """Send good jobs until one process rolls the canary back, and wait for the other. Returns the answers."""
+    """Send valid jobs until one worker rolls the canary back, and return the replies.
+
+    Before returning, wait until the second worker has also dropped the canary.
+    """
     answers, before = [], operator.total("heimdall_model_rollbacks_total")
     async with publisher(operator.fleet.amqp_url) as jobs:
         while operator.serving(version) == 2:
@@ -133,8 +139,8 @@ async def fail_in_one_process(operator, version):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_a_faulty_canary_costs_no_job_and_is_rolled_back(operator, tmp_path, fault):
-    """Production answers, both processes drop the canary, and `model list` says why."""
+async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tmp_path, fault):
+    """The production model answers a faulty canary's jobs, both workers drop it, and `model list` says why."""
     write, warning, reason = FAULTS[fault]
     version, printed = await operator.start_canary(write(tmp_path / "canary.onnx"))
     assert warning in printed if warning else "warning" not in printed
@@ -146,16 +152,19 @@ async def test_a_faulty_canary_costs_no_job_and_is_rolled_back(operator, tmp_pat
 
 
 @pytest.mark.parametrize("write", [hanging, failing_in_batches, cutting(axis=0)], ids=["hangs", "raises", "rows"])
-async def test_a_faulty_canary_costs_no_job_under_load(operator, tmp_path, write):
-    """Its jobs share their micro-batches with those of production."""
+async def test_faulty_canary_fails_no_job_under_load(operator, tmp_path, write):
+    """No job fails when a faulty canary's jobs share micro-batches with production jobs."""
     await operator.start_canary(write(tmp_path / "canary.onnx"), weight=50)
     async with publisher(operator.fleet.amqp_url) as jobs:
         answers = await asyncio.gather(*(good_job(jobs) for _ in range(200)))
     assert {answer.get("code") for answer in answers} == {None}
 
 
-async def test_a_canary_that_crashes_the_process_costs_no_job(own_station, tmp_path):
-    """After the third crash, which the job has caused alone, production answers and the canary is rolled back."""
+async def test_canary_that_crashes_the_worker_fails_no_job(own_station, tmp_path):
+    """A canary that crashes the worker is rolled back, and the production model answers its jobs.
+
+    The rollback follows the third crash, in which the job ran in isolation.
+    """
     registry = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
     version = own_station.registry.register(raising(tmp_path / "canary.onnx"), alias="canary")
     registry.set_model_version_tag("heimdall", version, WEIGHT_TAG, "100")
@@ -174,8 +183,11 @@ async def test_a_canary_that_crashes_the_process_costs_no_job(own_station, tmp_p
     await until(lambda: "crashed" in registry.get_model_version("heimdall", version).tags.get(FAILED_TAG, ""))
 
 
-async def test_every_view_shows_a_rollback_until_it_is_overridden(operator, tmp_path):
-    """With time and reason. A second chance prints the verdict, and both processes serve the version again."""
+async def test_status_commands_show_a_rollback_until_the_canary_is_redeployed(operator, tmp_path):
+    """All status commands show the time and reason of a rollback.
+
+    Redeploying the canary prints them once more, and both workers then serve the version again.
+    """
     version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
     await fail_in_one_process(operator, version)
     verdict = "rolled back at {at}: {reason}".format(**(await operator.listed(version))["rollback"])
@@ -186,8 +198,8 @@ async def test_every_view_shows_a_rollback_until_it_is_overridden(operator, tmp_
     assert "rolled back" not in await operator.run("ctl", "info")
 
 
-async def test_a_job_left_to_production_shows_in_the_canarys_figures(operator, tmp_path):
-    """Before there are enough of them for a rollback."""
+async def test_fallback_to_production_is_counted_in_canary_statistics(operator, tmp_path):
+    """A job that falls back to the production model is counted even before the canary is rolled back."""
     version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
     async with publisher(operator.fleet.amqp_url) as jobs:
         await good_job(jobs)
@@ -196,8 +208,8 @@ async def test_a_job_left_to_production_shows_in_the_canarys_figures(operator, t
     assert (figures["job_count"], figures["error_count"], figures["rescued_count"]) == (1, 0, 1)
 
 
-async def test_a_good_canary_survives_bad_jobs_and_its_figures_cover_the_fleet(operator, tmp_path):
-    """`model list` and the gateway's pages count the jobs of both processes."""
+async def test_invalid_jobs_are_counted_but_do_not_roll_back_a_healthy_canary(operator, tmp_path):
+    """A canary survives invalid jobs, and `model list` and the gateway count its jobs across both workers."""
     version, _ = await operator.start_canary(write_model(tmp_path / "canary.onnx"))
     async with publisher(operator.fleet.amqp_url) as jobs:
         truth = {"truth": json.dumps({"coordinates": [LONGITUDE + 1, LATITUDE]})}

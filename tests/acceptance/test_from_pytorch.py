@@ -1,4 +1,4 @@
-"""Run docs/tutorial-model.md as written, from a trained model to its ellipse in a reply."""
+"""Run docs/tutorial-model.md as written, from exporting a trained model to getting a fix from it."""
 
 import json
 import math
@@ -25,8 +25,8 @@ EXPECTED = {
 }
 
 
-def test_the_way_takes_four_commands_and_at_most_ten_answers() -> None:
-    """The preset and the recording count as answers. Every block has an expected output."""
+def test_tutorial_needs_at_most_four_commands_and_ten_model_options() -> None:
+    """The tutorial stays short, and each of its code blocks has an entry in `EXPECTED`."""
     assert [block.name for block in BLOCKS] == list(EXPECTED)
     typed = "".join(block.text for block in BLOCKS[1:])
     assert len(typed.replace("\\\n", " ").splitlines()) <= 4
@@ -35,8 +35,8 @@ def test_the_way_takes_four_commands_and_at_most_ten_answers() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it")
-def test_from_pytorch_to_production(own_station: Station, tmp_path: Path) -> None:
-    """With PyTorch's default exporter, and `mlflow.onnx.log_model`."""
+def test_tutorial_deploys_a_pytorch_model_to_production(own_station: Station, tmp_path: Path) -> None:
+    """The tutorial works with PyTorch's default ONNX exporter and `mlflow.onnx.log_model`."""
     terminal = Terminal(own_station, tmp_path)
     code, output = terminal.run(BLOCKS[0])
     assert (code, (tmp_path / "locator.onnx.data").exists()) == (0, True), output
@@ -44,10 +44,10 @@ def test_from_pytorch_to_production(own_station: Station, tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_from_a_logged_model_to_production(own_station: Station, tmp_path: Path) -> None:
-    """Without PyTorch: a linear model of librosa's spectrograms, with its weights in a second file."""
+def test_tutorial_deploys_a_model_logged_in_mlflow_to_production(own_station: Station, tmp_path: Path) -> None:
+    """The tutorial works without PyTorch, for a linear model on librosa spectrograms with external weights."""
     iq = np.fromfile(ROOT / "examples/scene.sigmf-data", np.int8).reshape(-1, 14, 2) / 128 @ [1, 1j]
-    mel = np.array([librosa.power_to_db(librosa.feature.melspectrogram(y=np.abs(one), sr=48_000)) for one in iq.T])
+    mel = np.array([librosa.power_to_db(librosa.feature.melspectrogram(y=np.abs(row), sr=48_000)) for row in iq.T])
     rng = np.random.default_rng(5)
     layers = {
         "position": (rng.normal(0, 1e-6, (mel.size, 2)), [45.1, 7.6]),
@@ -66,7 +66,7 @@ def test_from_a_logged_model_to_production(own_station: Station, tmp_path: Path)
 
 
 def linear(shape: tuple[int, ...], layers: dict) -> onnx.ModelProto:
-    """A graph with one output of two numbers per layer."""
+    """Build a linear ONNX model with one two-element output for each entry of `layers`."""
     nodes, constants = [helper.make_node("Flatten", ["mel"], ["flat"])], []
     for name, (weights, bias) in layers.items():
         constants += [numpy_helper.from_array(np.float32(v), f"{name}.{k}") for k, v in (("w", weights), ("b", bias))]
@@ -79,7 +79,10 @@ def linear(shape: tuple[int, ...], layers: dict) -> onnx.ModelProto:
 
 
 def follow_the_page(station: Station, terminal: Terminal) -> None:
-    """Run its commands. Then a reply has the position and sigmas of training, and the worker names the training run."""
+    """Run the tutorial's commands and check the deployed model.
+
+    A reply must have the same position and sigmas as in training, and the worker must report the training run.
+    """
     worker = station.worker()
     for block in BLOCKS[1:]:
         code, output = terminal.run(block)

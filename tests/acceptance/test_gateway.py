@@ -1,4 +1,4 @@
-"""The gateway under generated requests, hostile clients and killed neighbours; and before a browser."""
+"""Tests of the HTTP gateway with generated requests, hostile clients, process crashes and a real browser."""
 
 import asyncio
 import json
@@ -39,21 +39,23 @@ MIB = 1024 * 1024
 def secured(
     shared_station: Station, broker: BrokerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RunningGateway]:
-    """A gateway with tokens, that waits a second for a request and has 50 places."""
+    """Start a gateway with token authentication, a 1 s receive timeout and a limit of 50 connections."""
     tokens = write_tokens(broker, shared_station, tmp_path_factory.mktemp("tokens"))
     limits = ("--receive-timeout", "1", "--max-connections", "50", "--max-body-bytes", str(MIB))
-    with running_gateway(shared_station, "--tokens", str(tokens), *limits) as it:
-        yield it
+    with running_gateway(shared_station, "--tokens", str(tokens), *limits) as gateway:
+        yield gateway
 
 
 def parts(seed: int) -> dict[str, Any]:
-    """A recording."""
+    """Return a recording as the parts of a multipart upload."""
     return {"metadata": ("m", json.dumps(metadata())), "dataset": ("d", tone(seed))}
 
 
 @pytest.mark.timeout(900)
-def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_path: Path) -> None:
-    """schemathesis, with all its checks, finds nothing: each answer is one that the OpenAPI document promises."""
+def test_responses_to_generated_requests_match_the_openapi_document(
+    shared_station: Station, broker: BrokerServer, tmp_path: Path
+) -> None:
+    """Schemathesis, with all checks enabled, finds no response that violates the OpenAPI document."""
     tokens = write_tokens(broker, shared_station, tmp_path)
     with running_gateway(shared_station, "--tokens", str(tokens)) as gateway:
         run = subprocess.run(
@@ -67,7 +69,7 @@ def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_p
                 f"Authorization: Bearer {OPERATOR}",
                 "--checks=all",
                 "--max-examples=25",
-                "--exclude-path=/api/v1/events",  # It ends when its client wants it to.
+                "--exclude-path=/api/v1/events",  # This stream never ends by itself.
                 "--request-timeout=60",
                 "--no-color",
             ],
@@ -81,7 +83,7 @@ def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_p
 
 
 async def exchange(host: str, port: int, request: bytes, *, half_close: bool = False) -> bytes:
-    """Send bytes, and read until the other side ends it."""
+    """Send raw bytes and return everything received until the server closes the connection."""
     try:
         reader, writer = await asyncio.open_connection(host, port)
         writer.write(request)
@@ -89,13 +91,13 @@ async def exchange(host: str, port: int, request: bytes, *, half_close: bool = F
             writer.write_eof()
         answer = await reader.read()
         writer.close()
-    except OSError:  # It was quicker to end it.
+    except OSError:  # The server closed the connection first.
         return b""
     return answer
 
 
 def head(path: str, token: str = ALICE, **headers: str) -> bytes:
-    """A POST without its body."""
+    """Return the request line and headers of a POST request."""
     fields = {"Host": "gateway", "Authorization": f"Bearer {token}", "Content-Type": "application/json"} | headers
     lines = [f"POST {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
     return "\r\n".join(lines).encode() + b"\r\n\r\n"
@@ -117,12 +119,15 @@ ATTACKS: dict[str, tuple[bytes, bool, bytes]] = {
     "a wrong token": (head(PREDICT, "wrong", **CLOSE, **{"Content-Length": "0"}), False, b"HTTP/1.1 401"),
     "no job": (head(PREDICT, **CLOSE, **{"Content-Length": "1"}) + b"{", False, b"HTTP/1.1 400"),
 }
-"""What is sent, whether the sender then closes its side, and how the answer begins; empty = none, it is cut off."""
+"""Hostile requests, each as (bytes to send, whether to half-close, expected start of the response).
+
+An empty response means that the gateway closes the connection without answering.
+"""
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-async def test_a_hostile_client_is_answered_or_cut_off(secured: RunningGateway, name: str) -> None:
-    """Each kind of it ends by itself, with the status that it deserves or none."""
+async def test_hostile_client_gets_an_error_or_is_disconnected(secured: RunningGateway, name: str) -> None:
+    """The gateway ends each hostile request, either with the right error status or by disconnecting."""
     request, half_close, expected = ATTACKS[name]
     where = urlsplit(secured.process.http_url)
     async with asyncio.timeout(PATIENCE_S):
@@ -132,7 +137,7 @@ async def test_a_hostile_client_is_answered_or_cut_off(secured: RunningGateway, 
 
 
 async def call_with_retry(client: httpx.AsyncClient, number: int) -> httpx.Response:
-    """Repeat a request under its key if the connection was closed while it was idle (RFC 9112, 9.3.1)."""
+    """Post a job, retrying with the same idempotency key if an idle connection was closed (RFC 9112, 9.3.1)."""
     key = uuid4().hex
     while True:
         with suppress(httpx.NetworkError, httpx.RemoteProtocolError):
@@ -140,10 +145,10 @@ async def call_with_retry(client: httpx.AsyncClient, number: int) -> httpx.Respo
 
 
 @pytest.mark.timeout(900)
-async def test_hostile_clients_change_nothing_and_starve_nobody(
+async def test_hostile_clients_do_not_starve_valid_requests_or_leak_resources(
     secured: RunningGateway, shared_station: Station
 ) -> None:
-    """Beside more of them than there are places, each job of an honest client is answered; nothing of them is left."""
+    """Valid jobs are answered while hostile clients exceed the connection limit, and no resources leak."""
     where = urlsplit(secured.process.http_url)
     process = psutil.Process(secured.process.pid)
     async with secured.client(ALICE) as alice, secured.client(BOB) as bob:
@@ -154,7 +159,7 @@ async def test_hostile_clients_change_nothing_and_starve_nobody(
         async def attack() -> None:
             for request, half_close, _ in attacks:
                 await exchange(str(where.hostname), int(where.port or 0), request, half_close=half_close)
-                with suppress(httpx.TransportError):  # One of the many that ask for more places than there are.
+                with suppress(httpx.TransportError):  # The connection limit was exceeded.
                     assert (await bob.get(f"{RESULTS}/{mine}")).status_code == 404
 
         hostile = asyncio.gather(*(attack() for _ in range(100)))
@@ -168,7 +173,7 @@ async def test_hostile_clients_change_nothing_and_starve_nobody(
     strangers = [
         json.loads(shared_station.redis.get(key)) for key in keys if key.decode().rpartition(":")[2] not in known
     ]
-    assert {one["code"] for one in strangers} <= {"malformed_metadata"}  # "no job" is one that fails.
+    assert {outcome["code"] for outcome in strangers} <= {"malformed_metadata"}  # From the "no job" request.
     assert process.memory_info().rss < held + 64 * MIB
     async with secured.client(OPERATOR) as operator:
         metrics = (await operator.get("/metrics")).text
@@ -176,8 +181,8 @@ async def test_hostile_clients_change_nothing_and_starve_nobody(
     assert "heimdall_gateway_held_bytes 0.0" in metrics
 
 
-async def test_a_client_that_goes_away_leaves_nothing(own_station: Station) -> None:
-    """Nobody waits for its answer any more; its job has its outcome all the same."""
+async def test_client_disconnect_frees_the_request_and_the_job_still_completes(own_station: Station) -> None:
+    """When a client disconnects, the gateway stops waiting for the reply, but the outcome is still stored."""
     own_station.worker().pause()
     with running_gateway(own_station) as gateway:
         key = uuid4().hex
@@ -196,7 +201,7 @@ async def test_a_client_that_goes_away_leaves_nothing(own_station: Station) -> N
 
 @pytest.fixture(scope="module")
 def own_broker() -> Iterator[BrokerServer]:
-    """A broker that may be killed."""
+    """Start a separate broker that the tests may kill."""
     with rabbitmq(management=True) as server:
         yield server
 
@@ -205,7 +210,7 @@ def own_broker() -> Iterator[BrokerServer]:
 async def test_no_confirmed_job_is_lost(
     own_broker: BrokerServer, redis_url: str, registry_file: Path, tmp_path: Path, victim: str
 ) -> None:
-    """Under load one of the three is killed and comes back: each job is answered, or found later under its id."""
+    """Every job is answered or retrievable by id after the gateway, broker or worker is killed under load."""
     with station(own_broker.url, redis_url, copied_registry(registry_file, tmp_path)) as world:
         worker = world.worker()
         with running_gateway(world, "--timeout", "5") as gateway:
@@ -236,7 +241,7 @@ async def test_no_confirmed_job_is_lost(
                 for key, status in statuses.items():
                     if status in (200, 504):
                         await until(partial(_found, http, key))
-                    else:  # Whether the broker had it nobody knows; to ask again is safe.
+                    else:  # The job may or may not have reached the broker. Retrying is safe.
                         again = await http.post(
                             PREDICT,
                             files=parts(int(key.partition("-")[2]) % 9),
@@ -254,10 +259,10 @@ async def _found(http: httpx.AsyncClient, key: str) -> bool:
     return (await http.get(f"{RESULTS}/{key}")).status_code == 200
 
 
-async def test_the_pages_function_follows_with_a_token(
+async def test_documented_javascript_client_follows_events_with_a_token(
     shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
-    """The function of the documentation hears events, and goes on after the last when the gateway comes back."""
+    """The function in docs/follow-events.js receives events, and reconnects after a gateway restart."""
     if (node := shutil.which("node")) is None:
         pytest.skip("node is not installed")
     tokens = write_tokens(broker, shared_station, tmp_path)
@@ -290,7 +295,7 @@ async def test_the_pages_function_follows_with_a_token(
 
 @contextmanager
 def served(folder: Path) -> Iterator[str]:
-    """A folder on a web server of its own, as a page's origin."""
+    """Serve a folder over HTTP and yield its origin URL."""
 
     class Quiet(SimpleHTTPRequestHandler):
         log_message: Callable[..., None] = lambda *_: None
@@ -307,15 +312,15 @@ def served(folder: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:80@evil.example"])
-def test_a_link_cannot_send_the_page_elsewhere(driver: webdriver.Chrome, host: str) -> None:
-    """The page sends the token that is typed in to the gateway that it names."""
+def test_example_page_ignores_a_foreign_gateway_in_its_query_string(driver: webdriver.Chrome, host: str) -> None:
+    """A crafted link cannot make the example web page send the user's token to another host."""
     with served(ROOT / "docs") as origin:
         driver.get(f"{origin}/locate-page.html?gateway=http://{host}")
         assert driver.find_element(By.ID, "gateway").get_attribute("value") == "http://127.0.0.1:8090"
 
 
-def test_the_page_shows_where_a_recording_came_from(shared_station: Station, driver: webdriver.Chrome) -> None:
-    """The page of the documentation submits the example scene from another origin, and draws the answer."""
+def test_example_page_submits_a_recording_and_draws_the_fix(shared_station: Station, driver: webdriver.Chrome) -> None:
+    """The example web page submits a recording in a cross-origin request and draws the result."""
     scene = ROOT / "examples/scene"
 
     def submit(*files: str) -> None:

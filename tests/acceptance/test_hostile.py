@@ -1,4 +1,4 @@
-"""Messages, queues and keys that try to block a worker affect only their own job."""
+"""Tests that hostile messages, full queues and corrupt Redis keys affect only the job concerned."""
 
 import json
 import struct
@@ -22,7 +22,7 @@ FAR_FUTURE = 2**63 - 1
 
 
 def nested(depth: int) -> bytes:
-    """Build nested arrays as a table value."""
+    """Encode nested arrays as an AMQP field value."""
     value = b""
     for _ in range(depth):
         value = b"A" + struct.pack(">I", len(value)) + value
@@ -30,7 +30,7 @@ def nested(depth: int) -> bytes:
 
 
 def entry(key: bytes, value: bytes) -> bytes:
-    """Encode an entry of a table."""
+    """Encode one entry of an AMQP field table."""
     return bytes([len(key)]) + key + value
 
 
@@ -43,16 +43,16 @@ HEADERS = {
 
 
 async def neighbours(jobs: Publisher) -> list[str | None]:
-    """Publish good jobs behind the hostile one, and return their codes."""
+    """Publish valid jobs after the hostile one and return their error codes (None for success)."""
     sent = [await jobs.publish(tone(seed)) for seed in range(NEIGHBOURS)]
     return [(await jobs.reply(correlation_id)).code for correlation_id in sent]
 
 
 @pytest.mark.parametrize("kind", HEADERS)
-async def test_headers_that_cannot_be_decoded(
+async def test_undecodable_headers_are_rejected_as_malformed(
     kind: str, shared_station: Station, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The message is refused as malformed at its first delivery, and the connection stays open."""
+    """A message with undecodable headers is rejected on first delivery, and the connection stays open."""
     [worker] = shared_station.workers
     raw, encode = HEADERS[kind], pamqp.encode.field_table
 
@@ -69,8 +69,8 @@ async def test_headers_that_cannot_be_decoded(
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_time_stamp_of_no_calendar(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An invalid timestamp counts as missing, and the job is located."""
+async def test_out_of_range_timestamp_is_ignored(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An invalid timestamp is treated as missing, and the job succeeds."""
     [worker] = shared_station.workers
     monkeypatch.setitem(pamqp.encode.METHODS, "timestamp", lambda _: struct.pack(">Q", FAR_FUTURE))
     async with publisher(shared_station.amqp_url) as jobs:
@@ -80,8 +80,10 @@ async def test_a_time_stamp_of_no_calendar(shared_station: Station, monkeypatch:
 
 
 @pytest.mark.parametrize("address", ["amq.rabbitmq.reply-to.eA==.x", direct_address("reply@1")])
-async def test_a_direct_reply_to_nobody(address: str, shared_station: Station) -> None:
-    """A made-up address, or one on a cluster node that is not running, closes no connection of the worker."""
+async def test_invalid_direct_reply_address_does_not_disconnect_the_worker(
+    address: str, shared_station: Station
+) -> None:
+    """The worker stays connected if a reply address is made up or belongs to a stopped cluster node."""
     [worker] = shared_station.workers
     async with publisher(shared_station.amqp_url) as jobs:
         await jobs.publish(tone(99), properties={"reply_to": address})
@@ -89,8 +91,8 @@ async def test_a_direct_reply_to_nobody(address: str, shared_station: Station) -
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_reply_queue_that_is_full(shared_station: Station) -> None:
-    """A reply refused by a full queue is counted as undeliverable; the job is done, and others are answered."""
+async def test_reply_to_a_full_queue_is_counted_as_undeliverable(shared_station: Station) -> None:
+    """A reply rejected by a full queue counts as undeliverable. Its result is stored and other jobs continue."""
     [worker] = shared_station.workers
     async with publisher(shared_station.amqp_url) as jobs:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -106,8 +108,8 @@ async def test_a_reply_queue_that_is_full(shared_station: Station) -> None:
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_subscriber_of_events_that_is_full(shared_station: Station) -> None:
-    """An event refused by a subscriber's full queue delays nothing."""
+async def test_full_event_subscriber_queue_does_not_block_jobs(shared_station: Station) -> None:
+    """Jobs are still answered when a subscriber's full queue rejects their events."""
     [worker] = shared_station.workers
     async with publisher(shared_station.amqp_url) as jobs:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -118,8 +120,8 @@ async def test_a_subscriber_of_events_that_is_full(shared_station: Station) -> N
 
 
 @pytest.mark.parametrize("kind", ["garbage", "list"])
-async def test_something_else_under_a_jobs_key(kind: str, shared_station: Station) -> None:
-    """A foreign value under a job's key is a conflict for this job, and is not overwritten."""
+async def test_foreign_value_under_a_result_key_gives_a_conflict(kind: str, shared_station: Station) -> None:
+    """If a job's Redis key holds unrelated data, the job gets a conflict error and the data is kept."""
     [worker] = shared_station.workers
     key = f"heimdall:result:{kind}"
     if kind == "garbage":
@@ -134,8 +136,10 @@ async def test_something_else_under_a_jobs_key(kind: str, shared_station: Statio
     assert '"store.down"' not in worker.log_text()
 
 
-async def test_a_property_that_is_no_text(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A job id of arbitrary bytes is a malformed envelope, and the connection stays open."""
+async def test_non_utf8_property_is_rejected_as_malformed(
+    shared_station: Station, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A message property that is not UTF-8 gives `malformed_envelope`, and the connection stays open."""
     [worker] = shared_station.workers
     encode = pamqp.encode.short_string
 
@@ -158,11 +162,11 @@ async def test_a_property_that_is_no_text(shared_station: Station, monkeypatch: 
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_dead_letter_that_fits_no_frame(
+async def test_dead_letter_drops_headers_to_fit_the_frame_size(
     strict_amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path
 ) -> None:
-    """With RabbitMQ's smallest frame, the dead letter omits some headers; other jobs are answered."""
-    sigmf = json.dumps(metadata() | {"x": "y" * 7200})  # With the letter's own headers more than the frame.
+    """At RabbitMQ's minimum frame size, a dead letter omits some headers, and other jobs are still answered."""
+    sigmf = json.dumps(metadata() | {"x": "y" * 7200})  # Exceeds a frame once dead-letter headers are added.
     with station(strict_amqp_url, redis_url, copied_registry(registry_file, tmp_path)) as world:
         worker = world.worker()
         async with publisher(strict_amqp_url) as jobs:

@@ -1,4 +1,4 @@
-"""The installed package with the extra `local` alone: no clone, no server, and no root."""
+"""Tests of the package installed with only the `local` extra, run without a checkout, servers or root."""
 
 import os
 import re
@@ -28,7 +28,7 @@ print(locate(load("scene.sigmf-meta").capture).position.latitude, client.MINE, s
 
 
 def usable_python():
-    """A Python that the user may run: root's own may lie in a folder that is closed to others."""
+    """Return a Python interpreter that the unprivileged user can run. Root's own may be inaccessible."""
     check = "import sys; sys.exit(sys.version_info < (3, 11))"
     for python in (os.path.realpath(sys.executable), "/usr/bin/python3"):
         try:
@@ -40,7 +40,7 @@ def usable_python():
 
 
 def open_folder(parent=None):
-    """A new folder that the user may write to; pytest's own are closed to others."""
+    """Create a folder that the unprivileged user can write to, unlike pytest's temporary folders."""
     folder = Path(tempfile.mkdtemp(prefix="heimdall-installed-", dir=parent))
     if NOBODY:
         os.chown(folder, NOBODY["user"], NOBODY["group"])
@@ -49,7 +49,7 @@ def open_folder(parent=None):
 
 @pytest.fixture(scope="module")
 def home():
-    """The user's home."""
+    """Create a home directory for the unprivileged user."""
     folder = open_folder()
     yield folder
     shutil.rmtree(folder)
@@ -57,7 +57,10 @@ def home():
 
 @pytest.fixture(scope="module", params=["wheel", "git"])
 def programs(request, home, tmp_path_factory):
-    """The programs of a new environment. Dependencies are those that the package declares, in the locked versions."""
+    """Install the package in a new virtual environment and return its `bin` folder.
+
+    Only the declared dependencies are installed, at their locked versions.
+    """
     if request.param == "wheel":
         built = tmp_path_factory.mktemp("wheel")
         subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", built], cwd=ROOT, check=True)
@@ -76,13 +79,13 @@ def programs(request, home, tmp_path_factory):
 
 @pytest.fixture
 def folder(home):
-    """The user's empty working directory."""
+    """Create an empty working directory for the unprivileged user."""
     return open_folder(home)
 
 
 @pytest.fixture
 def run(programs, home, folder):
-    """Run a command that must succeed, with nothing but the environment's programs on the path."""
+    """Return a function that runs a command with only the new environment on PATH and checks that it succeeds."""
     env = {"HOME": str(home), "PATH": str(programs), "PYTHONPYCACHEPREFIX": str(home / "bytecode"), "COLUMNS": "200"}
 
     def run(*argv):
@@ -94,7 +97,7 @@ def run(programs, home, folder):
 
 
 def test_three_recordings_give_a_fix_and_a_map(recordings, run, folder):
-    """One command finds DCF77 within 5 km."""
+    """A single command locates the DCF77 transmitter to within 5 km and writes an HTML report."""
     files = sorted((recordings / "kiwi-dcf77-2020-wav").glob("*.wav"))
     for file in files:
         shutil.copyfile(file, folder / file.name)
@@ -108,14 +111,14 @@ def test_three_recordings_give_a_fix_and_a_map(recordings, run, folder):
 
 
 def test_the_demo_needs_no_server(run, folder):
-    """Its model is in the package."""
+    """`heimdall demo --local` runs with the model included in the package."""
     printed = run("heimdall", "demo", "--local", "--jobs", "5")
     assert printed.splitlines()[-1].startswith("demo: jobs=5 results=5 errors=0 median_error_m=")
     assert (folder / "out/demo/map.html").exists()
 
 
-def test_the_users_modules_may_have_our_names(run, folder):
-    """The program gets its own modules and a fix, and the commands run in its folder."""
+def test_user_modules_named_like_heimdall_packages_do_not_clash(run, folder):
+    """A user's own `client.py`, `schemas.py` and `worker.py` work alongside the library and its commands."""
     for name in ("client", "schemas", "worker"):
         (folder / f"{name}.py").write_text(f"MINE = 'my {name}'\n")
     for file in ROOT.glob("examples/scene.sigmf-*"):

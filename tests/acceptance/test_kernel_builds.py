@@ -1,4 +1,4 @@
-"""The kernels are built wherever they can be, never stop an installation, and are clean under the sanitizers."""
+"""Tests that the C kernels are built if possible, never block installation, and pass the sanitizers."""
 
 import os
 import shutil
@@ -23,7 +23,7 @@ print(heimdall.__file__, chosen_kernels().library is not None, round(fix.positio
 
 
 def python(*arguments, cwd=ROOT, **variables):
-    """Run Python with further variables."""
+    """Run Python in a subprocess with extra environment variables."""
     environment = os.environ | {"HEIMDALL_KERNELS": "auto"} | variables
     command = [sys.executable, *arguments]
     return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
@@ -31,7 +31,7 @@ def python(*arguments, cwd=ROOT, **variables):
 
 @pytest.fixture(scope="module")
 def sdist(tmp_path_factory):
-    """The unpacked source distribution."""
+    """Build and unpack the source distribution, and return its folder."""
     folder = tmp_path_factory.mktemp("sdist")
     python("-m", "hatchling", "build", "-t", "sdist", "-d", folder).check_returncode()
     shutil.unpack_archive(next(folder.glob("*.tar.gz")), folder / "unpacked")
@@ -39,8 +39,8 @@ def sdist(tmp_path_factory):
 
 
 @pytest.mark.parametrize("compiler", ["cc", "no-such-compiler", "false"])
-def test_a_wheel_from_the_sdist_locates_with_or_without_a_compiler(sdist, tmp_path, compiler):
-    """A compiler gives no warning, and a missing or failing one gives a wheel for every platform."""
+def test_wheel_built_from_the_sdist_works_with_or_without_a_compiler(sdist, tmp_path, compiler):
+    """The kernels compile without warnings. Without a working compiler, the build gives a pure Python wheel."""
     works = compiler == "cc" and library_of("portable") is not None
     built = python("-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path, cwd=sdist, CC=compiler, CFLAGS="-Werror")
     assert (built.returncode, "were not built" in built.stderr) == (0, not works), built.stderr
@@ -61,14 +61,14 @@ def test_a_wheel_from_the_sdist_locates_with_or_without_a_compiler(sdist, tmp_pa
         assert (worker.returncode, "kernels were not built" in worker.stdout + worker.stderr) == (2, True)
 
 
-def test_a_build_that_demands_the_kernels_fails_without_a_compiler(tmp_path):
-    """CI and the image rely on this."""
+def test_build_that_requires_compiled_kernels_fails_without_a_compiler(tmp_path):
+    """With `HEIMDALL_KERNELS=compiled`, a missing compiler fails the build. CI and the image rely on this."""
     built = python("-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path, CC="no-cc", HEIMDALL_KERNELS="compiled")
     assert (built.returncode, "cannot run no-cc" in built.stderr) == (1, True)
 
 
 def runtime_library(name):
-    """The path of one of the compiler's libraries."""
+    """Return the path of a compiler runtime library, or skip the test if it is missing."""
     path = subprocess.check_output(["cc", f"-print-file-name={name}"], text=True).strip()
     if not Path(path).is_absolute():
         pytest.skip(f"the compiler has no {name}")
@@ -76,8 +76,8 @@ def runtime_library(name):
 
 
 @pytest.mark.timeout(900)
-def test_the_kernels_tests_and_the_job_fuzzer_pass_under_sanitizers(sdist):
-    """AddressSanitizer and UBSan end the process at their first finding."""
+def test_kernel_tests_and_job_fuzzer_pass_under_sanitizers(sdist):
+    """AddressSanitizer and UBSan find no error in the kernels. Any finding would abort the process."""
     library_of("portable")
     # The sanitizer must find C++'s exceptions, which ONNX Runtime throws, when it starts.
     preloaded = f"{runtime_library('libasan.so')} {runtime_library('libstdc++.so.6')}"

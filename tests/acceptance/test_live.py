@@ -1,4 +1,4 @@
-"""From running receivers to a follower."""
+"""End-to-end test of live operation, from recording KiwiSDR receivers to fixes in `heimdall follow`."""
 
 import json
 
@@ -18,8 +18,8 @@ ROUNDS = 2
 
 @pytest.mark.slow
 @pytest.mark.parametrize("signal", ["generated", "real"])
-def test_recorded_rounds_become_fixes_at_a_follower(own_station, tmp_path, signal):
-    """Simulated KiwiSDRs, `record --repeat`, `publish --watch --together` and a worker: each round is near DCF77."""
+def test_each_live_recording_produces_a_fix_in_the_follow_command(own_station, tmp_path, signal):
+    """Each recording from simulated KiwiSDRs is published to a worker and gives a fix near DCF77."""
     network = kiwis.network(29) if signal == "generated" else kiwis.replaying(real_data("iq/kiwi-dcf77-2020-wav"))
     own_station.registry.register(write_solver(tmp_path / "solver.onnx"))
     own_station.worker()
@@ -37,6 +37,6 @@ def test_recorded_rounds_become_fixes_at_a_follower(own_station, tmp_path, signa
         assert recorded.exit_code == 0, recorded.output
         assert follow.wait(2 * PATIENCE_S) == 0, follow.log_tail() + publish.log_tail()
     fixes = [json.loads(line)["data"] for line in follow.log.read_text().splitlines() if line.startswith("{")]
-    assert len({one["capture_time"] for one in fixes}) == ROUNDS
+    assert len({fix["capture_time"] for fix in fixes}) == ROUNDS
     for fix in fixes:
         assert Geodesic.WGS84.Inverse(*fix["position"].values(), *kiwis.DCF77)["s12"] < 4000

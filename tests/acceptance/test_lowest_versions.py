@@ -1,4 +1,4 @@
-"""The lowest versions that pyproject.toml allows run the solvers and the demo, and survive a pause of Redis."""
+"""Tests with the oldest dependency versions that pyproject.toml allows."""
 
 import json
 import os
@@ -33,7 +33,10 @@ def run(*argv, **variables):
 
 @pytest.fixture(scope="module")
 def lowest(tmp_path_factory):
-    """The `bin` folder of an environment with the lowest direct dependencies, from pip's index."""
+    """Create an environment with the oldest allowed direct dependencies and return its `bin` folder.
+
+    Packages come from the index that pip is configured to use.
+    """
     folder, uv = tmp_path_factory.mktemp("lowest"), Path(sys.executable).with_name("uv")
     configured = [line.partition("=") for line in run(sys.executable, "-m", "pip", "config", "list").splitlines()]
     index = next((value.strip("'") for key, _, value in configured if key.endswith(".index-url")), None)
@@ -46,8 +49,8 @@ def lowest(tmp_path_factory):
     return folder / "bin"
 
 
-def test_the_built_in_model_gives_the_same_fix(lowest):
-    """`locate --local` finds the example's transmitter where the newest versions do."""
+def test_built_in_model_gives_the_same_fix_with_the_oldest_dependencies(lowest):
+    """`locate --local` gives the same position with the oldest and the newest dependencies."""
     old, new = (
         json.loads(run(folder / "heimdall", "locate", "--local", "--json", ROOT / "examples/scene.sigmf-meta"))
         for folder in (lowest, Path(sys.executable).parent)
@@ -55,14 +58,17 @@ def test_the_built_in_model_gives_the_same_fix(lowest):
     assert old["position"] == pytest.approx(new["position"], abs=1e-5)
 
 
-def test_solver_files_load_without_help(lowest):
-    """So workers of earlier releases, and other programs, can run them on this ONNX Runtime too."""
+def test_solver_models_load_in_plain_onnx_runtime(lowest):
+    """Solver models load directly in the oldest ONNX Runtime, so older workers and other programs can run them."""
     load = "import sys, onnxruntime; [onnxruntime.InferenceSession(path) for path in sys.argv[1:]]"
     run(lowest / "python", "-c", load, BUILTIN, *ROOT.glob("examples/models/*-timing.onnx"))
 
 
-def test_a_stored_graph_with_a_transposed_product_loads(lowest, tmp_path):
-    """Solvers that earlier releases wrote have such products in float64, which this ONNX Runtime fuses wrongly."""
+def test_model_with_a_transposed_matrix_product_loads(lowest, tmp_path):
+    """A float64 Transpose followed by MatMul loads, although the oldest ONNX Runtime fuses them wrongly.
+
+    Solver models written by earlier releases contain this pattern.
+    """
     graph = Graph()
     matrix = Symbol(graph, "matrix").double()
     (matrix.op("Transpose", perm=[1, 0]) @ matrix).output("product")
@@ -71,8 +77,8 @@ def test_a_stored_graph_with_a_transposed_product_loads(lowest, tmp_path):
     run(lowest / "python", "-c", load, path)
 
 
-async def test_the_demo_and_a_pause_of_redis(lowest, amqp_url, start_redis, tmp_path):
-    """A model is registered and serves, the command line locates, and a job waits for Redis instead of failing."""
+async def test_worker_serves_the_demo_model_and_survives_a_redis_pause(lowest, amqp_url, start_redis, tmp_path):
+    """Registering a model and locating work with the oldest dependencies, and a job survives a Redis pause."""
     store, registry = start_redis(), f"sqlite:///{tmp_path}/mlflow.db"
     variables = {
         "HEIMDALL_AMQP_URL": amqp_url,
@@ -82,8 +88,8 @@ async def test_the_demo_and_a_pause_of_redis(lowest, amqp_url, start_redis, tmp_
     heimdall, scene = lowest / "heimdall", ROOT / "examples/scene.sigmf-meta"
     run(heimdall, "model", "register", ROOT / "examples/models/torino.onnx", "--alias", "production", **variables)
     assert "--port" in run(heimdall, "gateway", "--help", COLUMNS="200")
-    with station(amqp_url, store.url, registry) as it:
-        worker = it.patient_worker(argv=[str(lowest / "heimdall-worker")], HEIMDALL_REDIS_TIMEOUT_S="0.5")
+    with station(amqp_url, store.url, registry) as deployment:
+        worker = deployment.patient_worker(argv=[str(lowest / "heimdall-worker")], HEIMDALL_REDIS_TIMEOUT_S="0.5")
         located = json.loads(run(heimdall, "locate", scene, "--json", "--timeout", "120", **variables))
         assert 44 < located["position"]["latitude"] < 46
         async with publisher(amqp_url) as jobs:

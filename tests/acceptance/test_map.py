@@ -1,4 +1,4 @@
-"""`heimdall map` in a real Chromium, on a real broker with a real worker."""
+"""Tests of `heimdall map` in Chromium, with a real broker and worker."""
 
 import csv
 import json
@@ -43,35 +43,38 @@ from worker.stack import BrokerServer
 OUT = Path("out/map")
 KEEP = 4
 AWAY_S = 6.0
-"""Longer than NiceGUI waits by default."""
+"""Duration of a simulated disconnection, in seconds. It exceeds NiceGUI's default reconnect timeout."""
 OWN = "getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own"
 HOSTILE = "<img src=x onerror='window.hacked=1'>"
 
 
 @dataclass
 class Page:
-    """The map in a browser."""
+    """Page object that drives the live map in a browser."""
 
     driver: webdriver.Chrome
     map: RunningMap
 
     def until_shown(self, **expected: int) -> None:
-        """Wait until the page counts what it should show."""
+        """Wait until the map shows the expected numbers of fixes, sessions and other items."""
         shown: dict[str, int] = {}
 
-        def so() -> bool:
+        def counts_match() -> bool:
             shown.update(counts(self.driver))
             return expected.items() <= shown.items()
 
-        assert until(so, PATIENCE_S), f"{shown}, not {expected}\n{self.map.process.log_tail()}"
+        assert until(counts_match, PATIENCE_S), f"{shown}, not {expected}\n{self.map.process.log_tail()}"
 
     def text(self, selector: str) -> str:
-        """The text of an element, empty while there is none. Rows are made anew all the time: no element is held."""
+        """Return an element's text, or an empty string if the element does not exist.
+
+        The element is looked up on each call, because the page constantly rebuilds its table rows.
+        """
         script = "return document.querySelector(arguments[0])?.innerText.replaceAll('\\t', ' ') ?? ''"
         return str(self.driver.execute_script(script, selector))
 
     def press(self, selector: str, holding: str = "") -> None:
-        """Click on the first element that holds a text."""
+        """Click the first element that matches `selector` and contains the text `holding`."""
         script = """
             const found = [...document.querySelectorAll(arguments[0])];
             const wanted = found.find((element) => element.textContent.includes(arguments[1]));
@@ -81,12 +84,12 @@ class Page:
         assert until(lambda: self.driver.execute_script(script, selector, holding), PATIENCE_S), (selector, holding)
 
     def until_contains(self, selector: str, *words: str) -> str:
-        """Wait until an element's text has all the words; the text."""
+        """Wait until an element's text contains all the given words, and return the text."""
         assert until(lambda: all(word in self.text(selector) for word in words), PATIENCE_S), self.text(selector)
         return self.text(selector)
 
     def click_at(self, latitude: float, longitude: float) -> None:
-        """Click with the mouse on a place of the map."""
+        """Click the map at a geographic position."""
         box, x, y = self.driver.execute_script(
             """
             const box = document.querySelector(".leaflet-container");
@@ -99,40 +102,41 @@ class Page:
         ActionChains(self.driver).move_to_element_with_offset(box, round(x), round(y)).click().perform()
 
     def at_rest(self) -> None:
-        """Wait until nothing glides any more."""
+        """Wait until all animations have finished."""
         script = """
             const done = arguments[0];
-            Promise.all(document.getAnimations().map((one) => one.finished.catch(() => null))).then(() => done());
+            Promise.all(document.getAnimations().map((animation) => animation.finished.catch(() => null)))
+                .then(() => done());
         """
         self.driver.execute_async_script(script)
 
     def check(self, source: str) -> None:
-        """Nothing that axe-core finds is wrong with what is seen now."""
+        """Check that axe-core finds no accessibility violation in the current view."""
         self.at_rest()
         wrong = violations(self.driver, source)
         assert not wrong, wrong
 
     def box(self, selector: str) -> list[int]:
-        """Width and height of an element, pixels."""
+        """Return the width and height of an element in pixels."""
         script = "const { width, height } = document.querySelector(arguments[0]).getBoundingClientRect();"
         return list(self.driver.execute_script(f"{script} return [Math.round(width), Math.round(height)]", selector))
 
     def width(self) -> int:
-        """Of all that can be scrolled to, pixels."""
+        """Return the scrollable width of the document in pixels."""
         return int(self.driver.execute_script("return document.documentElement.scrollWidth"))
 
     def visible(self, selector: str) -> bool:
-        """Whether an element can be seen."""
+        """Return whether an element is visible."""
         return bool(self.driver.find_element(By.CSS_SELECTOR, selector).is_displayed())
 
     def type(self, selector: str, text: str) -> None:
-        """Write into a field, instead of what is there."""
+        """Replace the text of an input field by typing."""
         field = self.driver.find_element(By.CSS_SELECTOR, selector)
         field.send_keys(Keys.CONTROL, "a")  # `clear` is no input event, so the page would write the old text again.
         field.send_keys(text)
 
     def show_only(self, name: str) -> None:
-        """Hide the sessions of other tests."""
+        """Filter the sessions by name, which hides those created by other tests."""
         self.type("input[aria-label='Filter sessions by name']", name)
 
     def slide(self, selector: str, value: int) -> None:
@@ -145,11 +149,11 @@ class Page:
         self.driver.execute_script(script, selector, value)
 
     def focused(self) -> str:
-        """Text of the element that has the focus."""
+        """Return the text of the focused element."""
         return str(self.driver.execute_script("return document.activeElement.textContent.trim()"))
 
     def tab_to(self, there: Callable[[], bool], *, backwards: bool = False) -> bool:
-        """Press Tab until the focus is where it should be; whether it got there."""
+        """Press Tab until `there()` is true, and return whether that happened."""
         for _ in range(200):
             if there():
                 return True
@@ -163,19 +167,19 @@ class Page:
         return False
 
     def close_details(self) -> None:
-        """Close what a click opened: it covers its neighbours."""
+        """Close the details popup, which would otherwise cover nearby fixes."""
         self.press(".leaflet-popup-close-button")
         assert until(lambda: not self.text(".fix-details"), PATIENCE_S)
 
 
 def requested(driver: webdriver.Chrome) -> set[str]:
-    """URLs that were asked for since the last call."""
+    """Return the URLs that the browser has requested since the last call."""
     entries = [json.loads(entry["message"])["message"] for entry in driver.get_log("performance")]
     return {entry["params"]["request"]["url"] for entry in entries if entry["method"] == "Network.requestWillBeSent"}
 
 
 def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
-    """A map in the browser, as soon as it tells something."""
+    """Open the live map in the browser and wait until it shows its result count."""
     driver.get(live_map.url)
     assert until(lambda: results_shown(driver) is not None, PATIENCE_S), live_map.process.log_tail()
     return Page(driver, live_map)
@@ -183,34 +187,34 @@ def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
 
 @pytest.fixture(scope="module")
 def shared_map(shared_station: Station, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningMap]:
-    """One map of the shared worker for all tests of the module."""
+    """Start one map server that all tests of this module share."""
     log = tmp_path_factory.mktemp("map") / "map.log"
-    with running_map(shared_station.amqp_url, log, "--port", 0, "--keep", KEEP) as it:
-        yield it
+    with running_map(shared_station.amqp_url, log, "--port", 0, "--keep", KEEP) as live_map:
+        yield live_map
 
 
 @pytest.fixture
 def page(driver: webdriver.Chrome, shared_map: RunningMap) -> Page:
-    """The shared map, loaded anew."""
+    """Load the shared map afresh in the browser."""
     return loaded(driver, shared_map)
 
 
 @pytest.fixture
 async def events(jobs: Publisher) -> Teller:
-    """Publishes results of the test's own making to the shared map."""
+    """Return a publisher that sends synthetic result events to the shared map."""
     return Teller(await jobs.channel.get_exchange(EXCHANGE))
 
 
 async def located(jobs: Publisher, session: str | None, seed: int, channels: int = 3) -> dict[str, Any]:
-    """A result of a session."""
+    """Submit a job in the given session and return its result."""
     headers = {} if session is None else {"session_id": session}
     body = tone(seed, channels=channels, amplitude=0.1 * 3.0**seed)
     return (await jobs.locate(body, sigmf=metadata(channels), headers=headers)).json
 
 
 @pytest.mark.slow
-async def test_what_a_worker_tells_is_shown(page: Page, jobs: Publisher) -> None:
-    """Receivers, fixes and ellipses as they come; details on a click; the error and the worker; nothing from afar."""
+async def test_map_shows_results_errors_and_workers(page: Page, jobs: Publisher) -> None:
+    """The map shows live results, errors and workers, opens details on click, and makes no external requests."""
     first = await located(jobs, "walk", 0)
     last = await located(jobs, "walk", 2)
     await located(jobs, "drive", 1, channels=2)
@@ -239,8 +243,8 @@ async def test_what_a_worker_tells_is_shown(page: Page, jobs: Publisher) -> None
 
 
 @pytest.mark.slow
-async def test_only_the_last_fixes_stay(page: Page, jobs: Publisher) -> None:
-    """`--keep` bounds a session; ellipses as chosen."""
+async def test_only_the_most_recent_fixes_of_a_session_are_kept(page: Page, jobs: Publisher) -> None:
+    """`--keep` limits the fixes per session, and buttons select which ellipses are drawn."""
     for seed in range(KEEP + 2):
         last = await located(jobs, "kept", seed % 4)
     await located(jobs, None, 0)
@@ -254,8 +258,8 @@ async def test_only_the_last_fixes_stay(page: Page, jobs: Publisher) -> None:
     page.until_contains(".fix-details", last["job_id"])
 
 
-async def test_names_are_text(page: Page, jobs: Publisher) -> None:
-    """A session whose name is HTML is shown by its name, beside the map and on it; nothing of it is run."""
+async def test_html_in_a_session_name_is_shown_as_text(page: Page, jobs: Publisher) -> None:
+    """HTML in a session name is displayed literally in the sidebar and the popup, and is never executed."""
     await located(jobs, HOSTILE, 0)
     page.until_contains(".map-sessions", HOSTILE)
     page.press(".map-sessions tbody button", HOSTILE)
@@ -272,8 +276,8 @@ async def test_names_are_text(page: Page, jobs: Publisher) -> None:
         {"Host": "evil.example", "Origin": "http://evil.example"},
     ],
 )
-def test_other_pages_and_names_read_nothing(shared_map: RunningMap, headers: dict[str, str]) -> None:
-    """A name that was made to lead here, and a page from elsewhere: neither the page nor its events are given."""
+def test_requests_with_a_foreign_host_or_origin_are_rejected(shared_map: RunningMap, headers: dict[str, str]) -> None:
+    """DNS rebinding and cross-origin requests get status 403 for both the page and its event socket."""
     for path in ("", "_nicegui_ws/socket.io/?EIO=4&transport=polling"):
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(urllib.request.Request(shared_map.url + path, headers=headers), timeout=PATIENCE_S)
@@ -283,10 +287,10 @@ def test_other_pages_and_names_read_nothing(shared_map: RunningMap, headers: dic
 
 
 @pytest.mark.slow
-def test_tiles_and_a_login_that_may_not_command(
+def test_map_works_with_custom_tiles_and_a_read_only_broker_user(
     driver: webdriver.Chrome, shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
-    """The page names the tiles' owner, and says why it lists no workers; SIGTERM ends the command with code 0."""
+    """The map shows the tile attribution, explains why it cannot query workers, and exits with 0 on SIGTERM."""
     with tile_server() as (url, asked):
         options = ("--port", 0, "--tiles", url + "/{z}/{x}/{y}.png", "--attribution", "Tiles by somebody")
         login = _login_of_a_client(broker, shared_station.amqp_url)
@@ -304,8 +308,8 @@ def test_tiles_and_a_login_that_may_not_command(
 
 
 @pytest.mark.slow
-async def test_everybody_can_read_it(page: Page, jobs: Publisher, tmp_path: Path) -> None:
-    """axe-core finds nothing wrong: on a desktop and a phone, light and dark, with details and an error open."""
+async def test_map_has_no_accessibility_violations(page: Page, jobs: Publisher, tmp_path: Path) -> None:
+    """axe-core finds no violations at any screen size, in either theme, or with a popup open."""
     source = axe_source(tmp_path)
     await located(jobs, "readable", 0)
     refused = (await jobs.locate(tone(n=100))).json
@@ -330,8 +334,8 @@ async def test_everybody_can_read_it(page: Page, jobs: Publisher, tmp_path: Path
 
 
 @pytest.mark.slow
-async def test_a_phone_shows_the_map(page: Page, jobs: Publisher) -> None:
-    """The map fills the screen; what stands beside it on a desktop is a drawer over it."""
+async def test_map_fills_the_screen_on_a_phone(page: Page, jobs: Publisher) -> None:
+    """On a phone, the map fills the screen and the sidebar becomes a drawer."""
     await located(jobs, "mobile", 0)
     page.until_contains(".map-sessions", "mobile")
     emulate(page.driver, 390, 844, phone=True)
@@ -353,8 +357,8 @@ async def test_a_phone_shows_the_map(page: Page, jobs: Publisher) -> None:
 
 
 @pytest.mark.slow
-async def test_all_of_it_by_keyboard(page: Page, jobs: Publisher) -> None:
-    """From the start of the page by Tab to a session, by Enter to its newest fix, and on to the one before."""
+async def test_sessions_and_fixes_can_be_navigated_by_keyboard(page: Page, jobs: Publisher) -> None:
+    """Tab and Enter suffice to select a session, open its newest fix and step to the previous fix."""
     first = await located(jobs, "typed", 0)
     second = await located(jobs, "typed", 2)
     page.until_contains(".map-sessions", "typed")
@@ -367,8 +371,8 @@ async def test_all_of_it_by_keyboard(page: Page, jobs: Publisher) -> None:
 
 
 @pytest.mark.slow
-async def test_what_is_hidden_or_filtered_is_not_drawn(page: Page, jobs: Publisher) -> None:
-    """One session hidden, then all but one by name; then all of it again."""
+async def test_hidden_or_filtered_sessions_are_not_drawn(page: Page, jobs: Publisher) -> None:
+    """Sessions can be hidden individually or filtered by name, and "Show all" restores them."""
     await located(jobs, "seen-a", 0)
     await located(jobs, "seen-b", 1)
     page.until_contains(".map-sessions", "seen-a", "seen-b")
@@ -382,8 +386,8 @@ async def test_what_is_hidden_or_filtered_is_not_drawn(page: Page, jobs: Publish
 
 
 @pytest.mark.slow
-async def test_what_was_kept_and_files_are_replayed(page: Page, jobs: Publisher, tmp_path: Path) -> None:
-    """The slider shows what was captured until then; a file of `follow --geojson-seq` is shown alone, and played."""
+async def test_uploaded_file_can_be_replayed_with_the_time_slider(page: Page, jobs: Publisher, tmp_path: Path) -> None:
+    """A file from `follow --geojson-seq` replaces the live view, and can be played or browsed by time."""
     results = [await located(jobs, "taped", seed) for seed in (0, 1, 2)]
     text = ""
     for number, result in enumerate(results):
@@ -407,8 +411,8 @@ async def test_what_was_kept_and_files_are_replayed(page: Page, jobs: Publisher,
 
 
 @pytest.mark.slow
-def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
-    """It is said what is wrong and where; nothing else changes."""
+def test_invalid_file_shows_an_error_and_is_not_replayed(page: Page, tmp_path: Path) -> None:
+    """Opening an invalid file shows what is wrong with it, and the map stays in live mode."""
     for name, text, message in (
         ("a.geojsonl", '{"type": "Feature"}\n{"', "line 2"),
         ("b.geojson", "{}", "contains no fixes"),
@@ -420,8 +424,8 @@ def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path) -> None:
-    """As GeoJSON, CSV and Cursor on Target: the fixes that are seen, and no others."""
+async def test_visible_fixes_can_be_exported(page: Page, jobs: Publisher, tmp_path: Path) -> None:
+    """The GeoJSON, CSV and Cursor on Target exports contain exactly the visible fixes."""
     result = await located(jobs, "saved", 0)
     page.until_contains(".map-sessions", "saved")
     page.show_only("saved")
@@ -431,7 +435,7 @@ async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path
         page.press("#map-side button", kind)
         assert until(lambda name=name: (tmp_path / name).is_file(), PATIENCE_S), kind
     collection = json.loads((tmp_path / "heimdall.geojson").read_text())
-    assert [one["properties"]["job_id"] for one in collection["features"]] == 3 * [result["job_id"]]
+    assert [feature["properties"]["job_id"] for feature in collection["features"]] == 3 * [result["job_id"]]
     head, row = csv.reader((tmp_path / "heimdall.csv").read_text().splitlines())
     assert dict(zip(head, row, strict=True))["job"] == result["job_id"]
     assert dict(zip(head, row, strict=True))["warnings"] == collection["features"][-1]["properties"]["warnings"]
@@ -442,8 +446,8 @@ async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_link_to_the_view_is_copied(page: Page) -> None:
-    """Also without the clipboard interface, which browsers only offer with HTTPS."""
+def test_link_to_the_current_view_is_copied_to_the_clipboard(page: Page) -> None:
+    """Copying a link works even without the Clipboard API, which browsers offer only over HTTPS."""
     page.driver.execute_script("Object.defineProperty(navigator, 'clipboard', { value: undefined })")
     page.driver.find_element(By.XPATH, "//button[text()='Link to this view']").click()
     page.until_contains(".map-side", "Copied")
@@ -453,8 +457,8 @@ def test_a_link_to_the_view_is_copied(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_places_are_found_offline(page: Page) -> None:
-    """Without accents and case; Enter goes there."""
+def test_place_name_search_works_offline(page: Page) -> None:
+    """The place search ignores accents and case, and choosing a match moves the map there."""
     page.type("input[aria-label='Find a place']", "torino")
     page.type("input[aria-label='Find a place']", "zuri")
     page.until_contains(".map-found", "CH")
@@ -463,8 +467,13 @@ def test_places_are_found_offline(page: Page) -> None:
 
 
 @pytest.mark.slow
-async def test_silence_and_gaps_are_said(driver: webdriver.Chrome, amqp_url: str, tmp_path: Path) -> None:
-    """No news, a broker that does not answer, and a deleted exchange, after which the map hears again by itself."""
+async def test_map_warns_of_missing_results_and_broker_failures(
+    driver: webdriver.Chrome, amqp_url: str, tmp_path: Path
+) -> None:
+    """The map warns of a long silence, an unresponsive broker and a deleted exchange.
+
+    It resubscribes automatically once the exchange exists again.
+    """
 
     def is_ready() -> bool:
         return httpx.get(f"{live_map.url}health/ready", trust_env=False).is_success
@@ -490,8 +499,8 @@ async def test_silence_and_gaps_are_said(driver: webdriver.Chrome, amqp_url: str
 
 
 @pytest.mark.slow
-def test_a_silent_server_of_the_page_is_said(page: Page) -> None:
-    """The command itself stopped: the page does not look as if it were live."""
+def test_page_warns_when_the_map_server_stops_responding(page: Page) -> None:
+    """If the `heimdall map` process freezes, the page shows a warning instead of appearing live."""
     os.kill(page.map.process.pid, signal.SIGSTOP)
     try:
         page.until_contains(".map-banner.ill", "The server of this page has been silent")
@@ -500,8 +509,8 @@ def test_a_silent_server_of_the_page_is_said(page: Page) -> None:
 
 
 @pytest.mark.slow
-async def test_a_page_that_was_away_goes_on(page: Page, jobs: Publisher) -> None:
-    """A phone that slept, a net that was gone: the page is not loaded anew, and catches up."""
+async def test_page_catches_up_after_a_lost_connection(page: Page, jobs: Publisher) -> None:
+    """After a lost connection, as when a phone sleeps, the page catches up without reloading."""
     script = """
         window.same = true;
         socket.io.reconnectionDelay(arguments[0]).reconnectionDelayMax(arguments[0]).randomizationFactor(0);
@@ -515,7 +524,7 @@ async def test_a_page_that_was_away_goes_on(page: Page, jobs: Publisher) -> None
 
 @pytest.mark.slow
 async def test_receivers_of_the_same_name_are_kept_apart(page: Page, events: Teller) -> None:
-    """Two publishers may use the same, and one may move: each fix is joined to where its receiver was."""
+    """Each fix is linked to its own receiver's position, even if receivers share an id or have moved."""
 
     def joined() -> list[float]:
         return list(
@@ -539,8 +548,11 @@ async def test_receivers_of_the_same_name_are_kept_apart(page: Page, events: Tel
 
 
 @pytest.mark.slow
-async def test_the_track_and_a_second_position(page: Page, events: Teller) -> None:
-    """Both are drawn with an ellipse; a click on the second position opens its fix, with the track's speed."""
+async def test_track_and_alternative_position_are_drawn(page: Page, events: Teller) -> None:
+    """A track and a fix's alternative position each get an ellipse.
+
+    Clicking the alternative position opens the details of the fix, including the track's speed.
+    """
     page.show_only("tracked")
     for second in range(KEEP):
         position = {"latitude": 45.0 + 0.002 * (-1) ** second, "longitude": 7.6 + 0.01 * second}
@@ -553,7 +565,7 @@ async def test_the_track_and_a_second_position(page: Page, events: Teller) -> No
         await events.locate(f"t{second}", session_id="tracked", second_position=other, flags=["novel"], **changes)
     page.until_shown(fixes=KEEP, ellipses=1)
     page.driver.execute_script(f"{OWN}.fits = false; {OWN}.map.setView([45.01, 7.62], 13, {{animate: false}})")
-    assert page.driver.execute_script(f"return [...{OWN}.rings.values()].map((one) => one.getLayers().length)") == [2]
+    assert page.driver.execute_script(f"return [...{OWN}.rings.values()].map((ring) => ring.getLayers().length)") == [2]
     page.click_at(45.01, 7.6)
     page.until_contains(".fix-details", "Also fits 45.010000° N", f"Track {KEEP} fixes", "m/s", "Warnings novel")
     screenshot(page.driver, OUT / "track.png")
@@ -561,7 +573,7 @@ async def test_the_track_and_a_second_position(page: Page, events: Teller) -> No
 
 @pytest.mark.slow
 def test_fifty_thousand_fixes_are_drawn(driver: webdriver.Chrome, shared_station: Station, tmp_path: Path) -> None:
-    """Fifty sessions of a thousand fixes. `python -m bench.map.load` measures how fast."""
+    """The map draws 50 sessions of 1,000 fixes each. `python -m bench.map.load` measures the speed."""
     with running_map(shared_station.amqp_url, tmp_path / "map.log", "--port", 0) as empty:
         page = loaded(driver, empty)
         fill(driver, sessions=50, each=1000)
@@ -569,8 +581,8 @@ def test_fifty_thousand_fixes_are_drawn(driver: webdriver.Chrome, shared_station
 
 
 @pytest.mark.slow
-def test_the_page_of_an_answer(driver: webdriver.Chrome, tmp_path: Path) -> None:
-    """It loads nothing, fits a phone, and a click on a fix opens its section; axe-core finds nothing wrong."""
+def test_html_report_is_self_contained_responsive_and_accessible(driver: webdriver.Chrome, tmp_path: Path) -> None:
+    """The HTML report loads no other files, fits a phone, opens details on click, and passes axe-core."""
     answers = [(MARKUP, timed(EUROPE, ids=MARKUP)), ("b", timed(EUROPE, fix=(49.0, 7.0), flags=["poor_geometry"]))]
     write_map(tmp_path / "one.html", answers[:1])
     write_map(tmp_path / "two.html", answers)
@@ -597,8 +609,10 @@ def test_the_page_of_an_answer(driver: webdriver.Chrome, tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_it_does_not_grow(shared_station: Station, driver: webdriver.Chrome, tmp_path: Path) -> None:
-    """Ten results per second, sessions that come and go: all are shown, and what is held stays what it was."""
+def test_memory_use_stays_bounded_under_continuous_results(
+    shared_station: Station, driver: webdriver.Chrome, tmp_path: Path
+) -> None:
+    """At ten results per second with changing sessions, all are shown while DOM size and memory stay bounded."""
     figures = endure(driver, shared_station.amqp_url, 15.0, tmp_path / "map.log")
     assert figures.results == figures.published == 150
     nodes, nodes_last = figures.nodes
@@ -607,7 +621,7 @@ def test_it_does_not_grow(shared_station: Station, driver: webdriver.Chrome, tmp
 
 
 def _login_of_a_client(broker: BrokerServer, url: str) -> str:
-    """A user who hears events and publishes to nothing."""
+    """Create a broker user who can receive events but not publish, and return their AMQP URL."""
     parts = urlsplit(url)
     management(broker, "PUT", "/users/looker", {"password": "looks", "tags": ""})
     rights = {"configure": "^amq\\.gen-.*", "write": "^amq\\.gen-.*", "read": "^(amq\\.gen-.*|heimdall\\.events)$"}
@@ -621,7 +635,7 @@ def _place(result: dict[str, Any]) -> dict[str, float]:
 
 @contextmanager
 def tile_server() -> Iterator[tuple[str, dict[str, str | None]]]:
-    """A server that has no tile, and notes which it was asked for, and from which page."""
+    """Run a tile server that always answers 404 and records each request's path and referrer."""
     asked: dict[str, str | None] = {}
 
     class Handler(BaseHTTPRequestHandler):

@@ -1,4 +1,4 @@
-"""What a worker takes by itself, and what stays once its jobs are settled: nothing of their bodies."""
+"""Tests of a worker's memory footprint, and that it frees job bodies once the jobs are finished."""
 
 import asyncio
 import json
@@ -32,20 +32,20 @@ BUILTIN_BYTES = 300 * 1024 * 1024
 SCENE_JOBS = 8000
 
 
-async def batch(jobs: Publisher, one: dict[str, Any]) -> None:
-    """Publish one job among good ones, and await all answers."""
+async def batch(jobs: Publisher, first_job: dict[str, Any]) -> None:
+    """Publish a batch of `first_job` followed by valid jobs, and wait for all replies."""
     good = {"body": tone(1, n=SAMPLES)}
-    sent = await asyncio.gather(*(jobs.publish(**(one if number == 0 else good)) for number in range(BATCH)))
+    sent = await asyncio.gather(*(jobs.publish(**(first_job if number == 0 else good)) for number in range(BATCH)))
     await asyncio.gather(*(jobs.reply(correlation_id) for correlation_id in sent))
     for kept in (jobs.replies, jobs.events, jobs.dead):
         kept.clear()
 
 
-async def test_bad_jobs_do_not_keep_their_neighbours(own_station: Station) -> None:
-    """Of hundreds of megabytes of good bodies beside bad ones of every kind, less than a twentieth is ever kept."""
+async def test_failed_job_does_not_keep_the_rest_of_its_batch_in_memory(own_station: Station) -> None:
+    """When every batch contains an invalid job, memory grows by less than 5 % of the data processed."""
     process = psutil.Process(own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE).pid)
     async with publisher(own_station.amqp_url) as jobs:
-        for _ in range(6 * BATCHES):  # What a worker needs for itself, it has then.
+        for _ in range(6 * BATCHES):  # Warm up, so that the worker reaches its baseline memory use.
             await batch(jobs, {"body": tone(1, n=SAMPLES)})
         before = peak = process.memory_info().rss
         for make in BAD_JOBS.values():
@@ -56,8 +56,8 @@ async def test_bad_jobs_do_not_keep_their_neighbours(own_station: Station) -> No
 
 
 @pytest.mark.timeout(1200)
-async def test_a_serving_worker_is_small(own_station: Station, tmp_path: Path) -> None:
-    """With every process that it keeps, under the smallest workload of the benchmark."""
+async def test_worker_with_a_tiny_model_stays_within_its_memory_limit(own_station: Station, tmp_path: Path) -> None:
+    """Under the smallest benchmark workload, a worker stays below `SERVING_BYTES` and keeps no child process."""
     tiny = WORKLOADS["tiny"]
     bodies = tiny.make_bodies(BATCH)
     own_station.registry.register(build(tiny.plan, tmp_path, RawJob("golden", tiny.sigmf(), bodies[0])))
@@ -74,8 +74,8 @@ async def test_a_serving_worker_is_small(own_station: Station, tmp_path: Path) -
 
 
 @pytest.mark.timeout(1200)
-async def test_a_worker_with_the_built_in_model_is_small(own_station: Station) -> None:
-    """At its peak, while it has as many jobs as it takes, and computes each."""
+async def test_worker_with_the_built_in_model_stays_within_its_memory_limit(own_station: Station) -> None:
+    """Peak memory stays below `BUILTIN_BYTES` at full load with the result cache disabled."""
     own_station.registry.register(BUILTIN)
     worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
     scene = load(ROOT / "examples/scene.sigmf-meta").capture

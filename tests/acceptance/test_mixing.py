@@ -1,4 +1,4 @@
-"""A model whose items influence each other never locates a job, however it was registered."""
+"""Tests that workers reject a model whose output for one batch item depends on the other items."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ REASON = "mixes the items of a batch"
 
 
 def mixing(path: Path) -> Path:
-    """Build a model that gives every item of a batch the first one's position; single items are right."""
+    """Write a faulty model that returns the first item's position for every item of a batch."""
     write_model(path, latitude=LATITUDE + 1.0)
     model = onnx.load(path)
     last = next(node for node in model.graph.node if "position" in node.output)
@@ -47,7 +47,7 @@ def mixing(path: Path) -> Path:
 
 
 async def answered_by(jobs: Publisher) -> set[str]:
-    """Publish sixteen sessions at once, and return the versions that located them."""
+    """Publish jobs from 16 sessions at once, and return the model versions that answered them."""
     sent = [await jobs.publish(tone(seed), headers={"session_id": str(seed)}) for seed in range(16)]
     answers = [await jobs.reply(correlation_id) for correlation_id in sent]
     assert {answer.code for answer in answers} == {None}
@@ -60,15 +60,15 @@ def serving(station: Station) -> set[str]:
 
 
 def name(station: Station, part: str, directory: Path) -> str:
-    """Register such a version without our checks, and set an alias for it."""
+    """Register a model that mixes batch items under the alias `part`, bypassing validation."""
     version = station.registry.register(mixing(directory / "mixing.onnx"), alias=part)
     client = MlflowClient(station.tracking_uri, registry_uri=station.tracking_uri)
     client.set_model_version_tag("heimdall", version, WEIGHT_TAG, "100")
     return version
 
 
-async def test_a_mixing_version_named_while_a_worker_serves(own_station: Station, tmp_path: Path) -> None:
-    """In whichever role, the worker rejects it with a reason, and the previous version serves."""
+async def test_running_worker_rejects_a_model_that_mixes_batch_items(own_station: Station, tmp_path: Path) -> None:
+    """A model that mixes batch items is rejected as canary, shadow or production, and the old version serves."""
     own_station.worker(**BATCHES)
     async with publisher(own_station.amqp_url) as jobs:
         for part in (CANARY, SHADOW, PRODUCTION):
@@ -80,15 +80,17 @@ async def test_a_mixing_version_named_while_a_worker_serves(own_station: Station
 
 
 async def gone(station: Station, **settings: str) -> None:
-    """A worker has served version 1, and has ended."""
+    """Start a worker on model version 1, then shut it down."""
     first = station.worker(**BATCHES, **settings)
     first.terminate()
     assert await asyncio.to_thread(first.wait, 30) == 0
     station.workers.clear()
 
 
-async def test_a_worker_that_starts_with_a_mixing_version(own_station: Station, tmp_path: Path) -> None:
-    """It serves the version that served before, is ready, and logs the reason."""
+async def test_restarted_worker_falls_back_if_the_new_model_mixes_batch_items(
+    own_station: Station, tmp_path: Path
+) -> None:
+    """A restarted worker logs why it rejects the new model, and serves its previous version."""
     kept = str(tmp_path / "state")
     await gone(own_station, HEIMDALL_STATE_DIR=kept)
     name(own_station, PRODUCTION, tmp_path)
@@ -100,8 +102,10 @@ async def test_a_worker_that_starts_with_a_mixing_version(own_station: Station, 
     assert await asyncio.to_thread(serving, own_station) == {"1"}
 
 
-async def test_a_new_machine_that_knows_of_no_other(own_station: Station, tmp_path: Path) -> None:
-    """If production was set by hand, and no version is known to have served, the worker takes no jobs."""
+async def test_new_worker_takes_no_jobs_if_its_only_model_mixes_batch_items(
+    own_station: Station, tmp_path: Path
+) -> None:
+    """A worker takes no jobs if it rejects the production model and knows of no version to fall back to."""
     await gone(own_station)
     name(own_station, PRODUCTION, tmp_path)
     late = own_station.unready_worker(**BATCHES)
@@ -117,8 +121,8 @@ async def test_a_new_machine_that_knows_of_no_other(own_station: Station, tmp_pa
         await asyncio.to_thread(late.close)
 
 
-async def test_a_mixing_version_that_says_one_at_a_time(own_station: Station, tmp_path: Path) -> None:
-    """With `max_batch` 1 its items cannot influence each other: it serves, and sixteen concurrent jobs are right."""
+async def test_model_that_mixes_batch_items_is_accepted_with_max_batch_1(own_station: Station, tmp_path: Path) -> None:
+    """With `max_batch` set to 1, batch items cannot affect each other, so concurrent jobs get correct results."""
     model = mixing(tmp_path / "mixing.onnx")
     graph = onnx.load(model)
     entry = next(entry for entry in graph.metadata_props if entry.key == METADATA_KEY)

@@ -1,4 +1,4 @@
-"""The quickstart and the how-tos, by the commands that stand there."""
+"""Run the commands of the quickstart and the how-to guides as written."""
 
 import json
 import re
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def run(tmp_path):
-    """Run a block in a folder that has the examples, and return what it prints."""
+    """Return a function that runs a documentation code block next to `examples/` and returns its output."""
     (tmp_path / "examples").symlink_to(ROOT / "examples")
 
     def running(text):
@@ -37,17 +37,17 @@ def run(tmp_path):
 
 
 def error_m(printed, truth):
-    """Distance from the first fix that `heimdall locate` printed."""
+    """Return the distance in metres from `truth` to the first fix in the output of `heimdall locate`."""
     return Geodesic.WGS84.Inverse(*map(float, re.findall(r"(\d+\.\d+)° [NE]", printed)[:2]), *truth)["s12"]
 
 
 def without_figures(line):
-    """A line of output without what may differ between processors."""
+    """Remove the numbers from a line of output, since they can differ between processors."""
     return re.sub(r"[\d.]+", "", line)
 
 
-def test_three_files_of_kiwis_become_a_fix_on_a_page_and_on_the_live_map(recordings, run, tmp_path):
-    """First without a server, then through `heimdall up`, with no variable set."""
+def test_quickstart_locates_kiwisdr_recordings_locally_and_through_the_service(recordings, run, tmp_path):
+    """The quickstart works first without a server and then with `heimdall up`, with no configuration."""
     for file in (recordings / "kiwi-dcf77-2020-wav").glob("*.wav"):
         (tmp_path / file.name).symlink_to(file)
     (tmp_path / "receivers.csv").write_text(BLOCKS["receivers.csv"])
@@ -68,20 +68,20 @@ def test_three_files_of_kiwis_become_a_fix_on_a_page_and_on_the_live_map(recordi
         assert re.match(r"latitude=50\.0\d+ longitude=9\.0", printed)
 
 
-def test_the_programs(run):
-    """A local fix, and a track that moves north at 11 m/s."""
+def test_documented_programs_print_a_fix_and_a_track(run):
+    """The example programs print a local fix and a track that moves north at 11 m/s."""
     assert re.match(r"latitude=45\.1\d+ longitude=7\.5", run(BLOCKS["arrays"]))
     assert run(HOW_TO["track"]).startswith("45.0019 11 m/s, course 0 ")
 
 
-def test_arrivals(run):
-    """The example table is simulated, with these transmitters."""
+def test_arrival_times_example_locates_its_transmitters(run):
+    """The example table of arrival times gives fixes within 60 m of the simulated transmitters."""
     results = [json.loads(line) for line in run(HOW_TO["arrivals"]).splitlines()]
-    assert [one["transmission"] for one in results] == ["squitter-1", "squitter-2", "squitter-3"]
+    assert [result["transmission"] for result in results] == ["squitter-1", "squitter-2", "squitter-3"]
     for result, truth in zip(results, [(45.0, 8.2), (45.01, 8.22), (44.8, 8.0)], strict=True):
         assert Geodesic.WGS84.Inverse(*result["position"].values(), *truth)["s12"] < 60
 
 
-def test_receivers_without_gps(run):
-    """The simulated target is at 45.1, 7.6."""
+def test_example_with_receivers_without_gps_locates_its_target(run):
+    """The clock calibration example gives a fix within 150 m of the simulated target."""
     assert error_m(run(HOW_TO["clocks"]), (45.1, 7.6)) < 150

@@ -1,4 +1,4 @@
-"""The page of `--map` in a real browser: zoom, pan, taps, and a live page that reloads itself."""
+"""Browser tests of the HTML report that `--map` writes: zooming, panning, tapping and live reloading."""
 
 import re
 
@@ -17,14 +17,15 @@ from tests.support.station import PATIENCE_S
 
 HOSTILE = "</script><img src=x onerror='window.hacked=1'>\"'"
 A, B = (50.0, 9.0), (50.0, 9.003)
-"""215 m apart, which is a tenth of a pixel on a map of the receivers."""
+"""Two positions 215 m apart, which is a tenth of a pixel when the map shows all receivers."""
 CENTRES = """return [...document.querySelector('svg.map').querySelectorAll(arguments[0])]
-  .map((one) => one.getBoundingClientRect()).map((box) => [box.x + box.width / 2, box.y + box.height / 2, box.width])"""
+  .map((element) => element.getBoundingClientRect())
+  .map((box) => [box.x + box.width / 2, box.y + box.height / 2, box.width])"""
 
 
 @pytest.fixture
 def driver(driver):
-    """Of a desktop's size. No page may log an error, or run a user's text."""
+    """Yield a desktop-sized browser, then check that no page logged an error or ran injected HTML."""
     emulate(driver, 1200, 900)
     yield driver
     assert driver.execute_script("return [window.hacked, document.images.length]") == [None, 0]
@@ -33,7 +34,10 @@ def driver(driver):
 
 @pytest.fixture
 def allow_reload(driver):
-    """Holds back each loaded page's timer until this is called, so that no reload comes between two steps of a test."""
+    """Block the page's reload timer, and yield a function that unblocks it.
+
+    This keeps the page from reloading between two steps of a test.
+    """
     source = "{ const set = setInterval; window.setInterval = (run, ms) => set(() => window.mayReload && run(), ms); }"
     script = driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": source})
     yield lambda: driver.execute_script("window.mayReload = true")
@@ -41,12 +45,12 @@ def allow_reload(driver):
 
 
 def found(name, at):
-    """A fix whose source is its name."""
+    """Build a report entry with a fix at `at`, using `name` as both its label and its source."""
     return Found(name, timed((at, *EUROPE[1:])), name)
 
 
 def opened(driver, path, entries, **options):
-    """Write a page and open it. Returns the page, and its first map."""
+    """Write an HTML report, open it, and return the report and its first map element."""
     page = Page(is_monitor=bool(options))
     page.add(entries)
     page.write(path, **options)
@@ -55,12 +59,12 @@ def opened(driver, path, entries, **options):
 
 
 def centres(driver, selector=".fix"):
-    """x, y and width on the screen of the first map's elements."""
+    """Return the on-screen centre and width (x, y, width) of each matching element of the first map."""
     return np.array(driver.execute_script(CENTRES, selector))
 
 
 def apart_m(driver):
-    """The distance of the first two fixes, by the scale bar."""
+    """Return the distance in metres between the first two fixes, measured with the map's scale bar."""
     number, unit = driver.find_element(By.CSS_SELECTOR, "text.length").text.split()
     first, second = centres(driver)[:2, :2]
     return np.hypot(*first - second) / centres(driver, "path.scale")[0, 2] * float(number) * {"m": 1, "km": 1e3}[unit]
@@ -69,18 +73,23 @@ def apart_m(driver):
 def touch(driver, *steps):
     """Put fingers on the screen, move them through each step, and lift them."""
     for index, fingers in enumerate([*steps, []]):
-        kind = "touchEnd" if not fingers else "touchMove" if index else "touchStart"
+        if not fingers:
+            kind = "touchEnd"
+        elif index == 0:
+            kind = "touchStart"
+        else:
+            kind = "touchMove"
         points = [{"x": float(x), "y": float(y), "id": number} for number, (x, y) in enumerate(fingers)]
         driver.execute_cdp_cmd("Input.dispatchTouchEvent", {"type": kind, "touchPoints": points})
 
 
 def tapped(driver):
-    """The row under the first map."""
+    """Return the text of the details row shown below the first map after a tap."""
     return driver.execute_script("return document.querySelector('.tapped')?.textContent ?? ''")
 
 
-def test_mouse_and_keyboard_zoom_and_pan_and_the_scale_follows(driver, tmp_path):
-    """Symbols keep their size, and a name that had no room appears."""
+def test_map_can_be_zoomed_and_panned_with_mouse_and_keyboard(driver, tmp_path):
+    """Zooming in updates the scale bar, keeps symbols the same size and reveals labels that did not fit."""
     entries = [found(HOSTILE, A), found("b", B), *(found(f"near {n}", (50.001, 9 + n / 1e3)) for n in range(5))]
     _, svg = opened(driver, tmp_path / "page.html", entries)
     before, names = centres(driver), svg.find_elements(By.CSS_SELECTOR, "text.source")
@@ -107,8 +116,8 @@ def test_mouse_and_keyboard_zoom_and_pan_and_the_scale_follows(driver, tmp_path)
     assert centres(driver) == pytest.approx(before, abs=0.1)
 
 
-def test_on_a_phone_two_fingers_zoom_and_a_tap_shows_the_row(driver, tmp_path):
-    """Among a thousand fixes, also of one that has no section."""
+def test_pinch_zooms_and_tap_shows_fix_details_on_a_phone(driver, tmp_path):
+    """Pinching and tapping work among 1,000 fixes, even for a fix without its own section in the report."""
     emulate(driver, 390, 844, phone=True)
     entries = [found(f"fix {n}", A) for n in range(999)]
     opened(driver, tmp_path / "page.html", [*entries, Found(HOSTILE, timed(((49.0, 7.0), *EUROPE[1:])))])
@@ -123,7 +132,7 @@ def test_on_a_phone_two_fingers_zoom_and_a_tap_shows_the_row(driver, tmp_path):
 
 
 def test_a_live_page_reloads_itself_and_keeps_the_view(driver, allow_reload, tmp_path):
-    """Until the last one, which is written when the command ends."""
+    """A live report keeps its zoom and selection across reloads, and stops reloading once it is final."""
     path = tmp_path / "page.html"
     page, svg = opened(driver, path, [found("t1", A), found("t2", B)], is_live=True)
     driver.find_element(By.CSS_SELECTOR, "a[href='#answer-1'] path").click()
@@ -142,8 +151,8 @@ def test_a_live_page_reloads_itself_and_keeps_the_view(driver, allow_reload, tmp
     assert until(lambda: not driver.find_elements(By.CSS_SELECTOR, ".live"), PATIENCE_S)
 
 
-def test_the_page_is_whole_without_javascript(driver, tmp_path):
-    """A fix is a link to its section."""
+def test_html_report_works_without_javascript(driver, tmp_path):
+    """Without JavaScript, the map is still drawn and each fix links to its section of the report."""
     driver.execute_cdp_cmd("Emulation.setScriptExecutionDisabled", {"value": True})
     try:
         _, svg = opened(driver, tmp_path / "page.html", [found("a", A), found("b", (49.0, 7.0))])

@@ -1,4 +1,4 @@
-"""Real recordings published and followed on the command line."""
+"""End-to-end test of `heimdall publish` and `heimdall follow` with real recordings."""
 
 import json
 import sys
@@ -15,12 +15,12 @@ from worker.stack.process import OwnedProcess
 
 WINDOW_S = 0.2
 COMMON_START = "2020-08-13T06:52:20.812462671Z"
-"""Of the three streams: from here on all were recording."""
+"""The earliest time at which all three receivers were recording."""
 
 
 @pytest.fixture
 def any_place_station(own_station: Station, tmp_path: Path) -> Station:
-    """A station whose model accepts any position and rate."""
+    """Start a worker whose model accepts any receiver position and sample rate."""
     own_station.registry.register(write_model(tmp_path / "any.onnx", sample_rate=None, area=None))
     own_station.worker()
     return own_station
@@ -41,15 +41,15 @@ def heimdall(folder: Path, url: str, *arguments: object) -> Iterator[OwnedProces
 
 
 def features(text: str) -> list[dict[str, object]]:
-    """Split an RFC 8142 sequence into texts."""
-    return [json.loads(one) for one in text.split("\x1e")[1:]]
+    """Parse a GeoJSON text sequence (RFC 8142) into features."""
+    return [json.loads(record) for record in text.split("\x1e")[1:]]
 
 
 @pytest.mark.slow
-def test_every_window_of_the_kiwi_collection_comes_out_as_a_fix(
+def test_every_window_of_a_kiwisdr_recording_gives_one_fix(
     recordings: Path, any_place_station: Station, tmp_path: Path
 ) -> None:
-    """Three receivers are aligned, resampled to one rate and cut into 200 ms: each window has exactly one fix."""
+    """Three recordings are aligned, resampled and cut into 200 ms windows, and each window gives one fix."""
     url = any_place_station.amqp_url
     collection = recordings / "kiwi-dcf77-2020" / "dcf77.sigmf-collection"
     windows = 147
@@ -62,13 +62,13 @@ def test_every_window_of_the_kiwi_collection_comes_out_as_a_fix(
             assert publish.wait(2 * PATIENCE_S) == 0, publish.log_tail()
         assert follow.wait(2 * PATIENCE_S) == 0, follow.log_tail()
     assert f"published: jobs={windows} in" in publish.log.read_text()
-    fixes = [one for one in features(_sequence(follow.log)) if one["properties"]["kind"] == "fix"]  # type: ignore[index]
-    times = {one["properties"]["capture_time"] for one in fixes}  # type: ignore[index]
+    fixes = [feature for feature in features(_sequence(follow.log)) if feature["properties"]["kind"] == "fix"]  # type: ignore[index]
+    times = {fix["properties"]["capture_time"] for fix in fixes}  # type: ignore[index]
     assert len(fixes) == len(times) == windows
     assert min(times) == COMMON_START
     assert_finite(fixes)
 
 
 def _sequence(log: Path) -> str:
-    """Keep standard output; messages on standard error have no record separator."""
+    """Extract the GeoJSON sequence from a log by keeping the lines that start with a record separator."""
     return "".join(line for line in log.read_text().split("\n") if line.startswith("\x1e"))

@@ -1,4 +1,4 @@
-"""The programs of the Python how-tos run from the wheel and pass `mypy --strict`. Docstring examples run too."""
+"""Tests that the programs in the Python guides run and type-check, and that docstring examples run."""
 
 import asyncio
 import doctest
@@ -30,7 +30,7 @@ EXAMPLES = {
 
 @pytest.fixture(autouse=True)
 async def readers_folder(shared_station, jobs, tmp_path, monkeypatch):
-    """A folder with the examples and the programs, beside a worker with the built-in model."""
+    """Change to a folder with the documented programs, and have the shared worker serve the built-in model."""
     if not hasattr(shared_station, "has_builtin"):
         shared_station.has_builtin = shared_station.registry.register(BUILTIN)
         await command(jobs, command="reload")
@@ -43,27 +43,27 @@ async def readers_folder(shared_station, jobs, tmp_path, monkeypatch):
 
 @pytest.fixture
 def python(installed):  # noqa: F811
-    """The interpreter of an environment with the wheel."""
+    """Return the interpreter of an environment in which the wheel is installed."""
     return installed.parents[2] / "bin/python"
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program_runs(python, name):
-    """It prints the scene's position, or its tests pass."""
+def test_documented_program_runs(python, name):
+    """Each documented program prints the expected position or, if it is a test file, passes."""
     runner, expected = (["-m", "pytest", "-q", "-p", "no:asyncio"], "2 passed") if name == "tests" else ([], "45.11")
     ran = subprocess.run([python, *runner, f"my_{name}.py"], capture_output=True, text=True, check=False)
     assert (ran.returncode, expected in ran.stdout, ran.stderr) == (0, True, ""), ran.stdout
 
 
-def test_the_programs_are_typed(python):
-    """By the types in the wheel."""
+def test_documented_programs_pass_strict_mypy(python):
+    """The documented programs pass `mypy --strict` against the installed wheel."""
     line = [sys.executable, "-m", "mypy", "--strict", "--python-executable", python]
     ran = subprocess.run([*line, *(f"my_{name}.py" for name in PROGRAMS)], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 def test_the_retry_recipe_changes_the_id_only_after_a_stored_error():
-    """A timeout keeps it."""
+    """The documented retry loop keeps the job id after a timeout, and picks a new id after a stored error."""
     recipe, local = {"__name__": "recipe"}, heimdall.testing.LocalClient()
     exec(PROGRAMS["retry"], recipe)
     local.fail_next(heimdall.LocalizationTimeout("a", "no worker"))
@@ -74,13 +74,13 @@ def test_the_retry_recipe_changes_the_id_only_after_a_stored_error():
 
 
 @pytest.mark.parametrize("name", sorted(EXAMPLES))
-def test_an_example_prints_what_it_shows(name):
-    """None of its lines is skipped."""
+def test_docstring_example_passes_doctest(name):
+    """Each docstring example passes doctest with no line skipped."""
     assert not any(example.options.get(doctest.SKIP) for example in EXAMPLES[name].examples)
     doctest.DebugRunner(verbose=False).run(EXAMPLES[name])
 
 
-def test_the_main_names_have_examples():
-    """Those that a newcomer looks up first."""
+def test_main_functions_and_classes_have_docstring_examples():
+    """The functions and classes that a newcomer looks up first each have an example."""
     main = {"locate", "locate_all", "Locator", "HeimdallClient", "BlockingClient", "LocalClient", "Capture"}
     assert main | {"LocalizationResult"} <= EXAMPLES.keys()

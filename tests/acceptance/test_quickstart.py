@@ -1,4 +1,4 @@
-"""Run every command of the page on publishing and of the operator's tutorial, with a real worker."""
+"""Run every command in docs/publishing.md and docs/tutorial-operator.md against a real worker."""
 
 import json
 import re
@@ -26,14 +26,14 @@ EXPECTED = {
     "look": r"heimdall\.dead +\d+(.*\n)*.*production 1 +serving",
     "mend": r"too_few_samples\)(.*\n)*1 of \d+ dead letters\n(.*\n)*reproduced: .*\n(.*\n)*1 dropped",
 }
-"""What each must print."""
+"""The regular expression that each code block's output must match."""
 OWN_FILES = {"collection", "raw", "watch", "claims"}
-"""Blocks with the reader's own files, which need a model that accepts them."""
+"""Names of the code blocks that use the reader's own recordings, and so need a more permissive model."""
 
 
 @pytest.fixture
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Create the reader's working directory, with the files that the page names."""
+    """Create a working directory containing the files that the documentation refers to."""
     folder = tmp_path_factory.mktemp("reader")
     (folder / "large").mkdir()
     (folder / "incoming").mkdir()
@@ -51,13 +51,13 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def place(number: int) -> dict[str, object]:
-    """Position of a receiver."""
+    """Return a receiver's position as a GeoJSON feature."""
     point = {"type": "Point", "coordinates": [7.6 + 0.1 * number, 45.05]}
     return {"type": "Feature", "id": f"rx{number}", "geometry": point, "properties": {}}
 
 
 def write_stream(folder: Path, name: str, rng: np.random.Generator, number: int) -> None:
-    """Write 1.05 s of noise; start times differ by a fraction of a sample, and each has its own rate."""
+    """Write 1.05 s of noise as a SigMF recording whose start time and sample rate vary slightly with `number`."""
     rate = 48_000 + 0.5 * number
     info = {"core:datatype": "ci16_le", "core:sample_rate": rate, "core:version": "1.2.5"}
     capture = {
@@ -71,31 +71,31 @@ def write_stream(folder: Path, name: str, rng: np.random.Generator, number: int)
     (folder / f"{name}.sigmf-data").write_bytes(rng.integers(-3000, 3000, 2 * 50_400, dtype=np.int16).tobytes())
 
 
-def test_every_block_is_told_what_it_must_print() -> None:
-    """Every block has an expected output, and no expectation is left over."""
+def test_every_code_block_has_an_expected_output() -> None:
+    """The documentation's code blocks and the entries of `EXPECTED` correspond one to one."""
     assert {block.name for block in BLOCKS} == set(EXPECTED)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_examples_run_with_the_demo_model(amqp_url: str, redis_url: str, folder: Path, tmp_path: Path) -> None:
-    """The worker serves what `make run` serves."""
-    with station(amqp_url, redis_url, f"sqlite:///{tmp_path}/mlflow.db") as it:
-        register_demo_model(it.tracking_uri)
-        it.patient_worker()
-        follow_the_page(Terminal(it, folder), [block for block in BLOCKS if block.name not in OWN_FILES])
+    """The documented commands work with the model that `make run` serves."""
+    with station(amqp_url, redis_url, f"sqlite:///{tmp_path}/mlflow.db") as deployment:
+        register_demo_model(deployment.tracking_uri)
+        deployment.patient_worker()
+        follow_the_page(Terminal(deployment, folder), [block for block in BLOCKS if block.name not in OWN_FILES])
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_own_files_are_published(own_station: Station, folder: Path) -> None:
-    """The worker serves a model that accepts any receivers, and may fetch claims from the reader's folder."""
+def test_documented_commands_publish_the_users_own_files(own_station: Station, folder: Path) -> None:
+    """The documented commands publish a user's recordings, including by reference (claim check)."""
     own_station.worker(HEIMDALL_CLAIM_SOURCES=f"file://{folder}/large", HEIMDALL_MEMORY_BUDGET_BYTES=str(2**31))
     follow_the_page(Terminal(own_station, folder), [block for block in BLOCKS if block.name in OWN_FILES])
 
 
 def follow_the_page(terminal: Terminal, chosen: list[Block]) -> None:
-    """From top to bottom, each block prints what is expected, and exits with 0, by itself or after Ctrl-C."""
+    """Run code blocks in order, checking that each prints the expected output and exits cleanly."""
     for block in chosen:
         code, output = watch(terminal, block) if block.name == "watch" else terminal.run(block, terminal.shows_a_fix)
         reported = f"{block.name}: exit code {code}\n{output}"
@@ -104,7 +104,7 @@ def follow_the_page(terminal: Terminal, chosen: list[Block]) -> None:
 
 
 def watch(terminal: Terminal, block: Block) -> tuple[int, str]:
-    """Add a recording to the watched folder, and interrupt the command when its windows are in the journal."""
+    """Run the `publish --watch` example, add a recording to its folder, and stop it once that is published."""
     incoming, journal = terminal.folder / "incoming", terminal.folder / "incoming.journal"
 
     def published(_output: str) -> bool:

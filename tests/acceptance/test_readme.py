@@ -1,4 +1,4 @@
-"""Run the service's blocks of README.md as written: a worker, a client, and a swap."""
+"""Run the service examples of README.md as written: start a worker, send jobs and swap the model."""
 
 import json
 import re
@@ -18,15 +18,18 @@ WORKER, OWN_CLIENT, CLIENT, SWAP = blocks("README.md")
 
 
 def test_a_worker_answers_and_swaps_its_model(own_station: Station, tmp_path: Path) -> None:
-    """Only the servers' addresses are replaced, and nothing is installed. The reply is the one that the page shows."""
+    """The README's commands produce the reply that it shows.
+
+    The test only replaces the server addresses and skips the installation step.
+    """
     terminal = Terminal(own_station, tmp_path)
-    own = {name: terminal.environment[name] for name in ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL")}
-    own["HEIMDALL_MLFLOW_TRACKING_URI"] = f"sqlite:///{tmp_path}/empty.db"
-    own["HEIMDALL_CONTROL_USERS"] = urlsplit(own_station.amqp_url).username
+    overrides = {name: terminal.environment[name] for name in ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL")}
+    overrides["HEIMDALL_MLFLOW_TRACKING_URI"] = f"sqlite:///{tmp_path}/empty.db"
+    overrides["HEIMDALL_CONTROL_USERS"] = urlsplit(own_station.amqp_url).username
     install, *lines, serve = WORKER.text.splitlines()
     assert install.startswith("pip install")
-    assert set(re.findall(r"(HEIMDALL_\w+)=", WORKER.text)) == set(own)
-    terminal.environment |= own | {"HEIMDALL_HTTP_PORT": "0"}
+    assert set(re.findall(r"(HEIMDALL_\w+)=", WORKER.text)) == set(overrides)
+    terminal.environment |= overrides | {"HEIMDALL_HTTP_PORT": "0"}
     code, output = terminal.run(
         WORKER._replace(text="\n".join(line for line in lines if not line.startswith("export")))
     )
@@ -48,7 +51,7 @@ def test_a_worker_answers_and_swaps_its_model(own_station: Station, tmp_path: Pa
 
 
 def rounded_like(shown: Any, reply: Any) -> Any:
-    """The fields of a reply that are shown, with as many decimals."""
+    """Reduce `reply` to the fields present in `shown`, rounding each number to the same precision."""
     if isinstance(shown, dict):
         return {key: rounded_like(value, reply[key]) for key, value in shown.items()}
     return reply if isinstance(shown, str) else round(reply, len(str(shown).partition(".")[2]))

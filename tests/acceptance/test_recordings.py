@@ -1,4 +1,4 @@
-"""Real recordings of real receivers, located by a real worker."""
+"""Tests that a worker processes recordings from real receivers."""
 
 import json
 from pathlib import Path
@@ -24,7 +24,7 @@ MAX_SAMPLES = 131_072
 
 @pytest.fixture
 def any_rate_station(own_station: Station, tmp_path: Path) -> Station:
-    """A station whose model accepts any rate and position."""
+    """Start a worker whose model accepts any sample rate and receiver position."""
     model = write_model(tmp_path / "any.onnx", sample_rate=None, area=None)
     own_station.registry.register(model)
     own_station.worker()
@@ -32,14 +32,14 @@ def any_rate_station(own_station: Station, tmp_path: Path) -> Station:
 
 
 def raw_metadata(datatype: str, rate: float) -> dict[str, Any]:
-    """Metadata for a raw file without rate and position."""
+    """Build minimal SigMF metadata for a raw IQ file."""
     info = {"core:datatype": datatype, "core:sample_rate": rate, "core:version": "1.2.0"}
     return {"global": info, "captures": [{"core:sample_start": 0}], "annotations": []}
 
 
 @pytest.mark.slow
-async def test_raw_recordings(recordings: Path, any_rate_station: Station) -> None:
-    """ISM and ADS-B recordings in cf32, ci8 and cu8 give finite, valid results; the real-valued SigMF logo none."""
+async def test_raw_iq_recordings_give_valid_results(recordings: Path, any_rate_station: Station) -> None:
+    """ISM and ADS-B recordings in cf32, ci8 and cu8 give valid results. A real-valued recording is rejected."""
     async with publisher(any_rate_station.amqp_url) as jobs:
         for name, datatype in ISM_AND_ADSB:
             frame = {"cf32_le": 8, "ci8": 2, "cu8": 2}[datatype]
@@ -55,8 +55,10 @@ async def test_raw_recordings(recordings: Path, any_rate_station: Station) -> No
 
 
 @pytest.mark.slow
-async def test_the_kiwi_collection(recordings: Path, any_rate_station: Station) -> None:
-    """Three receivers' recordings of DCF77, cut to their common time, are one job with one result."""
+async def test_collection_of_three_kiwisdr_recordings_gives_one_result(
+    recordings: Path, any_rate_station: Station
+) -> None:
+    """Three recordings of DCF77 are trimmed to their overlap and located as a single job."""
     loaded = load(recordings / "kiwi-dcf77-2020" / "dcf77.sigmf-collection", ReadOptions())
     async with HeimdallClient(any_rate_station.amqp_url) as client:
         result = await client.locate(loaded.capture, timeout=60)

@@ -1,4 +1,4 @@
-"""Hostile registry entries cannot make a worker fetch or load anything."""
+"""Tests that a malicious registry entry cannot make a worker fetch or load arbitrary files."""
 
 import asyncio
 import shutil
@@ -20,7 +20,7 @@ from worker.rollout.registry.client import DIGEST_TAG
 
 @pytest.fixture
 def visited() -> Iterator[list[str]]:
-    """Run a web server that records requested paths; the first element is its address."""
+    """Run a web server and yield a list that holds its URL, followed by every path requested from it."""
     requested: list[str] = []
 
     class Note(BaseHTTPRequestHandler):
@@ -29,7 +29,7 @@ def visited() -> Iterator[list[str]]:
             self.send_error(404)
 
         def log_message(self, *_: Any) -> None:
-            """Do nothing."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Note)
     requested.append(f"http://127.0.0.1:{server.server_port}")
@@ -97,13 +97,16 @@ def files_in(directory: Path) -> list[Path]:
 
 
 async def refused(jobs: Publisher, station: Station, source: str, digest: str) -> str:
-    """Point production to this source, and return the worker's error; the previous version must still serve."""
+    """Make `source` the production model and return the worker's reason for rejecting it.
+
+    Also check that the worker still serves the previous version.
+    """
     client = station.registry._client()
 
     def register() -> str:
-        made = client.create_model_version("heimdall", source, tags={DIGEST_TAG: digest})
-        client.set_registered_model_alias("heimdall", "production", made.version)
-        return str(made.version)
+        created = client.create_model_version("heimdall", source, tags={DIGEST_TAG: digest})
+        client.set_registered_model_alias("heimdall", "production", created.version)
+        return str(created.version)
 
     version = await asyncio.to_thread(register)
     reply = await command(jobs, command="reload", expect=version)
@@ -115,8 +118,10 @@ async def refused(jobs: Publisher, station: Station, source: str, digest: str) -
 
 
 @pytest.mark.slow
-async def test_sources_that_lead_elsewhere(own_station: Station, visited: list[str], tmp_path: Path) -> None:
-    """Other web servers are not contacted, directories without a model are refused, and paths cannot climb."""
+async def test_untrusted_model_source_urls_are_rejected(
+    own_station: Station, visited: list[str], tmp_path: Path
+) -> None:
+    """A worker rejects model sources on other servers, directories without a model, and path traversal."""
     own_station.worker()
     server = visited[0]
     (tmp_path / "passwd").write_text("root:x:0:0")
@@ -137,8 +142,8 @@ async def test_sources_that_lead_elsewhere(own_station: Station, visited: list[s
 
 
 @pytest.mark.slow
-async def test_files_that_are_not_what_they_seem(own_station: Station, tmp_path: Path) -> None:
-    """Links, second graphs, external data and pickles are refused despite a right digest; nothing is read or run."""
+async def test_unsafe_model_files_are_rejected(own_station: Station, tmp_path: Path) -> None:
+    """Symlinks, extra graphs, external data and pickles are rejected even if the digest matches."""
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         for number, (make, output) in enumerate(FILES.values()):
@@ -153,7 +158,7 @@ async def test_files_that_are_not_what_they_seem(own_station: Station, tmp_path:
     assert not any(name.name == "was-here" for name in files_in(tmp_path))
 
 
-async def test_a_job_names_no_model(shared_station: Station, visited: list[str]) -> None:
+async def test_job_cannot_choose_which_model_is_loaded(shared_station: Station, visited: list[str]) -> None:
     """Paths and addresses in a job's fields, headers or id have no effect."""
     address = f"{visited[0]}/model.onnx"
     async with publisher(shared_station.amqp_url) as jobs:

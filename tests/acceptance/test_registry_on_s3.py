@@ -1,4 +1,4 @@
-"""An MLflow server that keeps the files of models in S3, as most do."""
+"""Test of an MLflow server that stores its model files in S3, as most installations do."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,20 +13,20 @@ from worker.rollout.registry.client import Registry
 
 MODEL = ROOT / "examples/models/torino-timing.onnx"
 SLOW_S = 8.0
-"""Time for the model between the server and its store: longer than a worker waits for other responses."""
+"""Seconds that a model transfer between MLflow and S3 takes. This exceeds the usual response timeout."""
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[ObjectStore]:
-    """An S3 server with an empty bucket."""
-    with object_store(tmp_path) as it:
-        it.make_bucket("models")
-        yield it
+    """Start an S3 server with an empty bucket."""
+    with object_store(tmp_path) as server:
+        server.make_bucket("models")
+        yield server
 
 
-def test_a_large_model_on_a_slow_store(store: ObjectStore, tmp_path: Path) -> None:
-    """It is registered and downloaded through the server, which sends nothing before it has the whole file."""
+def test_large_model_can_be_registered_and_downloaded_with_slow_s3(store: ObjectStore, tmp_path: Path) -> None:
+    """A download through MLflow succeeds although MLflow sends nothing until it has the whole file from S3."""
     with through(store.url) as (network, slow_url):
         network.bytes_per_s = MODEL.stat().st_size / SLOW_S
         with mlflow_server(tmp_path, "s3://models", ObjectStore(slow_url).env) as url:

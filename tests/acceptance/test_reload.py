@@ -1,4 +1,4 @@
-"""Changing the model under load: no job is lost or refused, and each is located by exactly one version."""
+"""Tests of reloading the model in a running worker."""
 
 import asyncio
 import os
@@ -17,8 +17,8 @@ NEW_LATITUDE = LATITUDE + 1.0
 
 
 @pytest.mark.slow
-async def test_reload_under_load(own_station: Station, tmp_path: Path) -> None:
-    """Each job before, during and after a reload has one reply, computed by the version that it names."""
+async def test_reload_under_load_answers_every_job_exactly_once(own_station: Station, tmp_path: Path) -> None:
+    """Every job sent around a reload gets one reply, which correctly names the version that computed it."""
     worker = own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
     version = own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE))
     async with publisher(own_station.amqp_url) as jobs:
@@ -27,7 +27,8 @@ async def test_reload_under_load(own_station: Station, tmp_path: Path) -> None:
         reloading, left = asyncio.create_task(command(jobs, command="reload", expect=version)), JOBS_AFTER
         while left:
             sent.append(await jobs.publish(tone(len(sent), n=600)))
-            left -= reloading.done()
+            if reloading.done():
+                left -= 1
             await asyncio.sleep(0.01)
         assert (await reloading)["ok"] is True
         await jobs.until(lambda: all(jobs.replies[job] for job in sent))
@@ -39,7 +40,7 @@ async def test_reload_under_load(own_station: Station, tmp_path: Path) -> None:
 
 
 def assert_one_version(jobs: Publisher, correlation_id: str, latitude: dict[str, float]) -> str:
-    """Check that the only reply is a result with the position of the version it names, and return the version."""
+    """Check that a job got one reply whose position matches its reported model version, and return the version."""
     (answer,) = jobs.replies[correlation_id]
     assert answer.code is None
     document = answer.json
@@ -50,8 +51,8 @@ def assert_one_version(jobs: Publisher, correlation_id: str, latitude: dict[str,
 
 
 @pytest.mark.slow
-async def test_reload_by_signal(own_station: Station, tmp_path: Path) -> None:
-    """After SIGHUP the worker serves what the registry names."""
+async def test_sighup_reloads_the_model(own_station: Station, tmp_path: Path) -> None:
+    """After SIGHUP, the worker serves the registry's current production version."""
     worker = own_station.worker()
     own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE))
     os.kill(worker.pid, signal.SIGHUP)
@@ -60,8 +61,8 @@ async def test_reload_by_signal(own_station: Station, tmp_path: Path) -> None:
         assert (await jobs.locate(tone(1))).json["model_version"] == "2"
 
 
-async def test_commands_of_others_have_no_effect(own_station: Station) -> None:
-    """Commands without a validated and allowed user are refused and counted, and change nothing."""
+async def test_commands_from_unauthorised_users_have_no_effect(own_station: Station) -> None:
+    """A command from an unauthorised user is rejected and counted in the metrics."""
     worker = own_station.worker(HEIMDALL_CONTROL_USERS="somebody-else")
     async with publisher(own_station.amqp_url) as jobs:
         reply = await command(jobs, command="reload")

@@ -1,4 +1,4 @@
-"""Servers with the files of deploy/ keep results, waiting jobs and dead letters when they are restarted."""
+"""Tests that servers configured from deploy/ keep results, queued jobs and dead letters across a restart."""
 
 import asyncio
 import json
@@ -42,13 +42,16 @@ pytestmark = needs_own_servers
 
 
 async def written(server: RedisServer) -> None:
-    """While the disk is busy with the last sync, Redis holds writes back, and a kill would lose them."""
+    """Wait until Redis has flushed its append-only file buffer.
+
+    Redis buffers writes while the previous fsync is in progress, and killing it then would lose them.
+    """
     with redis_client.Redis.from_url(server.url) as client:
         await until(lambda: not client.info("persistence")["aof_buffer_length"], "Redis to write its log")
 
 
 async def assert_a_batch_is_kept(server: RedisServer, url: str, end: str) -> None:
-    """Store as a worker does, in transactions, and read again after a restart."""
+    """Store a batch of outcomes as a worker does, restart Redis, and check that they are still there."""
     outcomes = {f"job-{number}": b"outcome %d" % number for number in range(JOBS)}
     connection = build_store(Settings(redis_url=url), Metrics(), lambda _: None)
     store = OutcomeStore(connection, 3600)
@@ -66,28 +69,31 @@ async def assert_a_batch_is_kept(server: RedisServer, url: str, end: str) -> Non
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-async def test_the_shipped_redis_keeps_a_batch(end: str) -> None:
-    """Before 8.6, Redis replays a transaction only if the user `default` may run its commands."""
+async def test_redis_with_the_deployment_config_keeps_outcomes_across_a_restart(end: str) -> None:
+    """Outcomes written in a transaction survive a restart of Redis with the deployment's ACL.
+
+    Before version 8.6, Redis replays a transaction only if the `default` user may run its commands.
+    """
     with shipped_redis() as server:
         await assert_a_batch_is_kept(server, with_login(server.url, "worker"), end)
 
 
-async def test_the_redis_of_up_keeps_a_batch(tmp_path: Path) -> None:
-    """Its user `default` has a password."""
+async def test_redis_started_by_heimdall_up_keeps_outcomes_across_a_restart(tmp_path: Path) -> None:
+    """Outcomes survive a restart when the `default` Redis user has a password, as under `heimdall up`."""
     with redis(home=Home(tmp_path), password="1a2b") as server:
         await assert_a_batch_is_kept(server, server.url, "stop")
 
 
 def test_kubernetes_runs_redis_as_compose_does() -> None:
-    """So that the tests of one hold for both."""
+    """Kubernetes and Compose use the same Redis image and arguments, so testing one covers both."""
     assert IN_KUBERNETES["image"] == SERVICES["redis"]["image"]
     assert IN_KUBERNETES["args"] == ["--dir", "/data", *SERVICES["redis"]["command"][1:]]
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
 @pytest.mark.parametrize("where", HEALTH_CHECKS)
-def test_the_health_check_of_redis_tells_whether_it_serves(where: str) -> None:
-    """Also with the users of 0.4.0, which a Secret keeps when the manifests are updated."""
+def test_redis_health_check_passes_only_while_redis_is_usable(where: str) -> None:
+    """The Redis health check is accurate, even with the ACL of release 0.4.0 that an existing Secret may hold."""
     with shipped_redis() as server, redis_client.Redis.from_url(server.url) as admin:
         port = urlsplit(server.url).port
         argv = [word.replace("redis-cli", f"redis-cli -p {port}") for word in HEALTH_CHECKS[where]]
@@ -107,8 +113,10 @@ def test_the_health_check_of_redis_tells_whether_it_serves(where: str) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("end", ["stop", "kill"])
-async def test_both_servers_keep_what_they_have_confirmed(end: str, registry_file: Path, tmp_path: Path) -> None:
-    """RabbitMQ imports its definitions again at each start, over the queues that hold jobs."""
+async def test_results_queued_jobs_and_dead_letters_survive_server_restarts(
+    end: str, registry_file: Path, tmp_path: Path
+) -> None:
+    """Restarting Redis and RabbitMQ loses nothing, although RabbitMQ re-imports its queue definitions."""
     with (
         secured_servers(tmp_path, {}) as servers,
         station(servers.amqp("worker"), servers.redis("worker"), copied_registry(registry_file, tmp_path)) as world,

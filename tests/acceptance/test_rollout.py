@@ -1,4 +1,4 @@
-"""Canary, shadow, rollback and pause, controlled by the registry, with real workers."""
+"""Tests of canary and shadow deployments, rollback and pausing, using real workers and a registry."""
 
 import asyncio
 from pathlib import Path
@@ -15,12 +15,15 @@ from worker.rollout.plan import CANARY, FAILED_TAG, PAUSED_TAG, PREVIOUS_TAG, SH
 
 OTHER_LATITUDE = LATITUDE + 1.0
 LOUD, LOUD_DB = 300.0, 5.0
-"""Samples of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
+"""A signal amplitude that makes the faulty test models fail, and their failure threshold in dB.
+
+Warm-up inputs and golden vectors stay below the threshold.
+"""
 
 
 @pytest.fixture
 def registry(own_station: Station) -> MlflowClient:
-    """A client of the station's registry, as operators use it."""
+    """Return an MLflow client for the test's registry."""
     return MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
 
 
@@ -31,15 +34,17 @@ def register(station: Station, directory: Path, alias: str, **changes: float) ->
 
 
 async def versions_by_session(jobs: Publisher, sessions: int) -> dict[str, str]:
-    """Map each session to the version that located it."""
+    """Send one job per session, and return the model version that answered each session."""
     names = [f"source-{number}" for number in range(sessions)]
     sent = {name: await jobs.publish(tone(number), headers={"session_id": name}) for number, name in enumerate(names)}
     return {name: (await jobs.reply(sent[name])).json["model_version"] for name in names}
 
 
 @pytest.mark.slow
-async def test_a_session_keeps_its_version(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
-    """A canary at 30 % gets its share of sessions, and the same ones on another worker and after a restart."""
+async def test_session_is_always_routed_to_the_same_model_version(
+    own_station: Station, registry: MlflowClient, tmp_path: Path
+) -> None:
+    """A canary with weight 30 gets about 30 % of the sessions, and every worker picks the same sessions."""
     canary = register(own_station, tmp_path, CANARY)
     registry.set_model_version_tag("heimdall", canary, WEIGHT_TAG, "30")
     first = own_station.worker()
@@ -54,8 +59,10 @@ async def test_a_session_keeps_its_version(own_station: Station, registry: Mlflo
 
 
 @pytest.mark.slow
-async def test_a_canary_that_fails_on_real_jobs(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
-    """A canary that passes its test but fails on jobs is rolled back within a hundred jobs, without loss."""
+async def test_canary_that_fails_on_real_jobs_is_rolled_back(
+    own_station: Station, registry: MlflowClient, tmp_path: Path
+) -> None:
+    """A canary that passes validation but fails on jobs is rolled back within 100 jobs, and none is lost."""
     canary = register(own_station, tmp_path, CANARY, poison_above_db=LOUD_DB)
     registry.set_model_version_tag("heimdall", canary, WEIGHT_TAG, "50")
     worker = own_station.worker(HEIMDALL_MAX_BATCH_SIZE="8", HEIMDALL_PREFETCH_COUNT="32")
@@ -71,8 +78,10 @@ async def test_a_canary_that_fails_on_real_jobs(own_station: Station, registry: 
 
 
 @pytest.mark.slow
-async def test_production_at_fault_keeps_its_jobs(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
-    """If most items of several batches fail, and the previous version can locate them, it serves the held jobs."""
+async def test_failing_production_model_is_rolled_back_to_the_previous_version(
+    own_station: Station, registry: MlflowClient, tmp_path: Path
+) -> None:
+    """When production keeps failing on jobs that the previous version can handle, that version takes over."""
     worker = own_station.worker(HEIMDALL_MAX_BATCH_SIZE="8", HEIMDALL_PREFETCH_COUNT="32")
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
     registry.set_model_version_tag("heimdall", faulty, PREVIOUS_TAG, "1")
@@ -84,7 +93,7 @@ async def test_production_at_fault_keeps_its_jobs(own_station: Station, registry
         answers = [await jobs.locate(tone(seed, amplitude=LOUD)) for seed in range(20)]
     codes = [answer.code for answer in answers]
     assert codes[-1] is None
-    # Lone jobs are batches of one: the eighth failure in a row tells, and that job is kept.
+    # Each job is its own batch. The eighth consecutive failure triggers the rollback, and that job is rerun.
     assert codes.count("inference_failed") == 7
     assert answers[7].json["model_version"] == "1"
     assert "failed" in registry.get_model_version("heimdall", faulty).tags[FAILED_TAG]
@@ -92,12 +101,12 @@ async def test_production_at_fault_keeps_its_jobs(own_station: Station, registry
 
 
 @pytest.mark.slow
-async def test_production_at_fault_without_another_pauses(
+async def test_worker_pauses_if_production_fails_and_there_is_no_fallback(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
-    """Without a previous version, the worker takes no jobs and keeps those it has; a good version locates them.
+    """With a failing model and no previous version, jobs wait until a working version is deployed.
 
-    Another chance is a whole one: the version fails eight times again before it is at fault.
+    Re-enabling the failed version resets its failure count, so it must fail eight more times to be withdrawn.
     """
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
     losing_its_device = worker_that_on_failure("session._session = None")  # The golden vectors then fail too.
@@ -122,8 +131,8 @@ async def test_production_at_fault_without_another_pauses(
 
 
 @pytest.mark.slow
-async def test_a_shadow_is_compared_and_never_answers(own_station: Station, tmp_path: Path) -> None:
-    """The metrics show the distance of a shadow that is off by one degree; replies come from production only."""
+async def test_shadow_model_is_compared_with_production_but_never_answers(own_station: Station, tmp_path: Path) -> None:
+    """Metrics report how far a shadow model's fixes are from production's. Replies come only from production."""
     register(own_station, tmp_path, SHADOW)
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
@@ -138,8 +147,10 @@ async def test_a_shadow_is_compared_and_never_answers(own_station: Station, tmp_
 
 
 @pytest.mark.slow
-async def test_pause_of_the_fleet_holds_for_later_workers(own_station: Station, registry: MlflowClient) -> None:
-    """The registry's tag pauses running workers and those that start later; resume ends it for all."""
+async def test_fleet_wide_pause_also_applies_to_workers_started_later(
+    own_station: Station, registry: MlflowClient
+) -> None:
+    """The registry's pause tag stops both running and newly started workers until it is removed."""
     first = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
         registry.set_registered_model_tag("heimdall", PAUSED_TAG, "operator: maintenance")
@@ -162,8 +173,8 @@ async def test_pause_of_the_fleet_holds_for_later_workers(own_station: Station, 
 
 
 @pytest.mark.slow
-async def test_a_start_while_the_registry_is_down(own_station: Station, tmp_path: Path) -> None:
-    """A worker that has saved the served versions verifies them and starts without the registry."""
+async def test_worker_starts_from_saved_models_while_the_registry_is_down(own_station: Station, tmp_path: Path) -> None:
+    """A worker can start without the registry by verifying and serving its locally saved model versions."""
     state = {"HEIMDALL_STATE_DIR": str(tmp_path / "state")}
     first = own_station.worker(**state)
     first.terminate()

@@ -1,4 +1,4 @@
-"""No output of a worker contains passwords of the broker, Redis or the registry, whatever fails."""
+"""Tests that a worker never reveals the broker, Redis or registry password, even on failure."""
 
 import base64
 import http.client
@@ -30,7 +30,7 @@ WORKERS_CONNECTIONS = 2
 
 @dataclass
 class Login:
-    """A user of both servers with a marked password, who can be locked out."""
+    """A RabbitMQ and Redis user with an easily recognised password, whose access the test can revoke."""
 
     name: str
     station: Station
@@ -38,7 +38,7 @@ class Login:
 
     @property
     def urls(self) -> dict[str, str]:
-        """The worker's URLs with the password."""
+        """The worker's URL settings, with this user's credentials."""
         return {
             "HEIMDALL_AMQP_URL": self._with_login(self.station.amqp_url),
             "HEIMDALL_REDIS_URL": self._with_login(self.station.redis_url),
@@ -54,7 +54,7 @@ class Login:
         self.station.redis.client_kill_filter(user=self.name)
 
     def _connections(self) -> list[str]:
-        """List the worker's two connections; the broker takes some seconds to show a new one."""
+        """Return the names of the worker's two connections, waiting until the broker lists both."""
 
         def both() -> list[str]:
             listed = [c["name"] for c in management(self.broker, "GET", "/connections") if c.get("user") == self.name]
@@ -70,24 +70,24 @@ class Login:
 @pytest.fixture
 def login(own_station: Station, broker: BrokerServer) -> Iterator[Login]:
     """Create a user for the test."""
-    it = Login(f"w-{uuid4().hex[:8]}", own_station, broker)
+    user = Login(f"w-{uuid4().hex[:8]}", own_station, broker)
     vhost = urlsplit(own_station.amqp_url).path
-    management(broker, "PUT", f"/users/{it.name}", {"password": CANARY, "tags": ""})
-    management(broker, "PUT", f"/permissions{vhost}/{it.name}", EVERYTHING)
-    own_station.redis.acl_setuser(it.name, enabled=True, passwords=[f"+{CANARY}"], keys="*", commands=["+@all"])
-    yield it
-    own_station.redis.acl_deluser(it.name)
-    management(broker, "DELETE", f"/users/{it.name}")
+    management(broker, "PUT", f"/users/{user.name}", {"password": CANARY, "tags": ""})
+    management(broker, "PUT", f"/permissions{vhost}/{user.name}", EVERYTHING)
+    own_station.redis.acl_setuser(user.name, enabled=True, passwords=[f"+{CANARY}"], keys="*", commands=["+@all"])
+    yield user
+    own_station.redis.acl_deluser(user.name)
+    management(broker, "DELETE", f"/users/{user.name}")
 
 
 def assert_silent(what: str, output: str) -> None:
-    """Check that the password appears nowhere, neither plain nor in Basic authentication."""
+    """Check that `output` does not contain the password in plain, URL-encoded or Base64 form."""
     assert output, f"{what} says nothing at all"
     forms = {CANARY, quote(CANARY), *(base64.b64encode(f"{user}:{CANARY}".encode()).decode() for user in ("op", "w"))}
     forms |= {base64.b64encode(CANARY.encode()).decode().rstrip("=")}
-    found = next((form for form in forms if form in output), None)
-    if found is not None:
-        at = output.index(found)
+    leaked = next((form for form in forms if form in output), None)
+    if leaked is not None:
+        at = output.index(leaked)
         pytest.fail(f"{what} holds a password: …{output[max(0, at - 200) : at]}[HERE]…")
 
 
@@ -102,7 +102,7 @@ async def all_answers(jobs: Publisher) -> str:
 
 
 def pages(worker: ServiceProcess) -> str:
-    """Read all pages of its HTTP server."""
+    """Return the concatenated responses of the worker's HTTP endpoints."""
     output = ""
     for path in PAGES:
         try:
@@ -115,12 +115,12 @@ def pages(worker: ServiceProcess) -> str:
 def command_lines(worker: ServiceProcess) -> list[str]:
     """Read the command lines of the worker and its children."""
     process = psutil.Process(worker.pid)
-    return [" ".join(each.cmdline()) for each in (process, *process.children(recursive=True))]
+    return [" ".join(member.cmdline()) for member in (process, *process.children(recursive=True))]
 
 
 @pytest.mark.slow
-async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login) -> None:
-    """Logs down to DEBUG, metrics, health, model pages, replies, dead letters and events, with and without access."""
+async def test_password_is_not_leaked_before_or_after_access_is_revoked(login: Login) -> None:
+    """No password appears in debug logs, HTTP endpoints or messages, whether or not authentication succeeds."""
     worker = login.station.worker(**login.urls)
     async with publisher(login.station.amqp_url) as jobs:
         assert_silent("what is published", await all_answers(jobs))
@@ -135,8 +135,8 @@ async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login) -> N
 
 
 @pytest.mark.slow
-async def test_a_worker_that_reaches_nothing(own_station: Station) -> None:
-    """All three servers refuse the worker from the start, with passwords in all three URLs."""
+async def test_password_is_not_leaked_when_no_server_is_reachable(own_station: Station) -> None:
+    """No password leaks when connections to the broker, Redis and the registry all fail at startup."""
     nobody = PortLease.take()
     try:
         away = f"op:{CANARY}@127.0.0.1:{nobody.port}"
@@ -163,8 +163,8 @@ async def test_a_worker_that_reaches_nothing(own_station: Station) -> None:
         nobody.release()
 
 
-def test_settings_that_are_refused() -> None:
-    """The error names the invalid settings, but not their values."""
+def test_password_is_not_leaked_by_invalid_settings() -> None:
+    """The error message for invalid settings does not include their values."""
     settings = {
         "HEIMDALL_AMQP_URL": f"amqp://op:12345/{CANARY}@host/",
         "HEIMDALL_REDIS_URL": f"http://op:{CANARY}@host/",
@@ -177,5 +177,5 @@ def test_settings_that_are_refused() -> None:
 
 
 async def until_printed(worker: ServiceProcess, text: str) -> None:
-    """Wait for a line of the log."""
+    """Wait until `text` appears in the worker's log."""
     await until(lambda: text in worker.log_text(), text)

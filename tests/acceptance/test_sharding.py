@@ -1,4 +1,4 @@
-"""The recipe for sharding in docs/scaling.md, on a running broker with the shipped definitions."""
+"""Test of the sharding procedure in docs/scaling.md, applied to a running broker."""
 
 import shutil
 import subprocess

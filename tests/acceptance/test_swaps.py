@@ -1,4 +1,4 @@
-"""The short form of `make swaps`: two model changes under load on two workers."""
+"""A short version of `make swaps`, which changes the model twice on two workers under load."""
 
 import asyncio
 import sys
@@ -8,13 +8,13 @@ import pytest
 from bench.swaps.measure import measure
 
 RATE = 40.0
-"""Jobs per second: leaves processor time to the processes that prove a version, which yield to jobs."""
+"""Jobs per second. The rate is low enough to leave CPU time for low-priority model validation."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 
-async def test_two_swaps_under_load() -> None:
-    """No job is lost, refused or failed, and each is located by the version that its reply names."""
+async def test_swapping_models_under_load_loses_no_jobs() -> None:
+    """No job is lost, rejected or failed, and each reply names the model version that computed it."""
     figures = await asyncio.to_thread(measure, 2, RATE, 1.0)
     sys.stdout.write(figures.line() + "\n")
     assert figures.swaps == 2

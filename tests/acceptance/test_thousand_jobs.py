@@ -1,4 +1,4 @@
-"""A thousand jobs of mixed kinds, one in twenty of them bad."""
+"""End-to-end test with 1,000 jobs in mixed formats, 5 % of which are invalid."""
 
 import json
 from itertools import cycle
@@ -31,7 +31,7 @@ BAD_EVERY = 20
 
 
 def good_job(number: int) -> dict[str, Any]:
-    """Build a job of one of five kinds."""
+    """Build a valid job whose format and channel count depend on `number`."""
     channels = 1 + number % 4
     match number % 5:
         case 0 | 1:
@@ -47,8 +47,10 @@ def good_job(number: int) -> dict[str, Any]:
             return {"body": tone(number, n=1536), "sigmf": metadata(1, **{"heimdall:samples": ranges})}
 
 
-async def test_a_thousand_jobs(own_station: Station, broker: BrokerServer) -> None:
-    """Each good job has its result as reply and in Redis; each bad one its error there and in the dead-letter queue."""
+async def test_each_of_a_thousand_mixed_jobs_gets_the_expected_outcome(
+    own_station: Station, broker: BrokerServer
+) -> None:
+    """Each job's result or error is sent as a reply and stored in Redis, and invalid jobs are dead-lettered."""
     own_station.worker()
     bad_kinds = cycle([*BAD_JOBS, "job_id_conflict"])
     expected: dict[str, tuple[str, str | None]] = {}
@@ -77,7 +79,7 @@ async def test_a_thousand_jobs(own_station: Station, broker: BrokerServer) -> No
 
 
 def assert_published_form(answer: Answer) -> None:
-    """Check that the reply is valid by the published JSON Schema, and its GeoJSON by RFC 7946."""
+    """Validate a reply against the published JSON Schema, and its GeoJSON against RFC 7946."""
     document = answer.json
     if answer.code is not None:
         PROBLEM.validate(document)

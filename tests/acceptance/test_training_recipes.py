@@ -1,4 +1,4 @@
-"""The documented commands for training, shortened, in the environment that they create."""
+"""Run shortened versions of the documented training commands."""
 
 import json
 import shutil
@@ -28,7 +28,7 @@ SHORTENED = {
 
 @pytest.fixture
 def checkout(tmp_path):
-    """A copy of the project, because training replaces the example models."""
+    """Copy the project to a temporary folder, because training overwrites the example models."""
     folder = tmp_path / "checkout"
     unwanted = shutil.ignore_patterns(".*", "__pycache__", "out", "target", "tests")
     shutil.copytree(ROOT, folder, ignore=unwanted)
@@ -38,7 +38,7 @@ def checkout(tmp_path):
 
 
 def keep_beacon_jobs(folder):
-    """Write some jobs with a ground truth, as a worker keeps them."""
+    """Write a few jobs with ground truth, in the format in which a worker saves them."""
     folder.mkdir()
     for scene in fresh_scenes(TORINO, 3, 1):
         truth = Annotation.model_validate({TRUTH: {"coordinates": [scene.longitude_deg, scene.latitude_deg]}})
@@ -47,8 +47,8 @@ def keep_beacon_jobs(folder):
             (folder / name).write_bytes(content)
 
 
-def test_training_and_retraining_write_models_that_locate(checkout):
-    """Nothing is installed but what the commands install."""
+def test_documented_training_and_retraining_produce_working_models(checkout):
+    """The training commands work with only the dependencies that they install themselves."""
     keep_beacon_jobs(checkout / "kept")
     recipes = {block.name: block.text for block in blocks("examples/README.md", "docs/beacons.md")}
     script = recipes["retrain"] + recipes["train"]

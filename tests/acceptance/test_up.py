@@ -1,4 +1,4 @@
-"""`heimdall up` and `heimdall demo` with real servers, as their user sees them."""
+"""End-to-end tests of `heimdall up` and `heimdall demo` with real servers."""
 
 import json
 import re
@@ -29,39 +29,39 @@ SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
 
 @pytest.fixture(autouse=True)
 def beside_the_users_modules(tmp_path, monkeypatch):
-    """The commands run in a folder whose files have the names of our packages."""
+    """Run each test in a folder containing modules that have the same names as Heimdall's packages."""
     monkeypatch.chdir(tmp_path)
     for name in ("client", "schemas", "worker"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('the wrong module')")
 
 
 def heimdall(folder, *arguments):
-    """Run a command in a second terminal."""
+    """Run a `heimdall` command as if from a second terminal."""
     argv = ["heimdall", *arguments]
     return subprocess.run(argv, env=terminal(folder), capture_output=True, text=True, check=False)
 
 
 def pages(up):
-    """The addresses that `up` has printed."""
+    """Return the URLs of the map, gateway and worker that `heimdall up` printed."""
     return dict(re.findall(r"^  (map|gateway|worker) +(\S+)", up.log.read_text(), re.MULTILINE))
 
 
 def alive(processes):
-    """Those that have not ended."""
+    """Return the processes that are still running."""
     return [process for process in processes if process.is_running() and not ended(process)]
 
 
 def ended(process):
-    """Whether nothing but an exit code is left of a process."""
+    """Return whether a process has exited, counting zombies as exited."""
     try:
         return process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return True
 
 
-def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
-    """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, data and addresses."""
-    interrupted = tmp_path / "up/data"  # What an earlier Ctrl-C left of a new registry.
+def test_up_serves_jobs_stops_cleanly_and_keeps_data_across_runs(tmp_path):
+    """`heimdall up` keeps its model, data and URLs across runs, and leaves no process after Ctrl-C or SIGKILL."""
+    interrupted = tmp_path / "up/data"  # Simulate a Ctrl-C during creation of the registry.
     interrupted.mkdir(parents=True)
     open_folder(interrupted)
     (interrupted / "registry.unfinished").touch()
@@ -98,12 +98,15 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
 
 
 def child_named(up, *names):
-    """The process of one of `up`'s servers."""
+    """Return the child process of `heimdall up` that has one of the given names."""
     return next(child for child in alive(psutil.Process(up.pid).children()) if child.name() in names)
 
 
-def test_it_survives_a_pause_a_power_cut_and_the_end_of_its_servers(tmp_path):
-    """In a folder with a space in its name. Its servers refuse those who lack the password."""
+def test_up_recovers_from_a_pause_a_power_cut_and_server_crashes(tmp_path):
+    """`heimdall up` recovers from paused workers, a damaged Redis log and killed servers.
+
+    The test also covers a folder name with a space, and checks that the servers require a password.
+    """
     folder = tmp_path / "Ada Lovelace"
     folder.mkdir()
     with heimdall_up(folder, "--model", str(TORINO_MODEL)) as up:
@@ -128,8 +131,8 @@ def test_it_survives_a_pause_a_power_cut_and_the_end_of_its_servers(tmp_path):
         assert heimdall(folder, "locate", SCENE, "--timeout", "300").returncode == 0
 
 
-def test_the_demo_locates_all_through_a_broker(tmp_path):
-    """The figures that README.md shows."""
+def test_demo_locates_every_job_through_a_broker(tmp_path):
+    """`heimdall demo` prints the figures shown in README.md."""
     ran = heimdall(tmp_path, "demo")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "no servers" not in ran.stdout

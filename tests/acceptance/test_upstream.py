@@ -1,4 +1,4 @@
-"""Upstream's models, with inputs as in their training, give the fixes computed in float64."""
+"""Tests that the upstream project's model types give the same fixes as a float64 reference computation."""
 
 import shutil
 from collections.abc import AsyncIterator, Iterator
@@ -26,24 +26,24 @@ def served(
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Served]:
-    """Serve a model in a world of its own, with a caching worker."""
+    """Start an isolated worker that serves one upstream model with the result cache enabled."""
     directory = tmp_path_factory.mktemp(request.param)
     model = UPSTREAM[request.param]()
     uri = f"sqlite:///{shutil.copy(registry_file, directory)}"
-    with fresh_vhost(broker) as amqp, fresh_database(redis_server) as redis, station(amqp, redis, uri) as it:
-        it.registry.register(model.write(directory / "model.onnx"))
-        yield Served(model, it.worker(HEIMDALL_CACHE_ENABLED="true"), amqp)
+    with fresh_vhost(broker) as amqp, fresh_database(redis_server) as redis, station(amqp, redis, uri) as deployment:
+        deployment.registry.register(model.write(directory / "model.onnx"))
+        yield Served(model, deployment.worker(HEIMDALL_CACHE_ENABLED="true"), amqp)
 
 
 @pytest.fixture
 async def jobs(served: Served) -> AsyncIterator[Publisher]:
-    """A publisher for the model's worker."""
-    async with publisher(served.amqp_url) as it:
-        yield it
+    """Yield a publisher that sends jobs to the model's worker."""
+    async with publisher(served.amqp_url) as client:
+        yield client
 
 
 def scenes(served: Served) -> dict[str, tuple[Scene, tuple[int, ...]]]:
-    """Build one-second recordings at both levels, with some silent receivers."""
+    """Build one-second recordings at each signal level, with and without silent receivers."""
     places = NETWORK[:3] if served.family.capacity == 3 else NETWORK
     return {
         f"{level}, {len(silent)} without": (recording(50 + len(silent), places, level, silent), silent)
@@ -53,15 +53,15 @@ def scenes(served: Served) -> dict[str, tuple[Scene, tuple[int, ...]]]:
 
 
 @pytest.mark.parametrize("served", UPSTREAM, indirect=True)
-async def test_one_second_recordings_at_both_levels(served: Served, jobs: Publisher) -> None:
-    """Within 1 m and 0.1 %, computed and from the cache; silent receivers are reported with the reason."""
+async def test_fixes_match_the_reference_at_each_signal_level(served: Served, jobs: Publisher) -> None:
+    """Computed and cached fixes match the reference, and silent receivers are reported as ignored."""
     for name, (heard, silent) in scenes(served).items():
         computed = (await jobs.locate(heard.body(), **job_of(heard))).json
         assert_fix(name, computed, served.family.expected(heard))
-        remembered = (await jobs.locate(heard.body(), **job_of(heard))).json
-        assert (computed["cache_hit"], remembered["cache_hit"]) == (False, True), name
+        cached = (await jobs.locate(heard.body(), **job_of(heard))).json
+        assert (computed["cache_hit"], cached["cache_hit"]) == (False, True), name
         for key in ("position", "covariance_m2", "receivers_used", "receivers_ignored", "flags"):
-            assert remembered[key] == computed[key], name
+            assert cached[key] == computed[key], name
         if served.family.name != "localization_net":
             ignored = {receiver["id"]: receiver["reason"] for receiver in computed["receivers_ignored"]}
             reason = "no signal: its SNR is not above 12 dB"

@@ -19,28 +19,28 @@ EXPECTED = {
     "fetch": r"latitude: 4[45]\..* within \d+ m\nmalformed_iq: .*not a whole number of samples",
     "events": r"event: localization\.complete\n(.*\n)?data: .*latitude",
 }
-"""What each must print."""
+"""The regular expression that each code block's output must match."""
 
 
 @pytest.fixture
 def demo(amqp_url: str, redis_url: str, tmp_path: Path) -> Iterator[Station]:
-    """A worker with the model of `make run`."""
+    """Start a worker with the demo model that `make run` serves."""
     uri = f"sqlite:///{tmp_path}/mlflow.db"
     register_demo_model(uri, "heimdall")
-    with station(amqp_url, redis_url, uri) as it:
-        it.worker()
-        yield it
+    with station(amqp_url, redis_url, uri) as deployment:
+        deployment.worker()
+        yield deployment
 
 
-def test_every_block_has_an_expected_output() -> None:
-    """In the order of the page."""
+def test_every_code_block_has_an_expected_output() -> None:
+    """`EXPECTED` lists the tutorial's code blocks in order."""
     assert [block.name for block in BLOCKS] == list(EXPECTED)
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(not (shutil.which("node") and shutil.which("curl")), reason="node or curl is not installed")
-def test_it_runs_as_it_is_written(demo: Station, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Only the port differs: each block prints what the page describes."""
+def test_web_tutorial_runs_as_written(demo: Station, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Each code block prints what the tutorial describes. Only the gateway's port is changed."""
     terminal = Terminal(demo, tmp_path_factory.mktemp("reader"))
     with running_gateway(demo) as gateway:
         for block in BLOCKS:

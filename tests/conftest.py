@@ -24,7 +24,7 @@ sys.modules.setdefault("rfc3987_syntax", None)
 # With every library and thousands of tests in one process, garbage collection is a large part of the work.
 gc.set_threshold(20_000)
 
-# A busy machine makes inputs slowly; that says nothing of the code.
+# Disable Hypothesis's timing checks, which fail spuriously on a busy machine.
 settings.register_profile("busy machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("busy machine")
 
@@ -36,7 +36,7 @@ structlog.configure(
     ]
 )
 
-# What a script starts in the background ignores SIGINT, and so would every command that a test starts there.
+# A shell script's background jobs ignore SIGINT, and the commands that tests start would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # The servers need Linux. Elsewhere, only the client's unit tests are run.
@@ -60,7 +60,7 @@ SLOW = (
     "integration/test_tls.py",
     "integration/test_dead_diagnostics.py",
 )
-"""Files with only slow tests: of the project's tools and deployment, in a browser, or on specially set up servers."""
+"""Patterns of files whose tests are all slow: tests of tooling, deployment, browsers and special servers."""
 COVERED = (
     "integration/test_beacons.py",
     "integration/test_doctor.py",
@@ -77,7 +77,10 @@ COVERED = (
     "unit/steps/test_recordings.py",
     "unit/steps/test_stamps_everywhere.py",
 )
-"""Files that are slow as a whole. Their tests count towards coverage, except those that are marked slow themselves."""
+"""Files that are too slow for the quick test run but are included in the coverage run.
+
+Tests in them that are explicitly marked `slow` stay out of the coverage run.
+"""
 
 
 @cache
@@ -86,19 +89,22 @@ def _is_among(path: Path, patterns: tuple[str, ...]) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare the quick tier the import of files that have only slow tests."""
+    """Skip importing files that contain only slow tests when slow tests are deselected."""
     unwanted = {"not slow": SLOW + COVERED, "not slow or covered": SLOW}.get(config.getoption("markexpr"), ())
     return _is_among(collection_path, unwanted) or None
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
-    """Keep bytes out of test ids: an archive holds the time it was made, and parallel runs must agree on every id."""
+    """Use the argument name as the test id of a bytes parameter.
+
+    Parallel test processes must agree on every id, but bytes such as archives can contain their creation time.
+    """
     return argname if isinstance(val, bytes) else None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark slow tests. Start those with the longest time limits first, so that at the end nothing waits for them."""
+    """Mark slow tests, and run those with the longest timeouts first so that they do not finish last."""
     for item in items:
         if _is_among(item.path, SLOW):
             item.add_marker(pytest.mark.slow)
@@ -120,14 +126,14 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True)
 def command_wording() -> Iterator[None]:
-    """Let messages name flags, as they are written in the source. Tests of Python's wording override this."""
+    """Make error messages name command-line flags rather than Python arguments. Python API tests override this."""
     with naming_flags():
         yield
 
 
 @pytest.fixture
 def recordings() -> Path:
-    """Folder of real recordings, which are not part of the project."""
+    """Return the folder of real IQ recordings, which are not part of the repository."""
     return real_data("iq")
 
 

@@ -1,15 +1,15 @@
-"""The fault suite: breaks every part of the system under load, and accounts for every confirmed job.
+"""Chaos tests, which break each part of the system under load and account for every confirmed job.
 
 | module | content |
 |---|---|
-| `oracle` | decides what became of every job; pure |
-| `scenarios` | the faults, and what must hold in addition to "no job lost" |
-| `world`, `workers`, `site` | the environment of a scenario; its supervised workers; the shared servers and the model |
-| `load`, `recorder`, `journal`, `jobs` | publisher and recorder, in a separate process; their log files; the jobs |
+| `oracle` | pure functions that decide what happened to each job |
+| `scenarios` | the faults, and the checks that apply besides "no job is lost" |
+| `world`, `workers`, `site` | a scenario's environment, its supervised workers, and the shared servers and model |
+| `load`, `recorder`, `journal`, `jobs` | the load generator process, its recorder, its log files and its jobs |
 | `gathering` | waits for the outcome of every job |
-| `injection`, `injected` | changes inside a worker's process, made at startup |
-| `proxy`, `passages`, `frames` | a bad network; URLs through it; AMQP frames |
-| `broker_side` | the suite's own requests to the broker |
+| `injection`, `injected` | faults injected into a worker process at startup |
+| `proxy`, `passages`, `frames` | a proxy that simulates network faults, URLs that use it, and an AMQP frame parser |
+| `broker_side` | broker operations for setup and inspection |
 | `cluster` | a cluster of three brokers |
-| `run`, `report`, `publish` | runs scenarios; the report; the page that shows it |
+| `run`, `report`, `publish` | the scenario runner, its report, and the report's documentation page |
 """

@@ -19,11 +19,14 @@ from tests.chaos.world import Scale
 
 OUT: Final = Path("out/chaos")
 SMALL: Final = Scale(jobs=400, rate=100.0, quick=True, soak_minutes=24.0)
-"""A much shorter soak cannot tell a leak from the steps of a few MiB in which the allocator grows."""
+"""The scale of a `--quick` run.
+
+A much shorter soak test would mistake the allocator's normal growth, in steps of a few MiB, for a leak.
+"""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command."""
+    """Run the selected scenarios and return the exit code."""
     arguments = _parser().parse_args(argv)
     default = SMALL if arguments.quick else Scale()
     soak_minutes = arguments.soak_minutes or default.soak_minutes

@@ -1,4 +1,4 @@
-"""What the login `client` can do to workers with default settings: invalid jobs, and the most expensive valid ones."""
+"""Hostile jobs that the `client` user can send: invalid jobs, and the most expensive valid ones."""
 
 import gzip
 import json
@@ -20,7 +20,7 @@ _SHORT: Final = 600
 
 
 async def declare_queues(channel: AbstractChannel) -> None:
-    """Subscribe to all events with a queue that refuses them, and with one that nobody reads."""
+    """Subscribe two queues to all events: one that rejects messages when full, and one that is never read."""
     refusing: dict[str, Any] = {"x-max-length": 1, "x-overflow": "reject-publish"}
     for name, arguments in ((_FULL, refusing), (_UNREAD, None)):
         queue = await channel.declare_queue(name, durable=True, arguments=arguments)
@@ -28,7 +28,10 @@ async def declare_queues(channel: AbstractChannel) -> None:
 
 
 def attack(number: int, user: str | None) -> Job:
-    """Arguments of a message. Every other round has no `user_id`, which makes one login two publishers."""
+    """Return the message arguments of the `number`-th hostile job.
+
+    Alternate passes through the list of attacks omit `user_id`, which gains the attacker a second quota.
+    """
     round_, index = divmod(number, len(_attacks()))
     job = _attacks()[index]
     if job["body"] and not job.keys() & {"content_type", "content_encoding"}:
@@ -62,12 +65,12 @@ def _attacks() -> list[Job]:
 
 
 def _job(sigmf: dict[str, Any] | None = None, headers: dict[str, Any] | None = None, **fields: Any) -> Job:
-    """A valid job with changes."""
+    """Build a valid job, then apply the given overrides."""
     return {"body": tone(1), "headers": {"sigmf": json.dumps(sigmf or metadata()), **(headers or {})}, **fields}
 
 
 def _batch(length: int) -> Job:
-    """A dataset of this length, with as many and as long samples as a job may have."""
+    """Build a batch job of `length` IQ samples with the largest allowed number and size of segments."""
     count = length * _MAX_OVERLAP // _SAMPLES
     sigmf = metadata()
     sigmf["global"]["heimdall:samples"] = [{"sample_start": start, "sample_count": count} for start in range(_SAMPLES)]

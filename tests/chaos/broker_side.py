@@ -1,4 +1,4 @@
-"""The suite's own requests to the broker: clean up, count messages, collect dead letters, republish unrouted jobs."""
+"""Broker operations for the chaos tests: clean up, count messages, collect dead letters and republish jobs."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ UNROUTED: Final = "heimdall.unrouted"
 QUEUES: Final = (JOBS, DEAD, UNROUTED, REPLIES, EVENTS)
 _TIMEOUT_S: Final = 30.0
 _ALL_LETTERS_S: Final = 600.0
-"""Letters are read one by one, and a hostile publisher leaves twenty thousand."""
+"""Timeout for reading all dead letters. They are read one by one, and a scenario can leave 20,000."""
 
 ResultT = TypeVar("ResultT")
 
@@ -27,11 +27,11 @@ ResultT = TypeVar("ResultT")
 def on_channel(
     url: str, use: Callable[[AbstractChannel], Awaitable[ResultT]], timeout_s: float = _TIMEOUT_S
 ) -> ResultT:
-    """Run a function on a new channel.
+    """Open a channel, run the coroutine function `use` on it, and return the result.
 
     Raises:
-        TimeoutError: the broker does not answer.
-        aiormq.exceptions.AMQPError: the broker refuses.
+        TimeoutError: the broker did not answer in time.
+        aiormq.exceptions.AMQPError: the broker rejected the request.
     """
 
     async def run() -> ResultT:
@@ -71,7 +71,7 @@ def purge(url: str, name: str) -> None:
 
 
 def ready(url: str, *names: str) -> int:
-    """Number of ready messages in some queues."""
+    """Return the total number of ready messages in the named queues."""
 
     async def count(channel: AbstractChannel) -> int:
         queues = [await channel.declare_queue(name, passive=True) for name in names]
@@ -81,22 +81,25 @@ def ready(url: str, *names: str) -> int:
 
 
 def dead_letters(url: str) -> list[tuple[str, str | None]]:
-    """Take all dead letters: (job id, code). Letters made by the broker have no code."""
+    """Consume all dead letters and return them as (job id, error code) pairs.
+
+    The code is None for messages that the broker itself dead-lettered.
+    """
 
     async def take(channel: AbstractChannel) -> list[tuple[str, str | None]]:
-        found = []
+        letters = []
         queue = await channel.get_queue(DEAD)
         while (letter := await queue.get(fail=False, no_ack=True)) is not None:
             code = letter.headers.get("heimdall-code")
             job = letter.headers.get("heimdall-job-id") or letter.message_id
-            found.append((str(job), None if code is None else str(code)))
-        return found
+            letters.append((str(job), None if code is None else str(code)))
+        return letters
 
     return on_channel(url, take, _ALL_LETTERS_S)
 
 
 def reroute(url: str) -> list[str]:
-    """Publish the jobs in `heimdall.unrouted` again, as an operator would; returns their ids."""
+    """Republish the jobs in `heimdall.unrouted`, as an operator would, and return their ids."""
 
     async def move(channel: AbstractChannel) -> list[str]:
         moved = []
@@ -112,7 +115,7 @@ def reroute(url: str) -> list[str]:
 
 
 def command(url: str, name: str, *, to: str = "all", timeout: float = 20.0) -> dict[str, Any]:
-    """Send a control command to one worker or all; returns the first reply, or an empty one."""
+    """Send a control command to one or all workers, and return the first reply, or `{}` on timeout."""
 
     async def give(channel: AbstractChannel) -> dict[str, Any]:
         replies = await channel.declare_queue(exclusive=True)

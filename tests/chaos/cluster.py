@@ -1,4 +1,4 @@
-"""A cluster of three private brokers, with a shared port mapper and cookie."""
+"""A local cluster of three RabbitMQ nodes that share an Erlang port mapper and cookie."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -25,10 +25,10 @@ _REPLICATED_S: Final = 120.0
 
 
 class Member(RabbitNode):
-    """A node of a cluster.
+    """One RabbitMQ node of a cluster.
 
     Args:
-        first: the node whose port mapper and cookie it uses; None for the first node.
+        first: the node whose Erlang port mapper and cookie this node shares, or None if this is the first node.
     """
 
     def __init__(self, first: "Member | None" = None, *, management: bool = False) -> None:
@@ -57,22 +57,22 @@ class Member(RabbitNode):
             self.execute(["rabbitmqctl", "-q", *words])
 
     def _environment(self) -> dict[str, str]:
-        own = super()._environment()
-        return own if self._first is None else own | {"ERL_EPMD_PORT": self._first._environment()["ERL_EPMD_PORT"]}
+        variables = super()._environment()
+        return (
+            variables
+            if self._first is None
+            else variables | {"ERL_EPMD_PORT": self._first._environment()["ERL_EPMD_PORT"]}
+        )
 
 
 class Cluster:
-    """The nodes of a running cluster.
-
-    Args:
-        members: nodes that have joined.
-    """
+    """The nodes of a running cluster."""
 
     def __init__(self, members: list[Member]) -> None:
         self.members = members
 
     def leader(self, queue: str) -> Member:
-        """The node that leads a quorum queue.
+        """Return the node that leads a quorum queue.
 
         Raises:
             LocalStackError: no node knows the leader.
@@ -85,36 +85,36 @@ class Cluster:
             except LocalStackError:
                 continue
             leaders = dict(line.split("\t", 1) for line in listed.splitlines() if "\t" in line)
-            found = next((m for m in self.members if m.name == leaders.get(queue, "").strip()), None)
-            if found is not None:
-                return found
+            leader = next((m for m in self.members if m.name == leaders.get(queue, "").strip()), None)
+            if leader is not None:
+                return leader
         raise LocalStackError(f"no member names a leader of {queue}")
 
     def has_stale_record(self, queue: str, dead: Member) -> bool:
-        """Whether a dead node is still recorded as a quorum queue's leader, although the others have elected one.
+        """Return whether RabbitMQ still records a dead node as a queue's leader after a new leader was elected.
 
-        New channels then ask the dead node, and refuse all messages. RabbitMQ before 3.12 may need its return:
-        https://github.com/rabbitmq/rabbitmq-server/pull/9241.
+        New channels then contact the dead node and reject all messages. Before RabbitMQ 3.12, this can last until the
+        node returns. See https://github.com/rabbitmq/rabbitmq-server/pull/9241.
         """
         alive = next(member for member in self.members if member is not dead)
-        found = alive.execute(["rabbitmqctl", "-q", "eval", _RECORDED_AND_ELECTED.format(queue=queue)])
-        recorded, elected = found.strip().strip('"').split()
+        output = alive.execute(["rabbitmqctl", "-q", "eval", _RECORDED_AND_ELECTED.format(queue=queue)])
+        recorded, elected = output.strip().strip('"').split()
         return recorded == dead.name != elected
 
     def whole(self, queue: str) -> bool:
-        """Whether every node has a live replica of a queue."""
+        """Return whether every node has a live replica of a queue."""
         listed = self.members[0].execute(["rabbitmqctl", "-q", "list_queues", "--no-table-headers", "name", "online"])
         line = next((line for line in listed.splitlines() if line.split("\t")[0] == queue), "")
         return all(member.name in line for member in self.members)
 
     def until_whole(self, queue: str) -> bool:
-        """Wait until every node has a live replica; returns whether this succeeded."""
-        return wait_for(partial(_calm, partial(self.whole, queue)), _REPLICATED_S, 0.5) is not None
+        """Wait until every node has a live replica of a queue. Return False on timeout."""
+        return wait_for(partial(_false_on_error, partial(self.whole, queue)), _REPLICATED_S, 0.5) is not None
 
 
 @contextmanager
 def running() -> Iterator[Cluster]:
-    """Run a cluster while the block runs."""
+    """Start a three-node cluster, and stop it when the context exits."""
     with ExitStack() as exits:
         members: list[Member] = []
         for _ in range(NODES):
@@ -129,7 +129,7 @@ def running() -> Iterator[Cluster]:
 
 @contextmanager
 def shipped() -> Iterator[Cluster]:
-    """Run a cluster that forms by itself from the shipped cluster.conf, with only its names and paths replaced."""
+    """Start a cluster from deploy/rabbitmq/cluster.conf, changing only its node names and paths."""
     with ExitStack() as exits:
         text = (SHIPPED / "cluster.conf").read_text("utf-8").replace("/etc/rabbitmq", str(SHIPPED))
         members: list[Member] = []
@@ -143,8 +143,8 @@ def shipped() -> Iterator[Cluster]:
         yield Cluster(members)
 
 
-def _calm(ask: Callable[[], bool]) -> bool:
-    """The result of a check; False if the node cannot answer yet."""
+def _false_on_error(ask: Callable[[], bool]) -> bool:
+    """Return the result of `ask()`, or False if the node cannot answer yet."""
     try:
         return ask()
     except LocalStackError:

@@ -1,7 +1,7 @@
-"""Parse AMQP 0-9-1 frames in a byte stream, as far as the fault suite needs them. Pure.
+"""A minimal AMQP 0-9-1 frame parser for the chaos tests.
 
-Specification 4.2.3: type (1 octet), channel (2), size (4), payload, end octet. A method's payload begins with its
-class (2) and method (2).
+A frame consists of its type (1 octet), channel (2), size (4), payload and an end octet (section 4.2.3 of the
+specification). The payload of a method frame begins with its class id (2) and method id (2).
 """
 
 from collections.abc import Iterator
@@ -24,12 +24,12 @@ _NO_ACK: Final = 0b10
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame in a stream.
+    """The position and type of an AMQP frame in a byte stream.
 
     Attributes:
-        start: offset of its first byte.
-        size: bytes, including header and end octet.
-        method: class and method of a method frame, else None.
+        start: offset of the frame's first byte.
+        size: length in bytes, including the header and end octet.
+        method: combined class id and method id, or None if this is not a method frame.
     """
 
     start: int
@@ -39,7 +39,7 @@ class Frame:
 
 
 def frames(chunk: bytes) -> Iterator[Frame]:
-    """Yield the complete frames of a chunk that starts with a frame; stops at an incomplete or invalid one."""
+    """Yield the frames at the start of `chunk`, stopping at the first incomplete or invalid frame."""
     at = _PROTOCOL_HEADER_BYTES if chunk.startswith(PROTOCOL_HEADER) else 0
     while len(chunk) >= at + _HEAD:
         frame = _read(chunk, at)
@@ -50,7 +50,7 @@ def frames(chunk: bytes) -> Iterator[Frame]:
 
 
 def holds(chunk: bytes, method: int) -> bool:
-    """Whether a chunk contains a frame with this method."""
+    """Return whether `chunk` contains a frame with the given AMQP method."""
     return any(frame.method == method for frame in frames(chunk))
 
 
@@ -66,20 +66,20 @@ class FrameStream:
     _pending: bytearray = field(default_factory=bytearray)
 
     def feed(self, piece: bytes) -> list[Frame]:
-        """Add the next piece; returns the frames that it completes, with offsets from the start of the stream."""
+        """Append data and return the newly completed frames, with offsets from the start of the stream."""
         self._pending += piece
         self.seen += len(piece)
         base = self.seen - len(self._pending)
         if base == 0 and self.seen < _PROTOCOL_HEADER_BYTES:
             return []
-        found = list(frames(bytes(self._pending)))
-        if found:
-            del self._pending[: found[-1].start + found[-1].size]
-        return [Frame(base + frame.start, frame.size, frame.kind, frame.method) for frame in found]
+        complete = list(frames(bytes(self._pending)))
+        if complete:
+            del self._pending[: complete[-1].start + complete[-1].size]
+        return [Frame(base + frame.start, frame.size, frame.kind, frame.method) for frame in complete]
 
 
 def acknowledging_at_once(chunk: bytes, queue: str) -> bytes:
-    """Change a chunk so that the consumer of `queue` needs no acknowledgements, and remove those it contains."""
+    """Rewrite client frames so that `queue` is consumed in no-ack mode, and drop all acknowledgement frames."""
     kept = bytearray(chunk)
     name = bytes((len(queue),)) + queue.encode()
     for frame in reversed(list(frames(chunk))):

@@ -26,7 +26,7 @@ _QUIET_S: Final = 2.0
 
 
 def until_confirmed(load: OwnedProcess, directory: Path, jobs: int) -> bool:
-    """Stop a load after enough confirmed jobs; returns whether all its jobs were confirmed in the end."""
+    """Stop the load generator once `jobs` jobs are confirmed. Return whether all its jobs got confirmed."""
     wait_for(lambda: len(journal.confirmed(directory)) >= jobs or not load.running, PATIENCE_S, _POLL_S)
     if load.running:
         load.signal(signal.SIGUSR1)
@@ -34,12 +34,12 @@ def until_confirmed(load: OwnedProcess, directory: Path, jobs: int) -> bool:
 
 
 def until_answered(journals: Sequence[Path], has_end: Callable[[set[str]], set[str]], stuck_s: float) -> None:
-    """Wait until every confirmed job has an outcome, or nothing has changed for some time.
+    """Wait until every confirmed job has an outcome, or progress stalls.
 
     Args:
-        journals: the load's journals.
-        has_end: returns which of some jobs without a reply have ended otherwise.
-        stuck_s: give up after this time without a change.
+        journals: the load generator's log directories.
+        has_end: function that takes the ids of jobs without a reply and returns those that finished anyway.
+        stuck_s: seconds without progress after which to give up.
     """
     missing, since = -1, time.monotonic()
     ends = since + PATIENCE_S
@@ -53,9 +53,9 @@ def until_answered(journals: Sequence[Path], has_end: Callable[[set[str]], set[s
 
 
 def until_recorded(journals: Sequence[Path]) -> None:
-    """Wait until the recorder has received all replies and events: on a busy machine, it may be a thousand behind."""
+    """Wait until the reply and event logs stop growing. The recorder can lag far behind on a busy machine."""
     before = -1
-    while (size := sum((each / name).stat().st_size for each in journals for name in ("replies", "events"))) > before:
+    while (size := sum((log / name).stat().st_size for log in journals for name in ("replies", "events"))) > before:
         before = size
         time.sleep(_QUIET_S)
 
@@ -66,16 +66,16 @@ def stored(redis_url: str, bodies: Bodies, jobs: Iterable[str]) -> dict[str, Ans
 
 
 async def _stored(redis_url: str, bodies: Bodies, wanted: Sequence[str]) -> dict[str, Answer]:
-    found: dict[str, Answer] = {}
+    outcomes: dict[str, Answer] = {}
     client = connect(redis_url, _REDIS_TIMEOUT_S)
     try:
         for start in range(0, len(wanted), _MGET):
             part = wanted[start : start + _MGET]
             values = await client.get_all([RESULT_KEY_PREFIX + job for job in part])
-            found |= {job: _answer(job, body, bodies) for job, body in zip(part, values, strict=True) if body}
+            outcomes |= {job: _answer(job, body, bodies) for job, body in zip(part, values, strict=True) if body}
     finally:
         await client.close()
-    return found
+    return outcomes
 
 
 def _answer(job: str, body: bytes, bodies: Bodies) -> Answer:

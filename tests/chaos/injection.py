@@ -1,7 +1,6 @@
-"""Faults inside a worker's process, installed at startup without changes to the worker's code.
+"""Fault injection for a worker process, installed at startup without changing the worker's code.
 
-They only wrap library calls at the edges, not the worker's own functions: ONNX Runtime's run, replies from Redis, and
-reads and writes on sockets.
+The hooks wrap only library calls: ONNX Runtime inference, Redis replies, and socket reads and writes.
 """
 
 import asyncio
@@ -20,18 +19,23 @@ from typing import Any, Final
 from tests.chaos import frames
 
 ITEMS: Final = "HEIMDALL_CHAOS_ITEMS"
-"""File to which the number of inferred job items is appended after each model run."""
+"""Environment variable naming a file to which each model run appends the number of job items it processed."""
 ARMED: Final = "HEIMDALL_CHAOS_ARMED"
-"""File with the point at which the process must die. It may appear later, and is removed before the process dies."""
+"""Environment variable naming a file that holds the `Point` at which the worker should crash.
+
+The file may be created after the worker starts. The worker deletes it just before crashing.
+"""
 DEADLY: Final = "HEIMDALL_CHAOS_DEADLY"
-"""Mean log-mel above which a model run kills the process, as a bug in native code would."""
+"""Environment variable with the mean log-mel level above which a model run simulates a native crash."""
 TASKS: Final = "HEIMDALL_CHAOS_TASKS"
-"""File to which the number of asyncio tasks is appended every second."""
+"""Environment variable naming a file to which the number of asyncio tasks is appended every second."""
 CLOCK: Final = "HEIMDALL_CHAOS_CLOCK"
-"""File with the offset of the wall clock in seconds, read continuously. The monotonic clock does not change, as when a
-real clock is set."""
+"""Environment variable naming a file that is polled for a wall-clock offset in seconds.
+
+The monotonic clock is unaffected, just as when the real system clock is set.
+"""
 BROKEN: Final = "HEIMDALL_CHAOS_BROKEN"
-"""`ack-first`: jobs are acknowledged on delivery, before anything is stored."""
+"""Environment variable that enables a deliberate bug. `ack-first` acknowledges jobs before storing them."""
 ACK_FIRST: Final = "ack-first"
 
 _ACK_FLUSHED_S: Final = 0.05
@@ -46,7 +50,7 @@ Feed = Mapping[str, Any]
 
 
 class Point(StrEnum):
-    """Where the process dies between receiving and acknowledging a job, in order of events."""
+    """The stages of processing a job at which a crash can be injected, in chronological order."""
 
     RECEIVED = "received"
     INFERRED = "inferred"
@@ -57,17 +61,17 @@ class Point(StrEnum):
 
 
 class Death:
-    """Kills the process with SIGKILL, once, at the point named in a file.
+    """Crash trigger that sends this process SIGKILL when it reaches the processing stage named in a file.
 
     Args:
-        armed: the file. With several workers, only the one that removes the file dies.
+        armed: path of the trigger file. If several workers share it, only the worker that deletes it is killed.
     """
 
     def __init__(self, armed: str) -> None:
         self._armed = Path(armed)
 
     def at(self, point: Point) -> None:
-        """Die if the file names this point."""
+        """Kill this process if the trigger file names `point`."""
         with suppress(FileNotFoundError):
             if self._armed.read_text() == point:
                 self._armed.unlink()
@@ -75,14 +79,14 @@ class Death:
 
 
 def arm(armed: Path, point: Point) -> None:
-    """Make a worker that was started with this file die at a point."""
+    """Write the trigger file that makes a worker crash when it next reaches `point`."""
     draft = armed.with_suffix(".draft")
     draft.write_text(point)
     draft.replace(armed)
 
 
 def install(environ: Mapping[str, str]) -> None:
-    """Install the faults that the environment names. The child process that proves a model is not affected."""
+    """Install the faults selected by environment variables. Model validation subprocesses are not affected."""
     if "worker" not in sys.orig_argv:
         return
     death = Death(environ.get(ARMED) or os.devnull)
@@ -100,7 +104,10 @@ def install(environ: Mapping[str, str]) -> None:
 
 
 def job_items(feed: Feed) -> int:
-    """Number of rows that belong to jobs: these have exactly one receiver, golden vectors two, and warm-up none."""
+    """Count the rows of a model input that come from jobs.
+
+    Jobs have exactly one receiver, whereas golden vectors have two and warm-up inputs have none.
+    """
     return int((feed["mask"].sum(axis=1) == 1).sum())
 
 
@@ -148,7 +155,10 @@ def _watch_store(death: Death) -> None:
 
 
 def store_answers(command: bytes | Iterable[bytes]) -> int:
-    """Number of replies to a packed command that confirm a stored outcome: one per SET NX, or one for a script."""
+    """Return how many Redis replies to `command` must arrive before its outcomes are known to be stored.
+
+    Each SET NX counts as one reply, and so does a script. Commands that store no outcome give 0.
+    """
     packed = command if isinstance(command, bytes) else b"".join(command)
     if _STORE not in packed:
         return 0
@@ -186,7 +196,7 @@ def _acknowledge_at_once() -> None:
 
 
 def _shift_clock(path: Path) -> None:
-    """Must run before any import that keeps a reference to the real clock."""
+    """Offset the wall clock by the seconds in `path`. Call this before any module binds `time.time`."""
     now, now_ns = time.time, time.time_ns
     ahead_s = [0]
 

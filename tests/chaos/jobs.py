@@ -1,6 +1,7 @@
-"""The load's jobs: a few bodies at different levels, each stamped with its number, so that no two inputs are equal.
+"""Job bodies for the load generator.
 
-The tiny model's result depends on the level, so a result shows which body it belongs to.
+There are a few base signals at different levels. Each job embeds its number in one of them, so all inputs are unique.
+The test model's output depends on the level, so a result reveals which signal it came from.
 """
 
 import base64
@@ -13,19 +14,23 @@ from typing import Any, Final
 LONGITUDE_DEG: Final = 7.6
 TOLERANCE_DEG: Final = 2e-4
 _STAMPED: Final = tuple(8 * sample + 1 for sample in (128, 256, 384))
-"""Offsets of the second lowest byte of some samples' real parts. Changes there stay below 1 % of the value. Each is in
-the middle of a frame: at its edge the window would remove the stamp, and a cache would take the jobs for the same."""
+"""Byte offsets at which the job number is embedded in a body.
+
+Each is the second-lowest byte of a sample's real part, so the value changes by less than 1 %. The samples lie in the
+middle of an STFT frame. At a frame's edge the window would erase the change, and the cache would treat different jobs
+as equal.
+"""
 
 
 @dataclass(frozen=True)
 class Bodies:
-    """The bodies, published in turn.
+    """The base signals that the load generator cycles through, and their expected results.
 
     Attributes:
-        sigmf: metadata of all bodies, JSON.
-        bases: the bodies, base64 of cf32_le, one channel.
-        shifts_deg: the model's result for each body, degrees east of LONGITUDE_DEG.
-        loud: a body with a thousand times the amplitude, base64.
+        sigmf: SigMF metadata shared by all bodies, as JSON.
+        bases: the signals, as Base64-encoded single-channel cf32_le.
+        shifts_deg: expected longitude for each signal, in degrees east of `LONGITUDE_DEG`.
+        loud: a Base64-encoded signal with 1,000 times the amplitude.
     """
 
     sigmf: str
@@ -35,25 +40,25 @@ class Bodies:
 
     @classmethod
     def read(cls, path: Path) -> "Bodies":
-        """Read a file that `write` wrote."""
+        """Load the bodies from a JSON file created by `write`."""
         document = json.loads(path.read_text())
         return cls(document["sigmf"], tuple(document["bases"]), tuple(document["shifts_deg"]), document["loud"])
 
     def write(self, path: Path) -> Path:
-        """Write as JSON."""
+        """Save the bodies as a JSON file and return its path."""
         path.write_text(json.dumps(asdict(self)))
         return path
 
     def raw(self) -> list[bytes]:
-        """The unstamped bodies."""
+        """Return the base signals as bytes, without a job number embedded."""
         return [base64.b64decode(base) for base in self.bases]
 
     def raw_loud(self) -> bytes:
-        """The loud body."""
+        """Return the high-amplitude signal as bytes."""
         return base64.b64decode(self.loud)
 
     def fits(self, number: int, answer: Mapping[str, Any]) -> bool:
-        """Whether all positions of a result belong to the job's number. Errors always fit."""
+        """Return whether a result has the position expected for job `number`. An error reply always passes."""
         if "code" in answer:
             return True
         wanted = LONGITUDE_DEG + self.shifts_deg[number % len(self.bases)]
@@ -62,14 +67,14 @@ class Bodies:
 
 
 def stamp(base: bytes, number: int) -> bytes:
-    """Make a unique body for each number below 2**24."""
+    """Embed a job number below 2**24 in a copy of `base`, which makes the body unique."""
     body = bytearray(base)
-    for place, value in zip(_STAMPED, number.to_bytes(len(_STAMPED), "little"), strict=True):
-        body[place] ^= value
+    for offset, value in zip(_STAMPED, number.to_bytes(len(_STAMPED), "little"), strict=True):
+        body[offset] ^= value
     return bytes(body)
 
 
 def number_of(job_id: str) -> int:
-    """The number in a job id, `{prefix}-{number}`; -1 if there is none."""
+    """Return the number in a job id of the form `{prefix}-{number}`, or -1 if there is none."""
     digits = job_id.rpartition("-")[2]
     return int(digits) if digits.isdigit() else -1

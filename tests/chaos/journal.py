@@ -1,11 +1,11 @@
-"""The load's log files, with a line per event. They survive when a process is killed.
+"""The load generator's log files, which hold one line per event and survive a killed process.
 
 | file | fields of a line |
 |---|---|
 | `published` | job id, time before the first attempt |
 | `confirmed` | job id, time of the confirm |
-| `refused` | job id; the broker refused the job, and it is published again |
-| `replies` | job id, time, digest of the body, error code or `-`, 1 if it fits the job, 1 if delivered before |
+| `refused` | id of a job that the broker rejected, and that will be republished |
+| `replies` | job id, time, digest of the body, error code or `-`, 1 if correct for the job, 1 if redelivered |
 | `events` | job id, time, routing key |
 
 Times are `time.monotonic()`, which all processes of a machine share.
@@ -21,20 +21,20 @@ from tests.chaos.oracle import Answer
 
 NAMES: Final = ("published", "confirmed", "refused", "replies", "events")
 DONE: Final = "done"
-"""Created when all published jobs are confirmed and no more will follow."""
+"""Name of the marker file created once publishing has finished and every job is confirmed."""
 _NO_CODE: Final = "-"
 
 
 def digest(body: bytes) -> str:
-    """A short digest of a reply."""
+    """Return a short hash of a reply body."""
     return blake2b(body, digest_size=8).hexdigest()
 
 
 class Journal:
-    """Writes the files; call `flush` regularly.
+    """Buffered writer for the load generator's log files. Call `flush` regularly.
 
     Args:
-        directory: for the files; created if missing.
+        directory: where to write the files. It is created if missing.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -43,11 +43,11 @@ class Journal:
         self._files: dict[str, TextIO] = {name: (directory / name).open("a") for name in NAMES}
 
     def note(self, name: str, *fields: object) -> None:
-        """Write a line."""
+        """Append a line of space-separated fields to the log file `name`."""
         self._files[name].write(" ".join(map(str, fields)) + "\n")
 
     def reply(self, job: str, at: float, answer: Answer, *, again: bool) -> None:
-        """Write a reply."""
+        """Log a reply. `again` says whether the broker marked it as redelivered."""
         self.note("replies", job, f"{at:.6f}", answer.digest, answer.code or _NO_CODE, int(answer.fits), int(again))
 
     def flush(self) -> None:
@@ -56,21 +56,22 @@ class Journal:
             file.flush()
 
     def done(self) -> None:
-        """Mark the load as complete."""
+        """Flush the logs and create the marker file that says publishing has finished."""
         self.flush()
         (self._directory / DONE).touch()
 
 
 @dataclass
 class Record:
-    """The content of one or more journals.
+    """The parsed contents of the load generator's log files.
 
     Attributes:
-        published, confirmed: time by job.
-        refused: publishes that the broker refused.
-        replies: by job, without redeliveries to the recorder.
-        answered_at: times of all replies, ascending.
-        waits: seconds from each publish to the first reply.
+        published: time at which each job was first published.
+        confirmed: time at which the broker confirmed each job.
+        refused: number of publishes that the broker rejected.
+        replies: each job's replies, excluding redeliveries of the same reply.
+        answered_at: times of all replies, in ascending order.
+        waits: seconds from each job's publication to its first reply.
     """
 
     published: dict[str, float] = field(default_factory=dict)
@@ -83,7 +84,7 @@ class Record:
 
 
 def read(*directories: Path) -> Record:
-    """Read journals, which may still be growing."""
+    """Parse the log files in the given directories, which may still be being written."""
     record = Record()
     for directory in directories:
         _read(directory, record)
@@ -92,12 +93,12 @@ def read(*directories: Path) -> Record:
 
 
 def confirmed(*directories: Path) -> list[str]:
-    """Jobs confirmed so far."""
+    """Return the ids of the jobs confirmed so far."""
     return [fields[0] for directory in directories for fields in _lines(directory / "confirmed", 2)]
 
 
 def answered(*directories: Path) -> set[str]:
-    """Jobs with a reply."""
+    """Return the ids of the jobs that have received a reply."""
     return {fields[0] for directory in directories for fields in _lines(directory / "replies", 6)}
 
 
@@ -105,19 +106,19 @@ def _read(directory: Path, record: Record) -> None:
     record.published |= {job: float(at) for job, at in _lines(directory / "published", 2)}
     record.confirmed |= {job: float(at) for job, at in _lines(directory / "confirmed", 2)}
     record.refused += sum(1 for _ in _lines(directory / "refused", 1))
-    for job, at, found, code, fits, again in _lines(directory / "replies", 6):
+    for job, at, body_digest, code, fits, again in _lines(directory / "replies", 6):
         record.answered_at.append(float(at))
         if job not in record.replies and job in record.published:
             record.waits.append(float(at) - record.published[job])
         replies = record.replies.setdefault(job, [])
-        if again == "0" or found not in {reply.digest for reply in replies}:
-            replies.append(Answer(found, None if code == _NO_CODE else code, fits == "1"))
+        if again == "0" or body_digest not in {reply.digest for reply in replies}:
+            replies.append(Answer(body_digest, None if code == _NO_CODE else code, fits == "1"))
     for job, _, key in _lines(directory / "events", 3):
         record.events[job] = record.events.get(job, frozenset()) | {key}
 
 
 def _lines(path: Path, count: int) -> Iterator[list[str]]:
-    """Fields of each complete line; the last line may still be incomplete."""
+    """Yield the fields of each complete line of a log file, skipping a partly written last line."""
     if not path.exists():
         return
     for line in path.read_text().splitlines(keepends=True):

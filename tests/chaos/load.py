@@ -1,7 +1,7 @@
-"""The load: publishes jobs at a steady rate, takes every reply and event, and writes everything down.
+"""Load generator that publishes jobs at a steady rate and logs every reply and event.
 
-`python -m tests.chaos.load …`, a process of its own. It is a careful publisher: what was not confirmed, for whatever
-reason, is published again under the same id, until it is. SIGUSR1: publish no more jobs. SIGTERM: end.
+Run it as `python -m tests.chaos.load …`. It republishes each job under the same id until the broker confirms it.
+SIGUSR1 stops it from publishing new jobs, and SIGTERM makes it exit.
 """
 
 import argparse
@@ -32,7 +32,7 @@ _CONFIRM_TIMEOUT_S: Final = 15.0
 _PAUSE_S: Final = 0.2
 _POLL_S: Final = 0.05
 _STUCK_S: Final = 3.0
-"""Time without a confirm after which the connection is replaced, as any publisher should do."""
+"""Seconds without a publisher confirm after which the load generator reconnects."""
 _FLUSH_S: Final = 0.1
 _UNCONFIRMED: Final = 500
 """Maximum number of unconfirmed jobs."""
@@ -40,19 +40,19 @@ _UNCONFIRMED: Final = 500
 
 @dataclass(frozen=True)
 class Options:
-    """Options of the load.
+    """Options of the load generator.
 
     Attributes:
         url: the broker's URL.
-        directory: for the journal.
-        rate: jobs per second; if the broker delays some, they follow as fast as possible.
-        prefix: start of the job ids.
+        directory: where to write the log files.
+        rate: jobs per second. Jobs that the broker delays are sent as soon as possible.
+        prefix: prefix of the job ids.
         queue_type: type of the reply and event queues.
-        limit: number of jobs; 0 = no limit.
-        loud: number of the one job that is much louder than the others; -1 = none.
-        no_reply_queue: share of jobs with a reply queue that does not exist.
-        direct: use direct reply-to, and record no replies.
-        mixed: a folder for claimed datasets; with it, jobs are of several kinds.
+        limit: number of jobs to publish, or 0 for no limit.
+        loud: index of the one job that gets a very high amplitude, or -1 for none.
+        no_reply_queue: fraction of jobs that name a non-existent reply queue.
+        direct: whether to use direct reply-to, in which case replies are not recorded.
+        mixed: folder for datasets sent by reference. Setting it enables a mix of job types.
     """
 
     url: str
@@ -69,10 +69,10 @@ class Options:
 
 
 class Load:
-    """Publisher and recorder, on separate connections: a broker in alarm blocks publishers, but replies must arrive.
+    """Publishes jobs and records their replies.
 
-    Args:
-        options: options of the load.
+    The two use separate connections, because a broker alarm blocks publishing connections and replies must still
+    arrive.
     """
 
     def __init__(self, options: Options) -> None:
@@ -189,7 +189,7 @@ class Load:
         return True
 
     def _give_up_if_stuck(self, channel: AbstractChannel) -> None:
-        """Replace the connection if the broker refuses everything on it.
+        """Request a new connection if the broker has confirmed nothing for `_STUCK_S` seconds.
 
         With RabbitMQ 3.10, a channel opened during a leader election cannot publish to the quorum queue until the old
         leader is back. A new channel finds the new leader.
@@ -205,12 +205,12 @@ class Load:
 
     def _properties(self, job_id: str, headers: dict[str, str]) -> spec.Basic.Properties:
         missing = number_of(job_id) % 100 < 100 * self._options.no_reply_queue
-        own = DIRECT if self._options.direct else REPLIES
+        reply_queue = DIRECT if self._options.direct else REPLIES
         return spec.Basic.Properties(
             message_id=job_id,
             correlation_id=job_id,
             user_id=USER,
-            reply_to=MISSING if missing else own,
+            reply_to=MISSING if missing else reply_queue,
             content_type=SIGMF_CONTENT_TYPE,
             delivery_mode=2,
             headers={"sigmf": self._options.bodies.sigmf, "session_id": f"chaos-{number_of(job_id) % 7}", **headers},
@@ -226,7 +226,7 @@ class Load:
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Run the command."""
+    """Parse the command line and run the load generator."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--url", required=True)
     parser.add_argument("--directory", type=Path, required=True)

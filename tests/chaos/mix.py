@@ -1,4 +1,4 @@
-"""Mixed jobs. Of every hundred, one is bad, two are batch jobs, and two claim their dataset from a folder."""
+"""A mixed workload in which 1 % of jobs are invalid, 2 % are batch jobs and 2 % send their data by reference."""
 
 import hashlib
 import json
@@ -17,11 +17,11 @@ _SAMPLE_BYTES: Final = 8
 
 
 class Mix:
-    """Turns plain jobs into the kind that their number selects.
+    """Converts some ordinary jobs into invalid, batch or claim-check jobs, depending on the job number.
 
     Args:
-        bodies: of the plain jobs.
-        folder: for claimed datasets; it must exist.
+        bodies: the base signals of the ordinary jobs.
+        folder: an existing folder for the datasets that claim-check jobs refer to.
     """
 
     def __init__(self, bodies: Bodies, folder: Path) -> None:
@@ -33,22 +33,22 @@ class Mix:
         self._batch = json.dumps(document)
 
     def job(self, number: int, body: bytes) -> tuple[bytes, dict[str, str]]:
-        """The body to publish, and the headers that differ from those of a plain job."""
-        place = number % _CYCLE
-        if place in _BATCHES:
+        """Return the body and the header overrides for job `number`."""
+        slot = number % _CYCLE
+        if slot in _BATCHES:
             return body * _SAMPLES, {"sigmf": self._batch}
-        if place in _CLAIMS:
+        if slot in _CLAIMS:
             return b"", {"claim": self._claims[number % len(self._claims)]}
-        return body[:-1] if place == _BAD else body, {}
+        return body[:-1] if slot == _BAD else body, {}
 
 
 def errors(jobs: Iterable[str]) -> dict[str, str]:
-    """The bad jobs, each with the code that it must end with."""
+    """Return the expected error code of each invalid job among `jobs`."""
     return {job: "malformed_iq" for job in jobs if number_of(job) % _CYCLE == _BAD}
 
 
 def further_samples(jobs: Iterable[str]) -> int:
-    """Number of samples beyond the first of each job."""
+    """Count the extra model inputs that batch jobs add, beyond one per job."""
     return (_SAMPLES - 1) * sum(number_of(job) % _CYCLE in _BATCHES for job in jobs)
 
 

@@ -1,6 +1,7 @@
-"""The oracle: decides what became of every confirmed job, from recorded evidence only. Pure.
+"""Test oracle that decides from recorded evidence what happened to every confirmed job.
 
-lost = confirmed, but without an outcome in Redis, a reply or a dead letter, and not in the scenario's `excluded`
+A job is lost if the broker confirmed it but it has no outcome in Redis, no reply and no dead letter, unless the
+scenario excludes it.
 """
 
 from bisect import bisect_left
@@ -14,12 +15,12 @@ FAILED = "localization.failed"
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A result or an error, from any source.
+    """Summary of a job's result or error, taken from a reply or from Redis.
 
     Attributes:
-        digest: digest of its bytes.
-        code: error code; None for a result.
-        fits: whether it names this job, and has the position that belongs to the job's input.
+        digest: hash of the message body.
+        code: the error code, or None for a result.
+        fits: whether the job id and position are the ones expected for the job.
     """
 
     digest: str
@@ -29,21 +30,21 @@ class Answer:
 
 @dataclass(frozen=True)
 class Evidence:
-    """Everything recorded about a scenario.
+    """Everything recorded during a scenario.
 
     Attributes:
         confirmed: jobs that the broker confirmed and did not return.
-        published: all jobs that the load tried to publish; a superset of `confirmed`.
+        published: all jobs that the load generator tried to publish, including `confirmed`.
         stored: outcomes in Redis.
-        replies: replies as received, including repeated ones.
+        replies: replies as received, including duplicates.
         events: routing keys of each job's events.
-        dead: dead letters, (job id, code); letters made by the broker have no code.
-        inferred: number of job items in all model runs of all workers, including killed ones.
-        left: messages remaining in the queue.
+        dead: dead letters as (job id, error code). The code is None if the broker dead-lettered the job.
+        inferred: number of job items in all model runs of all workers, including killed workers.
+        left: number of messages remaining in the queue.
         excluded: jobs that the scenario itself accounts for, such as those in a deleted queue.
-        foreign: items in `inferred` beyond one for each job of the load; None if that is not known.
+        foreign: number of inferred items expected in addition to one per job, or None if unknown.
         store_emptied: whether outcomes may be missing because the scenario emptied Redis.
-        replies_lost: whether replies may be missing because the scenario lost them, or jobs had nobody to reply to.
+        replies_lost: whether replies may be missing because the scenario dropped them or had no reply queue.
         events_lost: whether events may be missing because the scenario lost their queue.
     """
 
@@ -64,19 +65,18 @@ class Evidence:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The oracle's findings.
+    """The delivery guarantee violations and counts found for one scenario.
 
     Attributes:
         lost: confirmed jobs without any outcome.
-        unexpected: jobs with an error or dead letter that the scenario does not expect, without one that it expects, or
-            with another job's result.
-        differing: jobs whose replies and stored outcome differ in their bytes.
-        re_inferred: items inferred more than once. This and the next are None if inferences cannot be attributed.
-        not_inferred: results without a model run; something else produced them.
-        unstored: jobs with a reply, but without an outcome in Redis.
-        unanswered: jobs with an outcome in Redis, but without a reply.
-        untold: jobs with an outcome, but without an event.
-        repeated: replies after the first of each job.
+        unexpected: jobs that failed unexpectedly, did not fail as expected, or got another job's result.
+        differing: jobs whose replies and stored outcome are not byte-identical.
+        re_inferred: number of repeated inferences, or None if unknown.
+        not_inferred: number of results that no model run accounts for, or None if unknown.
+        unstored: jobs with a reply but no outcome in Redis.
+        unanswered: jobs with an outcome in Redis but no reply.
+        untold: jobs with an outcome but no event.
+        repeated: number of duplicate replies.
     """
 
     confirmed: int
@@ -93,17 +93,17 @@ class Verdict:
 
     @property
     def clean(self) -> bool:
-        """Whether every promise held."""
+        """Whether every delivery guarantee held."""
         broken = self.lost or self.unexpected or self.differing or self.left
         return not (broken or self.not_inferred or self.unstored or self.unanswered or self.untold)
 
 
 def judge(evidence: Evidence, errors: Mapping[str, str] | None = None) -> Verdict:
-    """Compare the evidence with the promises.
+    """Check a scenario's evidence against the delivery guarantees.
 
     Args:
-        evidence: of one scenario.
-        errors: jobs that must end with an error, and its code; all others must have a result.
+        evidence: everything recorded during the scenario.
+        errors: the expected error code of each job that should fail. All other jobs must have a result.
     """
     expected = errors or {}
     answered = evidence.stored.keys() | evidence.replies.keys()
@@ -126,11 +126,11 @@ def judge(evidence: Evidence, errors: Mapping[str, str] | None = None) -> Verdic
 
 
 def recovery_s(disturbances: Iterable[tuple[float, float]], answered: Sequence[float]) -> float | None:
-    """Longest time from the end of a disturbance to the next reply, seconds; None if there was no further reply.
+    """Return the longest time in seconds from the end of a fault to the next reply, or None if none followed.
 
     Args:
-        disturbances: start and end of each.
-        answered: times of replies, ascending, on the same clock.
+        disturbances: the start and end time of each fault.
+        answered: reply times in ascending order, on the same clock.
     """
     waits = [0.0]
     for _, end in disturbances:
@@ -142,7 +142,7 @@ def recovery_s(disturbances: Iterable[tuple[float, float]], answered: Sequence[f
 
 
 def _ours(evidence: Evidence, answered: AbstractSet[str]) -> AbstractSet[str]:
-    """The answered jobs that the load published and that are not in `excluded`."""
+    """Return the answered jobs that the load generator published and the scenario does not exclude."""
     return (answered & evidence.published) - evidence.excluded
 
 
@@ -152,7 +152,7 @@ def _answers(evidence: Evidence, job: str) -> list[Answer]:
 
 
 def _unexpected(evidence: Evidence, expected: Mapping[str, str]) -> set[str]:
-    found = (evidence.stored.keys() | evidence.replies.keys()) - evidence.published
+    unexpected = (evidence.stored.keys() | evidence.replies.keys()) - evidence.published
     letters: dict[str, list[str | None]] = {}
     for job, code in evidence.dead:
         letters.setdefault(job, []).append(code)
@@ -163,5 +163,5 @@ def _unexpected(evidence: Evidence, expected: Mapping[str, str]) -> set[str]:
         wrong_letter = any(code != wanted for code in letters.get(job, ())) or (wanted is None and job in letters)
         wrong_event = not evidence.events.get(job, frozenset()) <= {FAILED if wanted else COMPLETE}
         if wrong_answer or wrong_letter or wrong_event:
-            found.add(job)
-    return set(found) | {job for job in expected if not _answers(evidence, job)}
+            unexpected.add(job)
+    return set(unexpected) | {job for job in expected if not _answers(evidence, job)}

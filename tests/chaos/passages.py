@@ -1,4 +1,4 @@
-"""URLs that lead to a world's servers through a proxy."""
+"""Helper that routes a server URL through the fault-injecting proxy."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,9 +10,9 @@ from worker.stack.ports import PortLease
 
 @contextmanager
 def through(*urls: str) -> Iterator[tuple[Proxy, str]]:
-    """Start a proxy in front of equivalent servers; yields it, and the first server's URL with the proxy's port."""
+    """Start a proxy in front of interchangeable servers, and yield the proxy and a URL that points to it."""
     parts = urlsplit(urls[0])
     ports = [urlsplit(url).port or 0 for url in urls]
     with PortLease.take() as lease, Proxy(lease.port, ports) as proxy:
-        place = (parts.netloc.rpartition(":")[0] or parts.netloc) + f":{lease.port}"
-        yield proxy, urlunsplit(parts._replace(netloc=place))
+        netloc = (parts.netloc.rpartition(":")[0] or parts.netloc) + f":{lease.port}"
+        yield proxy, urlunsplit(parts._replace(netloc=netloc))

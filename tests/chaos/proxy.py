@@ -1,6 +1,6 @@
-"""A TCP proxy between a worker and a server that simulates a bad network.
+"""A TCP proxy that simulates network faults between a worker and a server.
 
-It runs in its own thread; its settings can be changed from any other.
+The proxy runs in its own thread, and its settings can be changed from any thread.
 """
 
 import asyncio
@@ -18,16 +18,16 @@ from tests.chaos.frames import FrameStream
 _CHUNK: Final = 64 * 1024
 _POLL_S: Final = 0.02
 _RESET: Final = struct.pack("ii", 1, 0)
-"""SO_LINGER with a timeout of zero makes close() send a reset."""
+"""The SO_LINGER value with a zero timeout, which makes close() send a TCP reset."""
 
 
 @dataclass
 class Cut:
-    """Cut a connection at the next frame with a certain method from the client.
+    """A request to cut the connection when the client next sends a given AMQP method.
 
     Attributes:
-        method: class and method of the frame.
-        after: number of bytes, counted from the start of the frame, that still get through.
+        method: combined class id and method id of the frame.
+        after: number of bytes to forward before cutting, counted from the start of the frame.
     """
 
     method: int
@@ -38,8 +38,8 @@ class Proxy:
     """Listens on a port of 127.0.0.1 and forwards to the first server that accepts the connection.
 
     Args:
-        port: port to listen on, leased by the caller.
-        servers: ports on 127.0.0.1.
+        port: port to listen on, which the caller has reserved.
+        servers: ports of the servers on 127.0.0.1.
     """
 
     def __init__(self, port: int, servers: Sequence[int]) -> None:
@@ -50,13 +50,13 @@ class Proxy:
         self._open: set[_Passage] = set()
         self._listening: asyncio.Server | None = None
         self.black_hole = False
-        """Forward nothing in either direction, and close nothing."""
+        """If true, the proxy forwards no data but keeps all connections open."""
         self.bytes_per_s: float | None = None
-        """Limit for each direction of each connection."""
+        """Bandwidth limit for each direction of each connection, or None for no limit."""
         self.delay_s = 0.0
-        """Delay of each piece of data."""
+        """Delay added to each chunk of data, in seconds."""
         self.cut: Cut | None = None
-        """The next cut; None after it was made."""
+        """The pending request to cut a connection. It is reset to None once it has been triggered."""
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -70,19 +70,19 @@ class Proxy:
         self._loop.close()
 
     def lead_to(self, *servers: int) -> None:
-        """Forward new connections to other servers; open connections stay."""
+        """Forward new connections to different servers. Existing connections are unaffected."""
         self._servers = list(servers)
 
     def reset_all(self) -> int:
-        """Reset every connection on both sides; returns how many there were."""
+        """Send a TCP reset on both sides of every connection, and return the number of connections."""
         return asyncio.run_coroutine_threadsafe(self._reset_all(), self._loop).result(10)
 
     def restore(self) -> None:
-        """End all faults. Data held back by a black hole is delivered late."""
+        """Clear all faults. Data held back while `black_hole` was set is now delivered."""
         self.black_hole, self.bytes_per_s, self.delay_s, self.cut = False, None, 0.0, None
 
     def take_cut(self) -> Cut | None:
-        """Return the next cut and clear it; the caller makes it."""
+        """Remove and return the pending cut request, which the caller must then carry out."""
         cut, self.cut = self.cut, None
         return cut
 
@@ -140,8 +140,8 @@ class _Passage:
 
     async def run(self) -> None:
         """Forward in both directions until either side ends."""
-        knife = _Knife(self._proxy)
-        up = asyncio.create_task(self._pump(self._client[0], self._server[1], knife.at))
+        finder = _CutFinder(self._proxy)
+        up = asyncio.create_task(self._pump(self._client[0], self._server[1], finder.at))
         down = asyncio.create_task(self._pump(self._server[0], self._client[1], lambda _: None))
         try:
             await asyncio.wait({up, down}, return_when=asyncio.FIRST_COMPLETED)
@@ -191,25 +191,25 @@ class _Passage:
             writer.close()
 
 
-class _Knife:
-    """Finds the position of a cut in a connection's data."""
+class _CutFinder:
+    """Scans a client's byte stream for the offset at which to cut the connection."""
 
     def __init__(self, proxy: Proxy) -> None:
         self._proxy = proxy
         self._stream = FrameStream()
-        self._place: int | None = None
+        self._cut_offset: int | None = None
 
     def at(self, piece: bytes) -> int | None:
-        """Number of bytes of the next piece that still get through; None = all."""
+        """Return how many bytes of `piece` to forward before cutting, or None if no cut is due."""
         base = self._stream.seen
         for frame in self._stream.feed(piece):
             wanted = self._proxy.cut
-            if self._place is None and wanted is not None and wanted.method == frame.method:
+            if self._cut_offset is None and wanted is not None and wanted.method == frame.method:
                 self._proxy.take_cut()
-                self._place = frame.start + wanted.after
-        if self._place is None or self._place > self._stream.seen:
+                self._cut_offset = frame.start + wanted.after
+        if self._cut_offset is None or self._cut_offset > self._stream.seen:
             return None
-        return max(0, self._place - base)
+        return max(0, self._cut_offset - base)
 
 
 def _reset(writer: asyncio.StreamWriter) -> None:

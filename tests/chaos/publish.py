@@ -1,4 +1,7 @@
-"""Insert reports between the markers in docs/reliability.md: `python -m tests.chaos.publish [report.json …]`."""
+"""Insert chaos test results into docs/reliability.md.
+
+Usage: `python -m tests.chaos.publish [report.json …]`
+"""
 
 import json
 import sys
@@ -17,23 +20,25 @@ END: Final = "<!-- chaos: end -->"
 
 
 def section(reports: Sequence[dict[str, Any]]) -> str:
-    """The part of the page that shows reports, each with some of the scenarios. The last run of a scenario counts.
+    """Merge reports into a Markdown section. If a scenario ran more than once, its last run is used.
 
     Raises:
-        ValueError: they are of several commits.
+        ValueError: the reports come from different commits.
     """
     commits = sorted({report["commit"] for report in reports})
     if len(commits) > 1:
         raise ValueError(f"the reports must be of one commit, not of {', '.join(commits)}")
-    runs = [read_row(found) for report in reports for found in report["scenarios"]]
+    runs = [read_row(entry) for report in reports for entry in report["scenarios"]]
     rows = [row for _, row in sorted({row.number: row for row in runs}.items())]
     repeated = ", ".join(map(str, sorted({row.number for row in runs if not row.clean and row not in rows})))
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
     if failed := [str(row.number) for row in rows if not row.clean]:
         remark += f"**Failed: {', '.join(failed)}.**\n\n"
-    made = f"Measured with {release()}; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
+    introduction = (
+        f"Measured with {release()}; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
+    )
     commands = "\n".join(f"$ {report['command']}" for report in reports)
-    return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table()}"
+    return f"{introduction}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table()}"
 
 
 def scenario_table() -> str:
@@ -43,7 +48,7 @@ def scenario_table() -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command."""
+    """Update docs/reliability.md from the given reports and return the exit code."""
     sources = [Path(name) for name in (sys.argv[1:] if argv is None else argv)] or [REPORT]
     try:
         reports = [json.loads(source.read_text()) for source in sources]

@@ -1,4 +1,4 @@
-"""Records every reply and event for the load."""
+"""The part of the load generator that logs every reply and event."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ USER: Final = "guest"
 REPLIES: Final = f"heimdall.reply.{USER}.chaos"
 EVENTS: Final = "chaos.events"
 LOST: Final = (AMQPError, OSError, TimeoutError, RuntimeError)
-"""What aiormq raises when a channel or connection is lost."""
+"""The exceptions that aiormq raises when a channel or connection is lost."""
 STEP_TIMEOUT_S: Final = 5.0
 _PREFETCH: Final = 1000
 
@@ -27,9 +27,9 @@ class Recorder:
     """Consumes replies and events. Both queues are durable, so they keep messages while the recorder is disconnected.
 
     Args:
-        bodies: the jobs' bodies, to check results.
-        queue_type: type of both queues.
-        journal: to write to.
+        bodies: the job bodies, used to check the results.
+        queue_type: RabbitMQ queue type of both queues.
+        journal: the log to which replies and events are written.
     """
 
     def __init__(self, bodies: Bodies, queue_type: str, journal: Journal) -> None:
@@ -37,7 +37,7 @@ class Recorder:
         self._queue_type = queue_type
         self._journal = journal
         self.listening = asyncio.Event()
-        """Set when both queues exist; from then on no message is lost."""
+        """Event that is set once the reply and event queues exist, so that publishing can safely begin."""
 
     async def use(self, connection: Any) -> None:
         """Consume on a connection until it closes."""
@@ -58,14 +58,14 @@ class Recorder:
         fits = document.get("job_id") == job and self._bodies.fits(number_of(job), document)
         answer = Answer(digest(body), document.get("code"), fits)
         self._journal.reply(job, time.monotonic(), answer, again=bool(message.redelivered))
-        await _took(message)
+        await _acknowledge(message)
 
     async def _on_event(self, message: DeliveredMessage) -> None:
         data = orjson.loads(bytes(message.body))["data"]
         self._journal.note("events", data["job_id"], f"{time.monotonic():.6f}", message.routing_key)
-        await _took(message)
+        await _acknowledge(message)
 
 
-async def _took(message: DeliveredMessage) -> None:
+async def _acknowledge(message: DeliveredMessage) -> None:
     with suppress(*LOST):
         await message.channel.basic_ack(message.delivery_tag or 0, wait=False)

@@ -1,4 +1,4 @@
-"""The report of a run: a row per scenario, as JSON, as a table and as a summary line."""
+"""Format the results of a chaos run as JSON, as Markdown tables and as a summary line."""
 
 import json
 import re
@@ -23,16 +23,16 @@ _ROUTINE: Final = {
 }
 """Checks that most scenarios make. The table lists them only if they fail."""
 _INCIDENTAL: Final = re.compile(r"(?:/[\w.-]+)+/heimdall(?:-[\w-]*|$)|(?<=sha256:[0-9a-f]{8})[0-9a-f]+")
-"""Temporary folders, and the tails of digests."""
+"""Pattern for text omitted from the report: temporary paths, and all but the start of each digest."""
 
 
 @dataclass(frozen=True)
 class Row:
-    """The report on one scenario.
+    """The results of one scenario.
 
     Attributes:
-        recovery_s: longest time from the end of a disturbance to the next reply; None if there was no further reply.
-        failure: why the scenario could not be judged; empty if it could.
+        recovery_s: longest time from the end of a fault to the next reply, or None if no reply followed.
+        failure: the error that kept the scenario from being evaluated, or an empty string.
     """
 
     number: int
@@ -53,28 +53,28 @@ class Row:
 
     @property
     def clean(self) -> bool:
-        """Whether no job was lost, unexpected, differing or left, and every bound held."""
+        """Whether the scenario passed, meaning that every job was handled correctly and every check held."""
         counts = self.lost or self.unexpected or self.differing or self.left
         return not (counts or self.failure) and all(check.holds for check in self.checks)
 
 
 def row(number: int, name: str, expected: str, world: World, took_s: float, failure: str = "") -> Row:
-    """The row for a world, settled or not."""
-    found = world.verdict
-    if found is None:
+    """Build the report row for a scenario, even if it was aborted before evaluation."""
+    verdict = world.verdict
+    if verdict is None:
         checks, notes = tuple(world.checks), tuple(world.notes)
         return Row(number, name, expected, 0, 0, 0, 0, 0, 0, 0, None, took_s, checks, notes, failure or "not settled")
-    kinds = {"lost": found.lost, "unexpected": found.unexpected, "differing": found.differing}
+    kinds = {"lost": verdict.lost, "unexpected": verdict.unexpected, "differing": verdict.differing}
     examples = [f"{kind}: {', '.join(jobs[:SHOWN])}" for kind, jobs in kinds.items() if jobs]
     return Row(
         number=number,
         name=name,
         expected=expected,
-        confirmed=found.confirmed,
+        confirmed=verdict.confirmed,
         **{kind: len(jobs) for kind, jobs in kinds.items()},
-        re_inferred=found.re_inferred,
-        repeated=found.repeated,
-        left=found.left,
+        re_inferred=verdict.re_inferred,
+        repeated=verdict.repeated,
+        left=verdict.left,
         recovery_s=world.recovery_s,
         took_s=took_s,
         checks=tuple(world.checks),
@@ -84,38 +84,44 @@ def row(number: int, name: str, expected: str, world: World, took_s: float, fail
 
 
 def summary(rows: Sequence[Row]) -> str:
-    """The last line of the output."""
+    """Return a one-line summary with the totals of all scenarios."""
     names = ("confirmed", "lost", "unexpected", "differing", "left")
     sums = " ".join(f"{name}={sum(getattr(row, name) for row in rows)}" for name in names)
     return f"chaos: scenarios={len(rows)} {sums}"
 
 
 def document(rows: Sequence[Row], command: str, scale: Scale) -> dict[str, Any]:
-    """The report as JSON."""
+    """Return the report as a JSON-serialisable dict."""
     scenarios = [{**asdict(row), "clean": row.clean} for row in rows]
     about = {"command": command, "commit": _commit(), "scale": asdict(scale)}
     return {**about, "summary": summary(rows), "scenarios": scenarios}
 
 
 def finished(directory: Path, scale: Scale) -> list[Row]:
-    """The clean rows of an earlier run on the same commit and of the same size; none if files were changed."""
+    """Return the passed scenarios of an earlier run, so that `--resume` can skip them.
+
+    The list is empty if the commit or scale differs, or if there are uncommitted changes.
+    """
     file = directory / "report.json"
-    found = json.loads(file.read_text()) if file.exists() else {}
-    if (found.get("commit"), found.get("scale")) != (_commit(), asdict(scale)) or _commit().endswith("-dirty"):
+    report = json.loads(file.read_text()) if file.exists() else {}
+    if (report.get("commit"), report.get("scale")) != (_commit(), asdict(scale)) or _commit().endswith("-dirty"):
         return []
-    return [read_row(row) for row in found["scenarios"] if row["clean"]]
+    return [read_row(row) for row in report["scenarios"] if row["clean"]]
 
 
-def read_row(found: dict[str, Any]) -> Row:
-    """A row from the JSON report."""
-    checks = tuple(Check(**check) for check in found["checks"])
-    fields = {name: found[name] for name in Row.__dataclass_fields__}
-    return Row(**{**fields, "checks": checks, "notes": tuple(found["notes"])})
+def read_row(entry: dict[str, Any]) -> Row:
+    """Parse one scenario's entry in the JSON report."""
+    checks = tuple(Check(**check) for check in entry["checks"])
+    fields = {name: entry[name] for name in Row.__dataclass_fields__}
+    return Row(**{**fields, "checks": checks, "notes": tuple(entry["notes"])})
 
 
 @cache
 def _commit() -> str:
-    """The tested commit, and whether files differ from it. Cached, because files may change during the run."""
+    """Return the current commit hash, followed by `-dirty` if there are uncommitted changes.
+
+    The result is cached because files may change during the run.
+    """
     output = subprocess.run(
         ["git", "describe", "--always", "--abbrev=10", "--exclude=*", "--dirty"],
         check=False,
@@ -126,32 +132,32 @@ def _commit() -> str:
 
 
 def table(rows: Sequence[Row]) -> str:
-    """The report as Markdown: a table of counts, and one of each scenario's own bounds."""
+    """Format the report as two Markdown tables: job counts, and scenario-specific checks."""
     counts = ("confirmed", "lost", "unexpected", "differing", "inferred again", "left", "recovery, s", "bounds")
-    bounds = [line for found in rows for line in _bounds(found)]
-    first = _markdown(("", "scenario", *counts), [_counts(found) for found in rows])
+    bounds = [line for result in rows for line in _bounds(result)]
+    first = _markdown(("", "scenario", *counts), [_counts(result) for result in rows])
     return f"{first}\n{_markdown(('', 'check', 'measured', 'bound'), bounds)}"
 
 
-def _counts(found: Row) -> Sequence[object]:
-    again = "-" if found.re_inferred is None else found.re_inferred
-    recovery = "-" if found.recovery_s is None else f"{found.recovery_s:.1f}"
-    broken = found.failure or ("" if all(check.holds for check in found.checks) else "broken")
-    counts = (f"{found.confirmed:,}", found.lost, found.unexpected, found.differing, again, found.left)
-    return found.number, found.name, *counts, recovery, f"**{broken}**" if broken else "held"
+def _counts(result: Row) -> Sequence[object]:
+    again = "-" if result.re_inferred is None else result.re_inferred
+    recovery = "-" if result.recovery_s is None else f"{result.recovery_s:.1f}"
+    broken = result.failure or ("" if all(check.holds for check in result.checks) else "broken")
+    counts = (f"{result.confirmed:,}", result.lost, result.unexpected, result.differing, again, result.left)
+    return result.number, result.name, *counts, recovery, f"**{broken}**" if broken else "held"
 
 
-def _bounds(found: Row) -> Iterator[Sequence[object]]:
-    """A line for each check, with all its measurements, and for each note."""
+def _bounds(result: Row) -> Iterator[Sequence[object]]:
+    """Yield a table row for each of a scenario's checks and notes, grouping repeated measurements."""
     measured: dict[tuple[str, str], list[str]] = {}
-    for check in found.checks:
+    for check in result.checks:
         if not check.holds or check.what not in _ROUTINE:
             shown = (check.measured or "yes") if check.holds else f"**broken** {check.measured}"
             measured.setdefault((check.what, check.bound), []).append(shown)
     for (what, bound), values in measured.items():
-        yield found.number, what, ", ".join(values), bound
-    for note in found.notes:
-        yield found.number, "", note, ""
+        yield result.number, what, ", ".join(values), bound
+    for note in result.notes:
+        yield result.number, "", note, ""
 
 
 def _markdown(head: Sequence[str], lines: Sequence[Sequence[object]]) -> str:
@@ -161,9 +167,9 @@ def _markdown(head: Sequence[str], lines: Sequence[Sequence[object]]) -> str:
 def write(directory: Path, rows: Sequence[Row], command: str, scale: Scale) -> None:
     """Write `report.json` and `report.md`."""
     directory.mkdir(parents=True, exist_ok=True)
-    found = document(rows, command, scale)
-    (directory / "report.json").write_text(json.dumps(found, indent=1, ensure_ascii=False) + "\n")
-    text = f"`{command}`\n\n{table(rows)}\n`{found['summary']}`\n"
+    report = document(rows, command, scale)
+    (directory / "report.json").write_text(json.dumps(report, indent=1, ensure_ascii=False) + "\n")
+    text = f"`{command}`\n\n{table(rows)}\n`{report['summary']}`\n"
     (directory / "report.md").write_text(text)
 
 

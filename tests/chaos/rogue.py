@@ -1,13 +1,15 @@
-"""A publisher that means no good: `python -m tests.chaos.rogue …`, a process of its own.
+"""A hostile publisher, run as a separate process with `python -m tests.chaos.rogue …`.
 
-| kind | a job |
+| kind | what each job contains |
 |---|---|
-| `overlap` | a quarter of a megabyte, and a hundred samples that each name all of it |
-| `rings` | a few kilobytes whose answer would be the largest there is: a hundred samples, eight ellipses each |
-| `wide` | metadata that is none, in as long a header as fits a small frame |
-| `faulty` | no samples at all, as fast as the broker takes them |
-| `varied` | sound, and like no other: its length, session and receiver are its own |
-| `everything` | each of `tests.chaos.attacks` in turn, with and without `user_id`; also queues that it never reads |
+| `overlap` | 256 KiB of IQ data, with 100 sample ranges that each cover all of it |
+| `rings` | a few kilobytes that request the largest possible result: 100 fixes with eight ellipses each |
+| `wide` | invalid metadata, in the longest header that fits a small frame |
+| `faulty` | no samples |
+| `varied` | valid data with a random length and a unique session and receiver |
+| `everything` | each job of `tests.chaos.attacks` in turn, with and without `user_id` |
+
+The kind `everything` also declares queues that it never reads.
 """
 
 import argparse
@@ -27,12 +29,12 @@ from tests.chaos import attacks
 from tests.support.models import metadata, tone
 
 PREFIX: Final = "rogue-"
-"""Start of its job ids."""
+"""Prefix of the hostile publisher's job ids."""
 EVERYTHING: Final = "everything"
 _UNCONFIRMED: Final = 50
 _PAUSE_S: Final = 0.5
 SAMPLES: Final = 100
-"""Sample ranges of a job."""
+"""Number of sample ranges in each batch job."""
 _LONG: Final = (1 << 18) // 8
 _SHORT: Final = 600
 _WIDE: Final = 7500
@@ -52,7 +54,7 @@ def _faulty() -> tuple[bytes, dict[str, Any]]:
 
 
 def _varied(number: int) -> tuple[bytes, dict[str, Any]]:
-    """Vary the length irregularly, so that allocators cannot adapt."""
+    """Build a job with a unique session and receiver, and a random length that stresses the allocator."""
     document = metadata()
     document["global"]["heimdall:receivers"][0]["id"] = f"receiver-{number}"
     length = random.Random(number).randint(_SHORT, _LONG // 8)
@@ -65,13 +67,13 @@ def _longest() -> bytes:
 
 
 def _always(make: Callable[[], tuple[bytes, dict[str, Any]]]) -> Callable[[int], tuple[bytes, dict[str, Any]]]:
-    """Use the same job for every number."""
-    made = cache(make)
-    return lambda _: made()
+    """Wrap a job factory so that it returns the same cached job for every job number."""
+    cached = cache(make)
+    return lambda _: cached()
 
 
 def _sigmf(length: int) -> str:
-    """Metadata with a hundred sample ranges that each cover all samples."""
+    """Return SigMF metadata with 100 sample ranges that each cover the whole recording."""
     document = metadata()
     document["global"]["heimdall:samples"] = [{"sample_start": 0, "sample_count": length}] * SAMPLES
     return json.dumps(document)
@@ -91,7 +93,7 @@ KINDS: Final[dict[str, Callable[[int], tuple[bytes, dict[str, Any]]]]] = {
 
 
 async def publish(url: str, kind: str, jobs: int, rate: float) -> None:
-    """Publish jobs of a kind with confirms, and those that a full queue refuses again."""
+    """Publish jobs of one kind with publisher confirms, retrying those that a full queue rejects."""
     window, due = asyncio.Semaphore(_UNCONFIRMED), time.monotonic()
     async with await aio_pika.connect(url) as connection:
         channel = await connection.channel()
@@ -99,7 +101,7 @@ async def publish(url: str, kind: str, jobs: int, rate: float) -> None:
         if kind == EVERYTHING:
             await attacks.declare_queues(channel)
 
-        async def one(number: int) -> None:
+        async def publish_job(number: int) -> None:
             message = _message(kind, number, urlsplit(url).username)
             try:
                 while not await _accepted(exchange, message):
@@ -110,7 +112,7 @@ async def publish(url: str, kind: str, jobs: int, rate: float) -> None:
         async with asyncio.TaskGroup() as publishing:
             for number in range(jobs):
                 await window.acquire()
-                publishing.create_task(one(number))
+                publishing.create_task(publish_job(number))
                 due += 1.0 / rate
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
 
@@ -133,7 +135,7 @@ async def _accepted(exchange: aio_pika.abc.AbstractExchange, message: aio_pika.M
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Run the command."""
+    """Parse the command line and publish the hostile jobs."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--url", required=True)
     parser.add_argument("--kind", choices=[*KINDS, EVERYTHING], required=True)

@@ -1,4 +1,4 @@
-"""Run scenarios, each in its own world."""
+"""Run chaos scenarios, each in a fresh environment."""
 
 import time
 import traceback
@@ -11,34 +11,34 @@ from tests.chaos.world import Scale, World, world
 
 
 def run_all(site: Site, numbers: Sequence[int], scale: Scale) -> Iterator[Row]:
-    """Run scenarios one after another, yielding a row for each."""
+    """Run scenarios in sequence, yielding a report row for each."""
     for number in numbers:
         yield run_one(site, number, scale)
 
 
 def run_one(site: Site, number: int, scale: Scale, broken: str = "") -> Row:
-    """Run one scenario. An exception fails the scenario's row, not the run.
+    """Run one scenario and return its report row. An exception in the scenario is recorded as its failure.
 
     Args:
-        site: the servers.
+        site: the shared servers.
         number: the scenario's number.
         scale: the size of the run.
-        broken: a deliberate bug in the workers, to test the oracle.
+        broken: name of a deliberate bug to inject into the workers, to check that it is detected.
     """
     scenario = SCENARIOS[number]
     began = time.monotonic()
-    with world(site, scale, f"{number}-{int(began)}", broken) as it:
-        failure = _run(it, number)
-        logs = [w.process.log_text() for fleet in it.fleets for w in fleet.workers] if failure else []
-    found = row(number, scenario.name, scenario.expected, it, time.monotonic() - began, failure)
+    with world(site, scale, f"{number}-{int(began)}", broken) as environment:
+        failure = _run(environment, number)
+        logs = [w.process.log_text() for fleet in environment.fleets for w in fleet.workers] if failure else []
+    result = row(number, scenario.name, scenario.expected, environment, time.monotonic() - began, failure)
     if failure:
         print("\n".join(log[-4000:] for log in logs))
-    return found
+    return result
 
 
-def _run(it: World, number: int) -> str:
+def _run(environment: World, number: int) -> str:
     try:
-        SCENARIOS[number].run(it)
+        SCENARIOS[number].run(environment)
     except Exception as error:
         traceback.print_exc()
         return f"{type(error).__name__}: {error}".splitlines()[0]

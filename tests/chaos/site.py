@@ -24,7 +24,7 @@ _LOUD: Final = 1e3
 
 @dataclass(frozen=True)
 class Site:
-    """Resources that scenarios share, one after another.
+    """The servers and files that successive scenarios reuse.
 
     Attributes:
         registry: sqlite file of an MLflow registry with version 1 in production.
@@ -41,10 +41,10 @@ class Site:
 
 @contextmanager
 def site() -> Iterator[Site]:
-    """Start the servers, register a model and write the bodies; everything is removed when the block ends.
+    """Start the servers, register a model and write the job bodies, then clean up when the context exits.
 
     Raises:
-        LocalStackError: a server is given by URL. Scenarios would delete what it contains.
+        LocalStackError: an external server is configured. The scenarios would delete its data.
     """
     if given_by_url():
         raise LocalStackError("scenarios empty their servers: unset HEIMDALL_TEST_AMQP_URL and HEIMDALL_TEST_REDIS_URL")
@@ -58,7 +58,7 @@ def site() -> Iterator[Site]:
 
 
 def make_bodies() -> Bodies:
-    """Tones at levels 6 dB apart, with the tiny model's result for each."""
+    """Generate tones at levels 6 dB apart, together with the test model's expected result for each."""
     bases = [tone(number, n=_SAMPLES, amplitude=amplitude) for number, amplitude in enumerate(_AMPLITUDES)]
     shifts = [expected_position(base, 1)[1] - LONGITUDE_DEG for base in bases]
     loud = tone(1, n=_SAMPLES, amplitude=_LOUD)

@@ -23,16 +23,16 @@ _POLL_S: Final = 0.1
 
 
 class Worker:
-    """One worker across its restarts. The supervisor restarts it whenever it ends unexpectedly."""
+    """A supervised worker, whose process is restarted whenever it exits unexpectedly."""
 
     def __init__(self, process: ServiceProcess, instance: str) -> None:
         self.process = process
         self.instance = instance
-        """Instance name, for commands."""
+        """The instance name by which control commands address this worker."""
         self.codes: list[int] = []
-        """Exit codes of its unexpected ends."""
+        """The exit code of each unexpected exit so far."""
         self.watched = True
-        """Whether the supervisor restarts it."""
+        """Whether the supervisor should restart this worker when it exits."""
 
     def kill(self) -> None:
         """Send SIGKILL; the supervisor restarts the worker."""
@@ -62,48 +62,48 @@ class Worker:
         self.process.resume()
 
     def ready(self) -> bool:
-        """Whether the worker takes jobs."""
+        """Return whether the worker reports that it is ready for jobs."""
         return self.page("/health/ready")[0] == 200
 
     def page(self, path: str) -> tuple[int, str]:
-        """Status and body of a page; status 0 if there is no response."""
+        """Return the status and body of one of the worker's HTTP endpoints. Status 0 means no response."""
         return read_page(self.process.http_url + path)
 
     def metric(self, name: str, **labels: str) -> float:
-        """Sum of a metric's samples with matching labels; 0 if there is no response."""
+        """Return the sum of a metric's samples with matching labels, or 0 if the worker does not respond."""
         families = text_string_to_metric_families(self.page("/metrics")[1])
         samples = [sample for family in families for sample in family.samples if sample.name == name]
         return sum(sample.value for sample in samples if labels.items() <= sample.labels.items())
 
     def buckets(self, name: str, **labels: str) -> dict[float, float]:
-        """One histogram from a single scrape: cumulative count by upper bound."""
+        """Scrape a histogram and return its cumulative counts, keyed by upper bound."""
         families = text_string_to_metric_families(self.page("/metrics")[1])
         samples = [sample for family in families for sample in family.samples if sample.name == f"{name}_bucket"]
         return {float(s.labels["le"]): s.value for s in samples if labels.items() <= s.labels.items()}
 
     def events(self, name: str) -> list[dict[str, Any]]:
-        """The worker's log lines with an event name."""
+        """Return the worker's log records that have the given event name."""
         lines = [line for line in self.process.log_text().splitlines() if f'"{name}"' in line]
-        found = [json.loads(line) for line in lines if line.startswith("{")]
-        return [line for line in found if line.get("event") == name]
+        records = [json.loads(line) for line in lines if line.startswith("{")]
+        return [line for line in records if line.get("event") == name]
 
     def memory(self, name: str) -> int:
-        """A field of /proc/PID/status, such as `VmHWM`, bytes."""
+        """Return a memory field of /proc/PID/status, such as `VmHWM`, in bytes."""
         lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
         return int(next(line for line in lines if line.startswith(f"{name}:")).split()[1]) * 1024
 
     @property
     def system(self) -> psutil.Process:
-        """The process, for psutil."""
+        """The worker's process as a `psutil.Process`."""
         return psutil.Process(self.process.pid)
 
 
 class Fleet:
-    """Workers that are supervised until `close`.
+    """A group of workers that are restarted automatically until `close` is called.
 
     Args:
-        environments: one per worker.
-        argv: the command to start.
+        environments: the environment variables of each worker.
+        argv: the command that starts a worker.
     """
 
     def __init__(self, environments: Sequence[Mapping[str, str]], argv: Sequence[str]) -> None:
@@ -125,7 +125,7 @@ class Fleet:
                 worker.process.wait_ready(READY_S)
 
     def drain(self, timeout: float) -> list[int | None]:
-        """Send SIGTERM to all workers; returns exit codes, None for a worker that had to be killed."""
+        """Send SIGTERM to all workers and return their exit codes, with None for any that had to be killed."""
         self._over.set()
         for worker in self.workers:
             worker.watched = False
@@ -143,7 +143,7 @@ class Fleet:
 
     @property
     def deaths(self) -> list[int]:
-        """Exit codes of all unexpected ends."""
+        """The exit codes of all unexpected worker exits."""
         return [code for worker in self.workers for code in worker.codes]
 
     def _supervise(self) -> None:
@@ -165,17 +165,17 @@ class Pausable(Protocol):
 
 
 @contextmanager
-def frozen(it: Pausable) -> Iterator[None]:
-    """Freeze a process while the block runs."""
-    it.pause()
+def frozen(process: Pausable) -> Iterator[None]:
+    """Freeze a process for the duration of the `with` block."""
+    process.pause()
     try:
         yield
     finally:
-        it.resume()
+        process.resume()
 
 
 def wait_for(condition: Any, timeout: float, poll: float = _POLL_S) -> float | None:
-    """Wait for a condition; returns the seconds that this took, or None after the timeout."""
+    """Wait for a condition and return the elapsed seconds, or None on timeout."""
     began = time.monotonic()
     while not condition():
         if time.monotonic() - began > timeout:

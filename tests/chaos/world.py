@@ -1,4 +1,4 @@
-"""The environment of one scenario: servers, workers and load, and the evidence in the end."""
+"""The environment in which a scenario starts workers, generates load and collects its results."""
 
 import os
 import random
@@ -24,7 +24,7 @@ from worker.stack.process import OwnedProcess
 PREFETCH: Final = 128
 GRACE_S: Final = 30.0
 _STUCK_S: Final = 30.0
-"""After this time without any progress, missing outcomes are considered lost."""
+"""Seconds without progress after which jobs that have no outcome are considered lost."""
 _STUCK_BROKEN_S: Final = 5.0
 _SHOWN: Final = 160
 _UNDER_WAY_S: Final = 3.0
@@ -34,10 +34,10 @@ Environ = Mapping[str, str]
 
 @dataclass(frozen=True)
 class Scale:
-    """The size of a run.
+    """The size of a chaos test run.
 
     Attributes:
-        jobs: minimum per scenario.
+        jobs: minimum number of jobs per scenario.
         rate: jobs per second.
         quick: whether this is a quick run.
         soak_minutes: duration of the soak test.
@@ -49,13 +49,13 @@ class Scale:
     soak_minutes: float = 30.0
 
     def pick(self, quick: Any, full: Any) -> Any:
-        """The value for a quick or a full run."""
+        """Return `quick` in a quick run and `full` otherwise."""
         return quick if self.quick else full
 
 
 @dataclass(frozen=True)
 class Check:
-    """A scenario's own bound, with the measured value."""
+    """The result of one check in a scenario: the measured value, its limit, and whether it passed."""
 
     what: str
     measured: str
@@ -65,17 +65,18 @@ class Check:
 
 @dataclass
 class World:
-    """Everything that a scenario works with.
+    """The servers, workers, load generators and results of one scenario.
 
     Attributes:
-        amqp_url, redis_url: the servers, without a proxy.
-        expected: jobs that must end with an error, and its code.
+        amqp_url, redis_url: direct URLs of the servers.
+        expected: the expected error code of each job that should fail.
         excluded: jobs that the scenario accounts for itself.
-        checks: the scenario's own bounds.
-        foreign: inferred items beyond one for each job of the load; None if that is not known.
-        dead, foreign_dead: dead letters of the load's jobs, and of a rogue's.
+        checks: results of the scenario's own checks.
+        foreign: number of inferred items expected in addition to one per job, or None if unknown.
+        dead: dead letters of the load generator's jobs.
+        foreign_dead: dead letters of the hostile publisher's jobs.
         store_emptied: whether outcomes may be missing because the scenario emptied Redis.
-        replies_lost: whether replies may be missing because the scenario lost them, or jobs had nobody to reply to.
+        replies_lost: whether replies may be missing because the scenario dropped them or had no reply queue.
         events_lost: whether events may be missing because the scenario lost their queue.
     """
 
@@ -105,7 +106,7 @@ class World:
 
     @property
     def items(self) -> Path:
-        """File in which workers record their inferred items."""
+        """The file in which workers log the number of job items in each model run."""
         return self.directory / "items"
 
     @property
@@ -114,7 +115,7 @@ class World:
         return f"sqlite:///{self.directory}/mlflow.db"
 
     def inferred(self) -> int:
-        """Number of job items inferred so far."""
+        """Return the number of job items that have been run through the model so far."""
         return sum(map(int, self.items.read_text().split())) if self.items.exists() else 0
 
     def fleet(
@@ -122,11 +123,11 @@ class World:
     ) -> list[Worker]:
         """Start workers, supervised until the end of the scenario."""
         self.directory.mkdir(parents=True, exist_ok=True)
-        own = [
+        environments = [
             {**self._environment(), **(env or {}), "HEIMDALL_INSTANCE": f"chaos-{len(self.fleets)}-{n}"}
             for n in range(count)
         ]
-        fleet = Fleet(own, argv)
+        fleet = Fleet(environments, argv)
         self.exits.callback(fleet.close)
         self.fleets.append(fleet)
         fleet.start(wait=wait)
@@ -149,7 +150,10 @@ class World:
     def load(
         self, *, rate: float = 0.0, jobs: int = 0, until_answered: bool = True, **options: object
     ) -> Iterator[OwnedProcess]:
-        """Publish while the block runs and until enough jobs are confirmed, then wait for all outcomes."""
+        """Publish jobs for the duration of the `with` block.
+
+        On exit, keep publishing until enough jobs are confirmed, and then wait for all outcomes.
+        """
         name = f"load{len(self.journals)}"
         directory = self.directory / name
         arguments = {"url": self.amqp_url, "directory": directory, "bodies": self.site.bodies, "prefix": name}
@@ -167,15 +171,15 @@ class World:
             gathering.until_answered(self.journals, self._has_end, _STUCK_BROKEN_S if self.broken else _STUCK_S)
 
     def replies(self) -> dict[str, list[Answer]]:
-        """Replies so far."""
+        """Return the replies received so far, keyed by job id."""
         return journal.read(*self.journals).replies
 
     def calm(self, seconds: float) -> None:
-        """Continue without disturbance for some time."""
+        """Let the system run for `seconds` without injecting another fault."""
         time.sleep(seconds)
 
     def silence(self, seconds: float) -> None:
-        """Check that the fault took effect: no replies for some time, except to jobs in progress."""
+        """Wait, and check that a fault has stopped all replies once in-flight jobs have finished."""
         time.sleep(_UNDER_WAY_S)
         before = len(journal.answered(*self.journals))
         time.sleep(max(0.0, seconds - _UNDER_WAY_S))
@@ -187,10 +191,10 @@ class World:
         time.sleep(self.rng.uniform(0.4, 1.6) * mean_s)
 
     def answers(self, more: int, timeout: float = 60.0) -> None:
-        """Wait for a number of further replies."""
+        """Wait until `more` additional jobs have been answered, and record a failed check on timeout."""
         goal = len(journal.answered(*self.journals)) + more
-        found = wait_for(lambda: len(journal.answered(*self.journals)) >= goal, timeout, 0.2)
-        if found is None:
+        took = wait_for(lambda: len(journal.answered(*self.journals)) >= goal, timeout, 0.2)
+        if took is None:
             self.check("jobs are answered again", False, "no", f"{more} within {timeout:g} s")
 
     @contextmanager
@@ -203,7 +207,7 @@ class World:
             self.disturbances.append((began, time.monotonic()))
 
     def check(self, what: str, holds: bool, measured: object, bound: object) -> None:  # noqa: FBT001 - a fact
-        """Record a bound and whether it holds."""
+        """Record a check for the report, with its measured value, its limit and whether it passed."""
         text = f"{measured:.3g}" if isinstance(measured, float) else str(measured)
         self.checks.append(Check(what, text[:_SHOWN], str(bound), bool(holds)))
 
@@ -221,7 +225,7 @@ class World:
         return self.stored(jobs).keys() | self.excluded
 
     def settle(self) -> Verdict:
-        """Drain the workers, count what is left, and judge."""
+        """Drain the workers, collect the evidence and check it against the delivery guarantees."""
         codes = [code for fleet in self.fleets for code in fleet.drain(GRACE_S + 5.0)]
         self.check("workers drain and exit with 0", codes == [0] * len(codes), codes, "all 0")
         gathering.until_recorded(self.journals)
@@ -250,26 +254,26 @@ class World:
         return self.verdict
 
     def _check_promises(self, verdict: Verdict) -> None:
-        """Check promises that the summary line does not count."""
-        for what, found in (
+        """Record checks for the delivery guarantees that the summary line does not cover."""
+        for what, jobs in (
             ("answered, not stored", verdict.unstored),
             ("stored, not answered", verdict.unanswered),
             ("without an event", verdict.untold),
         ):
-            self.check(what, not found, f"{len(found)} {' '.join(found[:3])}".strip(), 0)
+            self.check(what, not jobs, f"{len(jobs)} {' '.join(jobs[:3])}".strip(), 0)
         if verdict.not_inferred is not None:
             self.check("results that no model computed", not verdict.not_inferred, verdict.not_inferred, 0)
 
 
 def _words(options: Mapping[str, object]) -> list[str]:
-    """Options for a command line; one that is True has no value."""
+    """Convert options to command-line arguments. A value of True becomes a bare flag."""
     named = {f"--{key.replace('_', '-')}": value for key, value in options.items()}
     return [option if value is True else f"{option}={value}" for option, value in named.items()]
 
 
 @contextmanager
 def world(site: Site, scale: Scale, name: str, broken: str = "") -> Iterator[World]:
-    """A world with emptied servers; everything started in it is stopped at the end."""
+    """Empty the servers and yield a fresh scenario environment. Its processes are stopped on exit."""
     directory = site.directory / name
     directory.mkdir()
     shutil.copy(site.registry, directory / "mlflow.db")

@@ -1,4 +1,4 @@
-"""Examples in the documentation: fenced JSON blocks, each with its schema named in the comment before it."""
+"""Helpers that find the documentation's JSON examples. An HTML comment before each one names its schema."""
 
 import json
 import re
@@ -15,7 +15,7 @@ PAGES = (*sorted(ROOT.glob("docs/**/*.md")), ROOT / "schemas/heimdall.sigmf-ext.
 
 @dataclass(frozen=True)
 class Example:
-    """A JSON block of a page."""
+    """A JSON code block in the documentation."""
 
     page: str
     line: int
@@ -24,7 +24,7 @@ class Example:
 
     @property
     def document(self) -> Any:
-        """The parsed block."""
+        """The code block parsed as JSON."""
         return json.loads(self.text)
 
     def __str__(self) -> str:
@@ -32,7 +32,7 @@ class Example:
 
 
 def examples() -> list[Example]:
-    """Find all examples."""
+    """Return all JSON examples in the documentation."""
     return [
         Example(str(page.relative_to(ROOT)), text.count("\n", 0, match.start()) + 1, match["schema"], match["text"])
         for page in PAGES
@@ -42,8 +42,8 @@ def examples() -> list[Example]:
 
 
 def example(page: str, schema: str) -> Any:
-    """Parse the first example of a schema on a page."""
-    return next(found for found in examples() if found.page == page and found.schema == schema).document
+    """Return the first JSON example on a documentation page that uses the given schema."""
+    return next(block for block in examples() if block.page == page and block.schema == schema).document
 
 
 def schema(name: str) -> dict[str, Any]:
@@ -53,5 +53,5 @@ def schema(name: str) -> dict[str, Any]:
 
 
 def by_schema(name: str, document: object) -> bool:
-    """Whether the published schema accepts it."""
+    """Return whether `document` is valid according to the published schema `name`."""
     return jsonschema_rs.Draft202012Validator(schema(name)).is_valid(document)

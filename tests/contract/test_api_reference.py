@@ -1,4 +1,4 @@
-"""The built reference of the Python API is complete."""
+"""Tests that the generated Python API reference is complete."""
 
 import dataclasses
 import inspect
@@ -16,14 +16,14 @@ EXPORTED = [getattr(module, name) for module in (heimdall, heimdall.testing) for
 
 
 def field_names(kind):
-    """Of a pydantic model, a dataclass or a TypedDict, with the inherited ones."""
+    """Return the field names of a pydantic model, dataclass or TypedDict, including inherited fields."""
     if dataclasses.is_dataclass(kind):
         return [field.name for field in dataclasses.fields(kind)]
     return list(kind.__annotations__ if typing.is_typeddict(kind) else getattr(kind, "model_fields", ()))
 
 
 def models_in(annotation):
-    """The pydantic models in a type, and in their fields."""
+    """Yield the pydantic models that a type annotation refers to, recursing into their fields."""
     inner = typing.get_args(annotation)
     if not inner and inspect.isclass(annotation) and issubclass(annotation, BaseModel):
         yield annotation
@@ -34,7 +34,7 @@ def models_in(annotation):
 
 @pytest.fixture(scope="module")
 def entries():
-    """The HTML of each entry of the built page, by its name."""
+    """Build the API reference and return each entry's HTML, keyed by name."""
     assert site.main() == 0
     page = (site.ROOT / "out/docs/site/docs/api.html").read_text("utf-8")
     _, *parts = re.split(r'<h3 id="[\w.]+\.(\w+)"', page)
@@ -43,7 +43,7 @@ def entries():
 
 @pytest.mark.slow
 def test_every_field_is_described(entries):
-    """Of every exported type, and of the models inside them."""
+    """The API reference describes every field of every exported type, including nested models."""
     missing = []
     for kind in {*EXPORTED, *(model for exported in EXPORTED for model in models_in(exported))}:
         rows = dict(
@@ -55,7 +55,7 @@ def test_every_field_is_described(entries):
 
 @pytest.mark.slow
 def test_inherited_methods_and_mentioned_types_have_entries(entries):
-    """A signature that names a type of ours links to it."""
+    """The API reference lists inherited methods, and links every Heimdall type that a signature mentions."""
     assert "LocalizationResult.write_map" in entries["LocalizationResult"]
     assert {"Locatable", "JobResult", "Ellipse", "Progress"} <= entries.keys()
     assert re.findall(r'<span title="(heimdall\.[\w.]+\.[A-Z][a-z]\w+)"', "".join(entries.values())) == []
@@ -66,7 +66,7 @@ def test_inherited_methods_and_mentioned_types_have_entries(entries):
     ["result", "batch-result", "problem", "event-complete", "event-failed", "job-arrivals", "job-json", "job-headers"],
 )
 def test_every_field_of_a_schema_is_described(name):
-    """For clients in other languages."""
+    """Every field in the JSON Schemas has a description, for authors of clients in other languages."""
     schema = json.loads((site.ROOT / f"schemas/{name}.schema.json").read_bytes())
     models = [schema, *schema["$defs"].values()]
     fields = [field for model in models for field in model.get("properties", {}).items()]

@@ -1,4 +1,4 @@
-"""schemas/asyncapi.yaml: references resolve, and names match the topology."""
+"""Tests that schemas/asyncapi.yaml is well formed and matches the broker topology."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -24,8 +24,8 @@ def references(node: Any) -> Iterator[str]:
             yield from references(value)
 
 
-def test_it_has_what_version_3_requires() -> None:
-    """Title and version, and an action and a channel for each operation."""
+def test_document_has_the_fields_that_asyncapi_3_requires() -> None:
+    """The document has a title and version, and each operation has an action and a channel."""
     assert DOCUMENT["asyncapi"] == "3.0.0"
     assert DOCUMENT["info"].keys() >= {"title", "version"}
     for operation in DOCUMENT["operations"].values():
@@ -33,7 +33,7 @@ def test_it_has_what_version_3_requires() -> None:
         assert operation["channel"]["$ref"].startswith("#/channels/")
 
 
-def test_every_reference_leads_somewhere() -> None:
+def test_every_reference_resolves() -> None:
     """References point into the document or to a schema file next to it."""
     for reference in references(DOCUMENT):
         if not reference.startswith("#/"):
@@ -51,8 +51,8 @@ def test_every_message_is_in_a_channel() -> None:
     assert sent == set(DOCUMENT["components"]["messages"])
 
 
-def test_bindings_name_what_is_required_for_their_kind() -> None:
-    """AMQP binding 0.3.0: `queue` channels have a queue, `routingKey` channels an exchange, never both."""
+def test_amqp_binding_names_either_a_queue_or_an_exchange() -> None:
+    """As AMQP binding 0.3.0 requires, `queue` channels name a queue and `routingKey` channels an exchange."""
     for channel in DOCUMENT["channels"].values():
         if channel["address"] is None:
             continue
@@ -62,8 +62,8 @@ def test_bindings_name_what_is_required_for_their_kind() -> None:
         assert other not in binding
 
 
-def test_exchanges_and_queues_are_those_of_the_topology() -> None:
-    """Compared by name."""
+def test_exchange_and_queue_names_match_the_code() -> None:
+    """The AsyncAPI document names the same exchanges and queues that the worker uses."""
     bindings = [c["bindings"]["amqp"] for c in DOCUMENT["channels"].values() if "bindings" in c]
     exchanges = {binding["exchange"]["name"] for binding in bindings if "exchange" in binding}
     queues = {binding["queue"]["name"] for binding in bindings if "queue" in binding}

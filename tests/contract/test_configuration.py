@@ -1,4 +1,4 @@
-"""docs/configuration.md lists every setting, without passwords or values of the machine that built it."""
+"""Tests that docs/configuration.md lists every setting and contains no password or machine-specific value."""
 
 import os
 import re
@@ -14,8 +14,8 @@ from worker.config import ENV_PREFIX, Settings
 PAGE = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
 
 
-def test_every_setting_has_a_row_with_a_meaning() -> None:
-    """Rows are found by environment variable."""
+def test_every_setting_is_documented() -> None:
+    """Every setting has a description and a table row under its environment variable."""
     for name, field in Settings.model_fields.items():
         assert f"| `{ENV_PREFIX}{name.upper()}` |" in PAGE
         assert field.description
@@ -34,8 +34,8 @@ CLAIMS = {"claim_sources": "file:///data", "memory_budget_bytes": 2**31}
         CLAIMS | {"claim_timeout_s": 60},
     ],
 )
-def test_every_check_of_several_settings_is_described(changes: dict[str, Any]) -> None:
-    """Errors at start name variables, and the page describes these checks before its table."""
+def test_constraints_between_settings_are_documented(changes: dict[str, Any]) -> None:
+    """Each variable named in an error about conflicting settings is mentioned in the page's introduction."""
     with pytest.raises(ValidationError) as caught:
         Settings.model_validate(changes)
     (problem,) = caught.value.errors()
@@ -44,8 +44,8 @@ def test_every_check_of_several_settings_is_described(changes: dict[str, Any]) -
     assert {f"`{name}`" for name in named} <= set(re.findall(r"`[A-Z_]+`", PAGE.split("| variable |")[0]))
 
 
-def test_the_memory_rule_is_the_one_that_is_checked() -> None:
-    """Exact to the byte, with and without claims."""
+def test_documented_memory_formula_matches_the_validation() -> None:
+    """The documented minimum memory budget is exact to the byte, with and without claim-check sources."""
     assert "(`HEIMDALL_PREFETCH_COUNT` + 4 x `HEIMDALL_MAX_BATCH_SIZE`) x `HEIMDALL_MAX_BODY_BYTES`" in PAGE
     assert "5 x `HEIMDALL_CLAIM_MEMORY_BYTES`" in PAGE
     counts = {"prefetch_count": 40, "max_batch_size": 10, "max_body_bytes": 2**20, "claim_memory_bytes": 2**26}
@@ -55,7 +55,7 @@ def test_the_memory_rule_is_the_one_that_is_checked() -> None:
             Settings.model_validate(counts | claims | {"memory_budget_bytes": needed - 1})
 
 
-def test_no_password_and_no_host_is_shown() -> None:
+def test_page_shows_no_password_or_host_name() -> None:
     """Defaults with a password are masked, and the instance name is described instead of shown."""
     assert "guest:guest" not in PAGE
     assert "amqp://guest:***@127.0.0.1/" in PAGE

@@ -1,4 +1,4 @@
-"""docker-compose.yml and the files it mounts are valid and complete, and everything they name exists."""
+"""Tests that docker-compose.yml and the files it mounts are valid, complete and consistent."""
 
 import base64
 import hashlib
@@ -40,8 +40,8 @@ LISTENS |= {"gateway": {8090}, "prometheus": {9090}, "grafana": {3000}}
 PROGRAM_BYTES = 512 * 1024**2
 
 
-def test_it_is_a_compose_file() -> None:
-    """It matches the schema of the Compose specification, which rejects unknown keys."""
+def test_compose_file_matches_the_compose_schema() -> None:
+    """docker-compose.yml matches the schema of the Compose specification, which rejects unknown keys."""
     package = Path(find_spec("check_jsonschema").origin).parent
     schema = json.loads((package / "builtin_schemas/vendor/compose-spec.json").read_text())
     jsonschema_rs.validate(schema, COMPOSE)
@@ -49,16 +49,16 @@ def test_it_is_a_compose_file() -> None:
         jsonschema_rs.validate(schema, {**COMPOSE, "services": {"worker": {"imagine": "x"}}})
 
 
-def test_everything_is_there() -> None:
-    """Servers, two workers, registry and monitoring, and the demo behind its profile."""
+def test_all_expected_services_are_defined() -> None:
+    """The Compose file defines the servers, two workers, monitoring, and a demo in its own profile."""
     assert set(SERVICES) == {*LISTENS, "demo", "demo-model", "model"}
     assert SERVICES["worker"]["deploy"]["replicas"] == 2
     assert {name for name, service in SERVICES.items() if service.get("profiles") == ["demo"]} == {"demo"}
     assert SERVICES["rabbitmq"]["image"].startswith("rabbitmq:4.")
 
 
-def test_images_of_ours_are_targets_at_this_version() -> None:
-    """Their Dockerfiles exist, too."""
+def test_heimdall_images_use_known_build_targets_and_the_current_version() -> None:
+    """Each built image has an existing Dockerfile and target, and is tagged with the package version."""
     version = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"]
     for service in SERVICES.values():
         if build := service.get("build"):
@@ -67,21 +67,21 @@ def test_images_of_ours_are_targets_at_this_version() -> None:
             assert (ROOT / build["context"] / build["dockerfile"]).exists()
 
 
-def test_each_image_of_ours_is_built_by_one_service() -> None:
-    """Other services use the image without pulling it; two builds of the same tag would race."""
+def test_each_heimdall_image_is_built_by_exactly_one_service() -> None:
+    """One service builds each image and the others reuse it, because two builds of one tag would race."""
     built = [service["image"] for service in SERVICES.values() if "build" in service]
     assert len(built) == len(set(built))
     others = [service for service in SERVICES.values() if service["image"] in built and "build" not in service]
     assert {service["pull_policy"] for service in others} == {"never"}
 
 
-def test_the_brokers_health_check_has_the_brokers_user() -> None:
-    """Run as root, the check might create the Erlang cookie first, and the broker could not read it."""
+def test_broker_health_check_runs_as_the_rabbitmq_user() -> None:
+    """The health check must not run as root, or it could create an Erlang cookie that the broker cannot read."""
     assert SERVICES["rabbitmq"]["user"] == "rabbitmq"
 
 
-def test_the_registry_answers_under_each_of_its_names() -> None:
-    """Checked by MLflow's own rules: the service name, in Kubernetes also the full name, with and without port."""
+def test_mlflow_accepts_each_host_name_that_clients_use() -> None:
+    """MLflow's Host header check accepts its Compose and Kubernetes service names, with or without a port."""
     manifest = (ROOT / "deploy/kubernetes/mlflow/mlflow.yaml").read_text(encoding="utf-8")
     from mlflow.server.security_utils import is_allowed_host_header  # noqa: PLC0415 - the server takes seconds.
 
@@ -95,15 +95,15 @@ def test_the_registry_answers_under_each_of_its_names() -> None:
         assert not is_allowed_host_header(allowed.split(","), "mlflow.example:5000")
 
 
-def test_published_ports_are_ones_that_the_service_listens_on() -> None:
+def test_services_listen_on_their_published_ports() -> None:
     """Every published port has a listener in its container."""
     for name, service in SERVICES.items():
         inside = {int(port.rsplit(":", 1)[1]) for port in service.get("ports", [])}
         assert inside <= LISTENS.get(name, set())
 
 
-def test_workers_start_with_a_model() -> None:
-    """It is registered before them, under the name that they serve, and never replaces another."""
+def test_model_is_registered_before_the_workers_start() -> None:
+    """The built-in model is registered before the workers start, but only if the registry is empty."""
     model, worker = SERVICES["model"], SERVICES["worker"]
     assert worker["depends_on"]["model"] == {"condition": "service_completed_successfully"}
     assert model["environment"].items() <= worker["environment"].items()
@@ -117,9 +117,10 @@ def test_workers_start_with_a_model() -> None:
         ({"PORT_MLFLOW": "5001", "PORT_WORKERS": "0"}, {"mlflow": "5001", "worker": "0"}),
     ],
 )
-def test_variables_move_published_ports(variables: dict[str, str], published: dict[str, str]) -> None:
-    """As compose itself reads the file; they stay on loopback."""
-    program = [found] if (found := shutil.which("docker-compose")) else [shutil.which("docker"), "compose"]
+def test_environment_variables_override_published_ports(variables: dict[str, str], published: dict[str, str]) -> None:
+    """Docker Compose applies the `PORT_*` variables, and the ports stay bound to the loopback address."""
+    standalone = shutil.which("docker-compose")
+    program = [standalone] if standalone else [shutil.which("docker"), "compose"]
     if not program[0] or subprocess.run([*program, "version"], capture_output=True, check=False).returncode:
         pytest.skip("Docker Compose is not installed")
     command = [*program, "--env-file", os.devnull, "config", "--format", "json"]
@@ -129,8 +130,8 @@ def test_variables_move_published_ports(variables: dict[str, str], published: di
     assert {port["host_ip"] for port in ports.values()} == {"127.0.0.1"}
 
 
-def test_the_worker_would_start_with_its_variables(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every variable is a setting, and together they are valid; the client's variables are known too."""
+def test_service_environment_variables_are_valid_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every `HEIMDALL_` variable is a known setting, and the worker's variables pass validation."""
     for name, service in SERVICES.items():
         ours = {k: v for k, v in (service.get("environment") or {}).items() if k.startswith(ENV_PREFIX)}
         of_gateway = {str(option.envvar) for option in typer.main.get_command(gateway).params if option.envvar}
@@ -142,8 +143,8 @@ def test_the_worker_would_start_with_its_variables(monkeypatch: pytest.MonkeyPat
     assert ignored_variables(Settings(), SERVICES["worker"]["environment"]) == {}
 
 
-def test_the_gateways_tokens_are_read() -> None:
-    """Each token has a login that the broker knows, with its password."""
+def test_gateway_tokens_map_to_valid_broker_credentials() -> None:
+    """Each gateway token names an existing broker user and the correct password."""
     environment = SERVICES["gateway"]["environment"]
     tokens = tomllib.loads(environment["HEIMDALL_GATEWAY_TOKENS"])
     known = read_tokens(environment["HEIMDALL_GATEWAY_TOKENS"], environment["HEIMDALL_AMQP_URL"])
@@ -154,12 +155,12 @@ def test_the_gateways_tokens_are_read() -> None:
         assert _knows("amqp", token["user"], token["password"])
 
 
-def test_hosts_ports_and_logins_in_urls_exist() -> None:
-    """Each URL names an existing service, one of its ports, and a login with the right password."""
+def test_urls_use_valid_hosts_ports_and_credentials() -> None:
+    """Each URL names an existing service, one of its ports, and a user with the correct password."""
     for service in SERVICES.values():
         for value in (service.get("environment") or {}).values():
-            for found in re.findall(r"\b(?:amqp|redis|http)://[^\s,]+", str(value)):
-                url = urlsplit(found)
+            for address in re.findall(r"\b(?:amqp|redis|http)://[^\s,]+", str(value)):
+                url = urlsplit(address)
                 assert url.port in LISTENS[url.hostname]
                 if url.username:
                     assert _knows(url.scheme, url.username, url.password or "")
@@ -172,30 +173,30 @@ def _knows(scheme: str, user: str, password: str) -> bool:
     return stored[4:] == hashlib.sha256(stored[:4] + password.encode()).digest()
 
 
-def test_every_login_of_the_laptop_has_its_name_as_password() -> None:
-    """As documented in docs/permissions.md for RabbitMQ and Redis: these passwords must not look like secrets."""
+def test_every_development_password_equals_its_user_name() -> None:
+    """Development passwords equal the user names, so nobody mistakes them for secrets (docs/permissions.md)."""
     assert all(_knows("amqp", user["name"], user["name"]) for user in DEFINITIONS["users"])
     hashed = re.findall(r"^user (\w+) on #", USERS_ACL, re.MULTILINE)
     assert hashed
     assert all(_knows("redis", user, user) for user in hashed)
 
 
-def test_a_drain_ends_before_the_container_is_killed() -> None:
+def test_worker_has_time_to_drain_before_its_container_is_killed() -> None:
     """Docker's stop timeout is longer than the worker's grace period."""
     worker = SERVICES["worker"]
     assert float(worker["stop_grace_period"].removesuffix("s")) > float(worker["environment"]["HEIMDALL_GRACE_S"])
 
 
-def test_the_memory_limit_holds_what_the_worker_may_take() -> None:
-    """Memory budget, test of a new version, files in /tmp (which is in memory), and the program itself."""
+def test_container_memory_limit_covers_the_workers_peak_use() -> None:
+    """The memory limit covers the job budget, model validation, the in-memory /tmp and the program itself."""
     worker = SERVICES["worker"]
     (tmp,) = [re.search(r"size=(\w+)", mount)[1] for mount in worker["tmpfs"]]
     budgets = [int(worker["environment"][f"HEIMDALL_{name}_BYTES"]) for name in ("MEMORY_BUDGET", "PROOF_MEMORY")]
     assert amount(worker["mem_limit"]) >= sum(budgets) + amount(tmp) + PROGRAM_BYTES
 
 
-def test_health_and_order_are_stated() -> None:
-    """Every server has a health check, and services wait only for servers that have one."""
+def test_services_that_others_wait_for_have_health_checks() -> None:
+    """Every dependency exists, and has a health check if another service waits for it to be healthy."""
     for name, service in SERVICES.items():
         for other, condition in (service.get("depends_on") or {}).items():
             assert other in SERVICES
@@ -203,16 +204,16 @@ def test_health_and_order_are_stated() -> None:
                 assert "test" in SERVICES[other]["healthcheck"], f"{name} waits for {other}"
 
 
-def test_nothing_of_ours_runs_with_privileges() -> None:
-    """No capabilities and no new privileges, and a read-only root file system for the worker."""
+def test_containers_run_without_privileges() -> None:
+    """Containers drop all capabilities and cannot gain privileges. The worker's root file system is read-only."""
     for name in ("worker", "gateway", "demo", "demo-model", "model", "mlflow", "redis", "prometheus", "grafana"):
         assert SERVICES[name]["cap_drop"] == ["ALL"]
         assert SERVICES[name]["security_opt"] == ["no-new-privileges:true"]
     assert SERVICES["worker"]["read_only"] is True
 
 
-def test_prometheus_scrapes_services_that_are_there() -> None:
-    """Names, ports and rule files exist, and Grafana uses this Prometheus."""
+def test_prometheus_scrape_targets_exist() -> None:
+    """Prometheus refers only to existing services, ports and rule files, and Grafana points to it."""
     config = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text(encoding="utf-8"))
     assert all((ROOT / "deploy/prometheus" / file).exists() for file in config["rule_files"])
     for job in config["scrape_configs"]:
@@ -228,14 +229,14 @@ def test_prometheus_scrapes_services_that_are_there() -> None:
     assert url.port in LISTENS[url.hostname]
 
 
-def test_the_broker_enables_what_is_scraped() -> None:
-    """Port 15692 belongs to the Prometheus plugin, 15672 to the management plugin."""
+def test_broker_enables_the_management_and_prometheus_plugins() -> None:
+    """RabbitMQ enables the plugins behind its management port (15672) and metrics port (15692)."""
     plugins = (ROOT / "deploy/rabbitmq/enabled_plugins").read_text(encoding="utf-8")
     assert {"rabbitmq_management", "rabbitmq_prometheus"} <= set(re.findall(r"\w+", plugins))
 
 
-def test_tls_configurations_have_no_plain_port() -> None:
-    """Nor do they allow insecure versions of TLS; tests/integration/test_tls.py runs the same files."""
+def test_tls_configurations_disable_plaintext_ports() -> None:
+    """The TLS configurations allow only TLS 1.2 and 1.3. tests/integration/test_tls.py runs the same files."""
     rabbitmq = settings_of(ROOT / "deploy/rabbitmq/tls.conf", "=")
     redis = settings_of(ROOT / "deploy/redis/tls.conf")
     assert rabbitmq["listeners.tcp"] == "none"
@@ -244,14 +245,14 @@ def test_tls_configurations_have_no_plain_port() -> None:
     assert redis["tls-protocols"] == "TLSv1.2 TLSv1.3"
 
 
-def test_private_brokers_keep_the_log_of_the_deployed_one() -> None:
+def test_local_brokers_use_the_deployed_raft_log_settings() -> None:
     """Tests and benchmarks use the same quorum log settings as deployments."""
     deployed = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
     assert deployed.items() >= ALONE.items()
 
 
-def test_the_brokers_release_gets_its_own_key_for_the_log() -> None:
-    """RabbitMQ 4.3 ignores the key of earlier releases, which in turn do not start with its key."""
+def test_raft_log_size_setting_matches_the_rabbitmq_version() -> None:
+    """The WAL size uses the right key: RabbitMQ 4.3 ignores the old one, and older versions reject the new one."""
     broker = SERVICES["rabbitmq"]
     release = tuple(map(int, re.search(r":(\d+)\.(\d+)", broker["image"]).groups()))
     files = [volume.split(":")[0] for volume in broker["volumes"] if "/conf.d/" in volume]
@@ -262,9 +263,12 @@ def test_the_brokers_release_gets_its_own_key_for_the_log() -> None:
 
 @pytest.mark.parametrize("name", ["worker", "gateway", "mlflow", "prometheus", "grafana"])
 def test_health_checks_bypass_a_proxy(name: str) -> None:
-    """Docker sets `http_proxy` in every container if the host has one."""
-    program, *arguments = SERVICES[name].get("healthcheck", {}).get("test", [None])[1:] or Service.of(name).health
-    if shutil.which(program := sys.executable if program == "python" else program) is None:
+    """Health checks ignore `http_proxy`, which Docker sets in every container if the host uses a proxy."""
+    check = SERVICES[name].get("healthcheck", {}).get("test", [])
+    program, *arguments = check[1:] if len(check) > 1 else Service.of(name).health
+    if program == "python":
+        program = sys.executable
+    if shutil.which(program) is None:
         pytest.skip(f"{program} is not installed")
 
     class Healthy(BaseHTTPRequestHandler):
@@ -282,8 +286,8 @@ def test_health_checks_bypass_a_proxy(name: str) -> None:
 
 
 def test_dynamic_reply_queues_are_allowed_and_bounded() -> None:
-    """AMQP 1.0 clients get them under names of another form."""
+    """The client's permissions and the reply queue policy cover the `amq.dyn-*` queues of AMQP 1.0 clients."""
     definitions = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text(encoding="utf-8"))
-    client = next(one for one in definitions["permissions"] if one["user"] == "client")
+    client = next(entry for entry in definitions["permissions"] if entry["user"] == "client")
     for pattern in (client["configure"], client["read"], definitions["policies"][0]["pattern"]):
         assert re.match(pattern, "amq.dyn-a1")

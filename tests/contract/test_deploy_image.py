@@ -1,4 +1,4 @@
-"""deploy/Dockerfile: what it copies exists, all is locked, nothing runs as root. `make image` builds it."""
+"""Static checks of deploy/Dockerfile. The image itself is built by `make image`."""
 
 import re
 import tomllib
@@ -14,8 +14,8 @@ ADMITTED = [
 ]
 
 
-def test_copied_files_exist_and_are_sent_to_the_build() -> None:
-    """No COPY names what is missing or what .dockerignore keeps away."""
+def test_copied_files_exist_in_the_build_context() -> None:
+    """Every COPY source exists and is not excluded by .dockerignore."""
     for words in (line.split()[1:-1] for line in TEXT.splitlines() if re.match(r"COPY (?!--from)", line)):
         for word in words:
             path = word.removeprefix("./")
@@ -24,21 +24,21 @@ def test_copied_files_exist_and_are_sent_to_the_build() -> None:
 
 
 def test_every_package_is_copied() -> None:
-    """Those that pyproject.toml puts into the wheel: a missing one would be left out without a word."""
+    """The Dockerfile copies every package of the wheel, because the build would silently omit a missing one."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
         assert f"COPY {package} ./{package}\n" in TEXT
 
 
-def test_everything_is_installed_by_hash() -> None:
-    """Each pip install takes a whole lock file with hashes and resolves nothing, or our own wheel without an index."""
+def test_all_dependencies_are_installed_with_pinned_hashes() -> None:
+    """Each `pip install` uses either a lock file with hashes or Heimdall's own wheel, and resolves nothing."""
     installs = re.findall(r"pip install ([^&\n]+)", TEXT)
     assert installs
     assert all(re.match(r".*--no-deps (--require-hashes -r /locks/|--no-index )", words) for words in installs)
 
 
-def test_the_image_has_what_its_commands_need() -> None:
-    """The worker's lock has the packages of each command's extras, and HDF5 for recordings sent to the gateway."""
+def test_image_includes_the_dependencies_of_all_its_commands() -> None:
+    """The worker's lock file covers every command's extras, plus HDF5 for recordings sent to the gateway."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     points = project["entry-points"]["heimdall.commands"]
     commands = " ".join(point for name, point in points.items() if name != "up")  # The image starts no servers.
@@ -49,29 +49,29 @@ def test_the_image_has_what_its_commands_need() -> None:
     assert needed - {project["name"]} <= set(re.findall(r"^([\w-]+)==", lock, re.MULTILINE))
 
 
-def test_targets_are_those_that_are_built_and_tried() -> None:
-    """Each has a trial in deploy/local/image.py; the worker is what is built when none is named."""
+def test_every_build_target_has_a_smoke_test() -> None:
+    """Every build target has a smoke test in deploy/local/image.py, and the default target is the worker."""
     stages = re.findall(r"^FROM \S+ AS (\S+)", TEXT, re.MULTILINE)
     assert set(TARGETS) <= set(stages)
     assert set(TRIALS) == set(TARGETS)
     assert stages[-1] == "worker"
 
 
-def test_users_are_numbers_and_entrypoints_are_programs() -> None:
-    """So Kubernetes can tell that it is not root, and signals reach the program."""
+def test_images_use_numeric_user_ids_and_exec_form_entrypoints() -> None:
+    """Numeric ids let Kubernetes verify a non-root user, and exec form lets signals reach the program."""
     assert re.findall(r"^USER (\S+)", TEXT, re.MULTILINE) == ["10002", "10001"]
     assert all(words.startswith('["') for words in re.findall(r"^ENTRYPOINT (.*)", TEXT, re.MULTILINE))
     assert "/health/live" in TEXT
 
 
-def test_variables_are_settings() -> None:
-    """No image sets a variable that nobody reads."""
+def test_dockerfile_sets_only_known_heimdall_variables() -> None:
+    """Every `HEIMDALL_` variable in the Dockerfile is a real setting."""
     named = {name.removeprefix(ENV_PREFIX).lower() for name in re.findall(rf"{ENV_PREFIX}[A-Z_]+", TEXT)}
     assert named <= Settings.model_fields.keys()
 
 
-def test_an_image_that_is_wrong_is_found() -> None:
-    """Root, a shell before the program, no health check."""
+def test_image_check_detects_a_misconfigured_image() -> None:
+    """The image check reports a root user, a shell entrypoint and a missing health check."""
     right = {"User": "10001", "Entrypoint": ["python", "-m", "worker"], "Healthcheck": {"Test": ["CMD", "true"]}}
     assert Image.read({"Docker": {"config": right}}).problems() == []
     for change in ({"User": ""}, {"User": "0"}, {"Entrypoint": ["/bin/sh", "-c", "x"]}, {"Healthcheck": None}):

@@ -1,4 +1,4 @@
-"""deploy/kubernetes: valid, complete, and nothing in it names what does not exist."""
+"""Tests that the manifests in deploy/kubernetes are valid, complete and consistent."""
 
 import json
 import re
@@ -45,27 +45,27 @@ RENAMING = PAGE.split("### Change a limit of a queue")[1].split("\n## ")[0]
 JOBS = "heimdall.inference"
 DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text(encoding="utf-8")
 PROGRAM_BYTES = 512 * 1024**2
-"""The interpreter, its libraries and the models that serve."""
+"""Memory allowance for the interpreter, its libraries and the loaded models."""
 LONGEST_LATE_S = 30
 ELSEWHERE = ".example"
-"""Hosts that whoever deploys has to name."""
+"""Suffix of the placeholder host names that an operator must replace."""
 
 
 @pytest.fixture(params=OVERLAYS)
 def manifests(request: pytest.FixtureRequest) -> tuple[Manifest, ...]:
-    """Every resource of an overlay."""
+    """Render each kustomize overlay and return its resources."""
     return overlay(request.param)
 
 
 def worker(manifests: tuple[Manifest, ...]) -> tuple[Manifest, Manifest]:
-    """Pod and container of the worker."""
+    """Return the worker's pod spec and container spec."""
     pod = only(manifests, "Deployment", "heimdall-worker")["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     return pod, container
 
 
 def environment(manifests: tuple[Manifest, ...], deployment: str = "heimdall-worker") -> dict[str, str]:
-    """A deployment's variables as its process sees them, each password `secret`."""
+    """Return a Deployment's environment variables with references expanded and every password set to `secret`."""
     (container,) = _containers(only(manifests, "Deployment", deployment))
     variables: dict[str, str] = {}
     for source in container.get("envFrom", []):
@@ -73,13 +73,13 @@ def environment(manifests: tuple[Manifest, ...], deployment: str = "heimdall-wor
     seen: dict[str, str] = {}
     for entry in container["env"]:
         value = entry.get("value", "secret")
-        # As the kubelet does it: only what stands before may be used.
+        # As in the kubelet, a variable can refer only to those defined before it.
         seen[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda match: seen.get(match[1], match[0]), value)
     return variables | seen
 
 
 def test_every_file_is_listed_and_every_listed_file_exists() -> None:
-    """No resource is forgotten by its kustomization, and none is made up."""
+    """The kustomization files list every manifest, and list no file that does not exist."""
     listed, unlisted = set(), {file for file in KUBERNETES.rglob("*.yaml") if file.name != "kustomization.yaml"}
     for file in KUBERNETES.rglob("kustomization.yaml"):
         content = yaml.safe_load(file.read_text(encoding="utf-8"))
@@ -92,7 +92,7 @@ def test_every_file_is_listed_and_every_listed_file_exists() -> None:
 
 
 def test_every_resource_is_valid(manifests: tuple[Manifest, ...]) -> None:
-    """By the schemas of Kubernetes, strictly, and by those of the operators' kinds."""
+    """Every resource passes strict validation against its Kubernetes or custom resource schema."""
     for manifest in manifests:
         kind = (manifest["apiVersion"], manifest["kind"])
         if kind in OPERATED:
@@ -103,8 +103,8 @@ def test_every_resource_is_valid(manifests: tuple[Manifest, ...]) -> None:
 
 
 @pytest.mark.parametrize(("where", "wrong"), [("replicas", "two"), ("replica", 2)])
-def test_a_misspelt_field_would_be_found(where: str, wrong: object) -> None:
-    """The check can fail: by a wrong type, and by an unknown name."""
+def test_schema_validation_detects_a_wrong_type_or_misspelt_field(where: str, wrong: object) -> None:
+    """The manifest validation used by these tests rejects a wrong type and an unknown field name."""
     cluster = only(overlay("small"), "RabbitmqCluster", "rabbitmq")["spec"] | {where: wrong}
     with pytest.raises(jsonschema_rs.ValidationError):
         jsonschema_rs.validate(OPERATED["rabbitmq.com/v1beta1", "RabbitmqCluster"], cluster)
@@ -113,8 +113,8 @@ def test_a_misspelt_field_would_be_found(where: str, wrong: object) -> None:
         validate_manifest({**deployment, "spec": {**deployment["spec"], where: wrong}})
 
 
-def test_everything_that_is_promised_is_there(manifests: tuple[Manifest, ...]) -> None:
-    """The kinds that the deployment page speaks of, all in one namespace."""
+def test_overlay_contains_all_documented_resource_kinds(manifests: tuple[Manifest, ...]) -> None:
+    """Each overlay has all the resource kinds that docs/deployment.md mentions, in a single namespace."""
     assert {
         *("Deployment", "Service", "ServiceAccount", "ConfigMap", "PodDisruptionBudget", "NetworkPolicy"),
         *("ScaledObject", "TriggerAuthentication", "RabbitmqCluster"),
@@ -125,10 +125,10 @@ def test_everything_that_is_promised_is_there(manifests: tuple[Manifest, ...]) -
     assert names == {namespace["metadata"]["name"]}
 
 
-def test_the_worker_would_start_with_its_variables(
+def test_worker_environment_variables_are_valid_settings(
     manifests: tuple[Manifest, ...], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Each is a setting that exists, and together they pass the worker's own checks."""
+    """Every `HEIMDALL_` variable is a known setting, and together they pass the worker's validation."""
     (tmp_path / "ca.crt").write_text("")
     variables = {k: v.replace("/etc/heimdall/ca", str(tmp_path)) for k, v in environment(manifests).items()}
     ours = {name for name in variables if name.startswith(ENV_PREFIX)}
@@ -141,23 +141,23 @@ def test_the_worker_would_start_with_its_variables(
     assert "secret" in settings.amqp_url.get_secret_value(), "the password is not filled in"
 
 
-def test_a_drain_ends_before_the_pod_is_killed(manifests: tuple[Manifest, ...]) -> None:
+def test_worker_has_time_to_drain_before_its_pod_is_killed(manifests: tuple[Manifest, ...]) -> None:
     """Kubernetes waits longer than the worker's own grace period, and not much longer."""
     grace_s = float(environment(manifests)["HEIMDALL_GRACE_S"])
     pod, _ = worker(manifests)
     assert grace_s < pod["terminationGracePeriodSeconds"] <= grace_s + LONGEST_LATE_S
 
 
-def test_the_memory_limit_holds_what_the_worker_may_take(manifests: tuple[Manifest, ...]) -> None:
-    """Bodies and batches in its budget, the proof of a new version beside them, and the program itself."""
+def test_container_memory_limit_covers_the_workers_peak_use(manifests: tuple[Manifest, ...]) -> None:
+    """The memory limit covers the job budget, validation of a new model version and the program itself."""
     _, container = worker(manifests)
     variables = environment(manifests)
     needed = int(variables["HEIMDALL_MEMORY_BUDGET_BYTES"]) + int(variables["HEIMDALL_PROOF_MEMORY_BYTES"])
     assert amount(container["resources"]["limits"]["memory"]) >= needed + PROGRAM_BYTES
 
 
-async def test_probes_and_scrapes_ask_what_the_worker_answers(manifests: tuple[Manifest, ...]) -> None:
-    """Their paths are routes of its HTTP server, on its port; none but readiness depends on other servers."""
+async def test_probes_and_metrics_scrapes_use_existing_worker_endpoints(manifests: tuple[Manifest, ...]) -> None:
+    """Probes and scrapes use the worker's real port and routes, and only readiness depends on other servers."""
     pod = only(manifests, "Deployment", "heimdall-worker")["spec"]["template"]
     _, container = worker(manifests)
     paths = {name: container[f"{name}Probe"]["httpGet"]["path"] for name in ("startup", "liveness", "readiness")}
@@ -170,7 +170,7 @@ async def test_probes_and_scrapes_ask_what_the_worker_answers(manifests: tuple[M
 
 
 def routes() -> set[str]:
-    """Paths of the worker's HTTP server."""
+    """Return the URL paths that the worker's HTTP server handles."""
 
     class Healthy:
         live = ready = startup = staticmethod(list)
@@ -179,8 +179,8 @@ def routes() -> set[str]:
     return {resource.canonical for resource in application.router.resources()}
 
 
-def test_nothing_runs_as_root_or_writes_to_its_image(manifests: tuple[Manifest, ...]) -> None:
-    """The numbers are those of the images' own configuration."""
+def test_containers_run_as_non_root_with_a_read_only_file_system(manifests: tuple[Manifest, ...]) -> None:
+    """Containers are unprivileged and read-only, and run with the user ids set in the Dockerfile."""
     users = dict(re.findall(r"^FROM \S+ AS (\S+)\n(?:(?!FROM).*\n)*?USER (\d+)", DOCKERFILE, re.MULTILINE))
     for manifest in (*of_kind(manifests, "Deployment"), *of_kind(manifests, "StatefulSet")):
         pod = manifest["spec"]["template"]["spec"]
@@ -196,8 +196,8 @@ def test_nothing_runs_as_root_or_writes_to_its_image(manifests: tuple[Manifest, 
                 assert pod["securityContext"]["runAsUser"] == int(users[stage])
 
 
-def test_images_are_ours_at_this_version_or_pinned(manifests: tuple[Manifest, ...]) -> None:
-    """Ours are targets of the Dockerfile; others have a minor version."""
+def test_all_images_are_pinned_to_a_version(manifests: tuple[Manifest, ...]) -> None:
+    """Heimdall's images use the package version, and third-party images are pinned to at least a minor version."""
     targets = set(re.findall(r"^FROM \S+ AS (\S+)", DOCKERFILE, re.MULTILINE))
     images = {c["image"] for m in manifests for c in _containers(m)}
     images |= {m["spec"]["image"] for m in of_kind(manifests, "RabbitmqCluster")}
@@ -213,8 +213,8 @@ def _containers(manifest: Manifest) -> list[Manifest]:
     return manifest.get("spec", {}).get("template", {}).get("spec", {}).get("containers", [])
 
 
-def test_selectors_and_names_find_something(manifests: tuple[Manifest, ...]) -> None:
-    """Services, budgets, spreads and the scaler select pods that are there."""
+def test_selectors_and_references_match_existing_resources(manifests: tuple[Manifest, ...]) -> None:
+    """Services, disruption budgets, network policies and the autoscaler all select existing pods."""
     pods = [m["spec"]["template"]["metadata"]["labels"] for m in manifests if _containers(m)]
     pods += [{"app.kubernetes.io/name": m["metadata"]["name"]} for m in of_kind(manifests, "RabbitmqCluster")]
     selectors = [m["spec"]["selector"] for m in of_kind(manifests, "Service")]
@@ -228,28 +228,28 @@ def test_selectors_and_names_find_something(manifests: tuple[Manifest, ...]) -> 
     assert of_kind(manifests, "ServiceAccount", pod["serviceAccountName"])
 
 
-def test_every_secret_is_made_by_the_page(manifests: tuple[Manifest, ...]) -> None:
-    """Each Secret and each key of it is created by a command of docs/deployment.md."""
+def test_deployment_guide_creates_every_secret(manifests: tuple[Manifest, ...]) -> None:
+    """The commands in docs/deployment.md create every Secret and key that the manifests use."""
     wanted = set(_secret_keys(list(manifests)))
     assert wanted
     assert wanted - secrets_of_page() == set()
 
 
 def secrets_of_page() -> set[tuple[str, str]]:
-    """(name, key) of each Secret that the page creates in the namespace `heimdall`."""
+    """Return the (Secret name, key) pairs that docs/deployment.md creates in the `heimdall` namespace."""
     commands = re.findall(r"^-n heimdall create secret (?:generic|tls) ([\w-]+)(.*)", kubectl_of_page(), re.MULTILINE)
     return {(name, key) for name, options in commands for key in _keys(options)}
 
 
-def test_secrets_of_the_topology_operator_have_its_label(manifests: tuple[Manifest, ...]) -> None:
-    """Since its release 1.20, it refuses users whose Secret lacks the label."""
+def test_user_secrets_have_the_label_that_the_topology_operator_requires(manifests: tuple[Manifest, ...]) -> None:
+    """Each user's Secret has the label that RabbitMQ's topology operator has required since release 1.20."""
     labelled = re.findall(r"label secret ([\w-]+) rabbitmq\.com/topology-operator=true", kubectl_of_page())
     wanted = {m["spec"]["importCredentialsSecret"]["name"] for m in of_kind(manifests, "User")}
     assert wanted == set(labelled)
 
 
-def test_the_topology_operator_trusts_rabbitmq_s_certificate() -> None:
-    """It uses HTTPS if the cluster has TLS; the page mounts the authority where it looks for those it trusts."""
+def test_topology_operator_trusts_the_rabbitmq_certificate() -> None:
+    """The documented commands add the CA to the topology operator's trust store, which it needs for HTTPS."""
     stated = kubectl_of_page()
     patch = yaml.safe_load(stated.split("patch deployment messaging-topology-operator --patch ")[1].split("\n-n ")[0])
     pod = patch["spec"]["template"]["spec"]
@@ -262,8 +262,8 @@ def test_the_topology_operator_trusts_rabbitmq_s_certificate() -> None:
     assert created in stated
 
 
-def test_tunnels_lead_to_services() -> None:
-    """On ports that they have; RabbitMQ's operator creates its own."""
+def test_documented_port_forwards_use_existing_services() -> None:
+    """Each documented `kubectl port-forward` names an existing service and port."""
     services = {m["metadata"]["name"]: m["spec"]["ports"] for m in of_kind(overlay("small"), "Service")}
     ports = {name: {port["port"] for port in found} for name, found in services.items()} | {"rabbitmq": {5672, 15672}}
     tunnels = re.findall(r"port-forward service/(\w+) ([\d ]+)", PAGE)
@@ -273,7 +273,7 @@ def test_tunnels_lead_to_services() -> None:
 
 @cache
 def kubectl_of_page() -> str:
-    """The arguments of kubectl, a line for each call, when a shell runs the page's commands for Secrets."""
+    """Run the guide's commands for Secrets with a stub kubectl, and return each call's arguments as a line."""
     section = PAGE.split("### Secrets")[1].split("\n### ")[0]
     script = ['kubectl() { printf "%s\\n" "$*"; }', *re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]
     return subprocess.run(["sh", "-ec", "\n".join(script)], check=True, capture_output=True, text=True).stdout
@@ -285,7 +285,7 @@ def _keys(options: str) -> set[str]:
 
 
 def _secret_keys(node: Any) -> list[tuple[str, str]]:
-    """(name, key) of each Secret that is used, wherever it stands."""
+    """Return every (Secret name, key) pair that a manifest refers to, at any depth."""
     if isinstance(node, list):
         return [found for item in node for found in _secret_keys(item)]
     if not isinstance(node, dict):
@@ -303,8 +303,8 @@ def _secret_keys(node: Any) -> list[tuple[str, str]]:
     return here + [found for value in node.values() for found in _secret_keys(value)]
 
 
-def test_hosts_are_services_of_the_namespace_and_reachable(manifests: tuple[Manifest, ...]) -> None:
-    """Each URL of the worker leads to a service that is there, on a port that its network policy lets out."""
+def test_worker_urls_name_existing_and_reachable_services(manifests: tuple[Manifest, ...]) -> None:
+    """Each of the worker's URLs names an existing service, on a port that its network policy allows."""
     services = {m["metadata"]["name"] for m in (*of_kind(manifests, "Service"), *of_kind(manifests, "RabbitmqCluster"))}
     rules = only(manifests, "NetworkPolicy", "heimdall-worker")["spec"]["egress"]
     let_out = {port["port"] for rule in rules for port in rule["ports"]}
@@ -314,8 +314,8 @@ def test_hosts_are_services_of_the_namespace_and_reachable(manifests: tuple[Mani
         assert (url.port or {"https": 443}[url.scheme]) in let_out
 
 
-def test_rabbitmq_has_what_the_definitions_have(manifests: tuple[Manifest, ...]) -> None:
-    """The operators' resources make the same topology and the same least-privilege users as the laptop's file."""
+def test_rabbitmq_topology_matches_definitions_json(manifests: tuple[Manifest, ...]) -> None:
+    """The custom resources define the same topology and permissions as deploy/rabbitmq/definitions.json."""
     specs = {kind: [m["spec"] for m in of_kind(manifests, kind)] for _, kind in OPERATED}
     assert {(s["name"], s["type"], s["durable"], str(s.get("arguments", {}))) for s in specs["Exchange"]} == {
         (e["name"], e["type"], e["durable"], str(e["arguments"])) for e in DEFINITIONS["exchanges"]
@@ -342,8 +342,11 @@ def _rights(table: str, *fields: str) -> set[tuple[str, str]]:
     return {(f"heimdall-{row['user']}", json.dumps({f: row[f] for f in fields}, sort_keys=True)) for row in rows}
 
 
-def test_rabbitmq_s_users_are_those_of_the_definitions(manifests: tuple[Manifest, ...]) -> None:
-    """With the same tags, but for `impersonator`, which the operator does not know and the page says how to set."""
+def test_rabbitmq_users_match_definitions_json(manifests: tuple[Manifest, ...]) -> None:
+    """Users have the same tags as in definitions.json, except for `impersonator`.
+
+    The operator does not support that tag, so the deployment guide explains how to set it manually.
+    """
     users = {m["metadata"]["name"]: set(m["spec"].get("tags", [])) for m in of_kind(manifests, "User")}
     wanted = {f"heimdall-{u['name']}": set(u["tags"]) for u in DEFINITIONS["users"] if u["name"] != "heimdall"}
     assert users == {name: tags - {"impersonator"} for name, tags in wanted.items()}
@@ -351,8 +354,8 @@ def test_rabbitmq_s_users_are_those_of_the_definitions(manifests: tuple[Manifest
         assert f"set_user_tags {name.removeprefix('heimdall-')} impersonator" in PAGE
 
 
-def test_rabbitmq_is_configured_as_on_a_laptop(manifests: tuple[Manifest, ...]) -> None:
-    """But for the definitions, which the operator makes, and what holds for a node by itself alone."""
+def test_rabbitmq_configuration_matches_the_compose_configuration(manifests: tuple[Manifest, ...]) -> None:
+    """The cluster's settings match rabbitmq.conf, except for definitions loading and single-node tuning."""
     stated = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["rabbitmq"]["additionalConfig"]
     lines = dict(line.split(" = ") for line in stated.strip().splitlines())
     laptop = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
@@ -362,15 +365,15 @@ def test_rabbitmq_is_configured_as_on_a_laptop(manifests: tuple[Manifest, ...]) 
     assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
 
 
-def test_the_cluster_configuration_repeats_that_of_a_single_broker() -> None:
-    """Except for what only suits a node by itself."""
+def test_cluster_configuration_matches_the_single_broker_configuration() -> None:
+    """cluster.conf has the same settings as rabbitmq.conf, except for clustering and single-node tuning."""
     single, cluster = (settings_of(ROOT / "deploy/rabbitmq" / name, "=") for name in ("rabbitmq.conf", "cluster.conf"))
     common = {name: value for name, value in cluster.items() if not name.startswith("cluster_")}
     assert common == {name: value for name, value in single.items() if name not in ALONE}
 
 
-def test_the_scaler_counts_what_workers_hold(manifests: tuple[Manifest, ...]) -> None:
-    """A queue that exists, unacknowledged jobs included, and a target that one worker's prefetch does not reach."""
+def test_autoscaler_counts_unacknowledged_jobs(manifests: tuple[Manifest, ...]) -> None:
+    """KEDA scales on ready plus unacknowledged jobs, with a target above one worker's prefetch count."""
     (trigger,) = only(manifests, "ScaledObject", "heimdall-worker")["spec"]["triggers"]
     assert trigger["metricType"] == "AverageValue", "KEDA 2.17.0 refuses `fallback` without it"
     metadata = trigger["metadata"]
@@ -382,8 +385,8 @@ def test_the_scaler_counts_what_workers_hold(manifests: tuple[Manifest, ...]) ->
     assert of_kind(manifests, "TriggerAuthentication", trigger["authenticationRef"]["name"])
 
 
-def test_the_way_to_another_queue_leaves_no_file_out() -> None:
-    """Whatever names the queue of the jobs is to be changed with it."""
+def test_queue_renaming_guide_lists_every_affected_file() -> None:
+    """The procedure for renaming the job queue lists every deployment file that mentions the queue."""
     folder = ROOT / "deploy"
     texts = {
         file: file.read_text(encoding="utf-8") for file in folder.rglob("*.*") if file.suffix not in {".py", ".pyc"}
@@ -394,8 +397,8 @@ def test_the_way_to_another_queue_leaves_no_file_out() -> None:
     assert {name for name in named if name not in RENAMING} == set()
 
 
-def test_the_way_to_another_queue_changes_the_permission_that_is_there() -> None:
-    """Its pattern is the worker's own, with the new name beside the old, and matches both."""
+def test_queue_renaming_guide_extends_the_workers_read_permission() -> None:
+    """The documented pattern is the worker's current read permission with the new queue name added."""
     (now,) = (row["read"] for row in DEFINITIONS["permissions"] if row["user"] == "worker")
     then = now.replace("inference", "inference|inference-2")
     assert f"`{then}`" in RENAMING
@@ -403,15 +406,15 @@ def test_the_way_to_another_queue_changes_the_permission_that_is_there() -> None
     assert not re.search(now, f"{JOBS}-2")
 
 
-def test_the_way_to_another_queue_names_resources_that_are_there(manifests: tuple[Manifest, ...]) -> None:
-    """The ones to delete are those of the old queue."""
+def test_queue_renaming_guide_deletes_the_right_resources(manifests: tuple[Manifest, ...]) -> None:
+    """The resources that the renaming procedure deletes are the old job queue and its binding."""
     deleted = dict(re.findall(r"delete (\w+)\.rabbitmq\.com ([\w-]+)", RENAMING))
     assert only(manifests, "Binding", deleted["bindings"])["spec"]["destination"] == JOBS
     assert only(manifests, "Queue", deleted["queues"])["spec"]["name"] == JOBS
 
 
-def test_the_clustered_overlay_speaks_tls_alone() -> None:
-    """Both URLs are encrypted and name the authority, and the plain port of RabbitMQ is closed to the namespace."""
+def test_clustered_overlay_allows_only_tls() -> None:
+    """The broker and Redis URLs use TLS, and the network policy blocks RabbitMQ's plaintext port."""
     manifests = overlay("clustered")
     variables = environment(manifests)
     assert variables["HEIMDALL_AMQP_URL"].startswith("amqps://")
@@ -422,7 +425,7 @@ def test_the_clustered_overlay_speaks_tls_alone() -> None:
 
 
 def with_component(directory: Path, base: str, component: str) -> tuple[Manifest, ...]:
-    """An overlay with a component, as a user's own kustomization combines them."""
+    """Render an overlay combined with a component, as a user's kustomization would."""
     up = "../" * len(directory.resolve().parts)
     content = {
         "resources": [f"{up}{KUBERNETES}/overlays/{base}".replace("//", "/")],
@@ -433,7 +436,7 @@ def with_component(directory: Path, base: str, component: str) -> tuple[Manifest
 
 
 def test_the_gpu_component_changes_image_resources_and_providers(tmp_path: Path) -> None:
-    """On top of an overlay, as the page says."""
+    """Adding the GPU component to an overlay selects the GPU image, requests a GPU and enables CUDA."""
     manifests = with_component(tmp_path, "small", "gpu")
     _, container = worker(manifests)
     assert container["image"].startswith("heimdall-worker-gpu:")
@@ -443,42 +446,46 @@ def test_the_gpu_component_changes_image_resources_and_providers(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("base", "component"), [("small", "gateway"), ("clustered", "overlays/clustered/gateway")])
-def test_the_gateway_component_fits_what_is_there(tmp_path: Path, base: str, component: str) -> None:
-    """Valid; its variables are the command's, its workers' service and secrets exist, and the metric is its own."""
-    found = with_component(tmp_path, base, component)
-    ours = [one for one in found if one["metadata"]["name"] in ("heimdall-gateway", "heimdall-worker-pages")]
+def test_gateway_component_is_consistent_with_the_overlay(tmp_path: Path, base: str, component: str) -> None:
+    """The gateway's manifests are valid, and the variables, service, Secrets and metric they name all exist."""
+    resources = with_component(tmp_path, base, component)
+    ours = [
+        resource
+        for resource in resources
+        if resource["metadata"]["name"] in ("heimdall-gateway", "heimdall-worker-pages")
+    ]
     assert len(ours) == 6
     for manifest in ours:
         validate_manifest(manifest)
-    (container,) = only(found, "Deployment", "heimdall-gateway")["spec"]["template"]["spec"]["containers"]
+    (container,) = only(resources, "Deployment", "heimdall-gateway")["spec"]["template"]["spec"]["containers"]
     assert container["lifecycle"]["preStop"]["exec"]["command"][0] == "sleep"
     known = {str(option.envvar) for option in typer.main.get_command(gateway).params if option.envvar}
     variables = {entry["name"]: entry.get("value") for entry in container["env"]}
     assert {name for name in variables if name.startswith(ENV_PREFIX)} <= known
     address = urlsplit(variables["HEIMDALL_GATEWAY_WORKER_URL"])
-    assert only(found, "Service", address.hostname)["spec"]["ports"][0]["port"] == address.port
+    assert only(resources, "Service", address.hostname)["spec"]["ports"][0]["port"] == address.port
     for secret in ("heimdall-gateway", "heimdall-redis"):
         assert f"create secret generic {secret} " in PAGE
-    (metric,) = only(found, "HorizontalPodAutoscaler", "heimdall-gateway")["spec"]["metrics"]
+    (metric,) = only(resources, "HorizontalPodAutoscaler", "heimdall-gateway")["spec"]["metrics"]
     assert metric["pods"]["metric"]["name"].encode() in GatewayMetrics().render()
 
 
 @pytest.mark.parametrize(("base", "component"), [("small", "gateway"), ("clustered", "overlays/clustered/gateway")])
-def test_gateways_run_the_image_of_the_workers(tmp_path: Path, base: str, component: str) -> None:
-    """With the same tag: without one, Kubernetes would pull the latest image."""
-    found = with_component(tmp_path, base, component)
-    images = {c["image"] for m in of_kind(found, "Deployment") for c in _containers(m)}
+def test_gateways_and_workers_use_the_same_image(tmp_path: Path, base: str, component: str) -> None:
+    """Gateways use the workers' image and tag. Without a tag, Kubernetes would pull `latest`."""
+    resources = with_component(tmp_path, base, component)
+    images = {c["image"] for m in of_kind(resources, "Deployment") for c in _containers(m)}
     assert len({image for image in images if image.startswith("heimdall-worker")}) == 1
 
 
 def test_gateways_reach_the_brokers_of_the_clustered_overlay(tmp_path: Path) -> None:
-    """They use TLS, and both network policies allow the port."""
-    found = with_component(tmp_path, "clustered", "overlays/clustered/gateway")
-    (container,) = only(found, "Deployment", "heimdall-gateway")["spec"]["template"]["spec"]["containers"]
+    """Gateways connect with TLS, on a port that both their own and the broker's network policy allow."""
+    resources = with_component(tmp_path, "clustered", "overlays/clustered/gateway")
+    (container,) = only(resources, "Deployment", "heimdall-gateway")["spec"]["template"]["spec"]["containers"]
     urls = {entry["name"]: urlsplit(str(entry.get("value"))) for entry in container["env"]}
     assert (urls["HEIMDALL_AMQP_URL"].scheme, urls["HEIMDALL_REDIS_URL"].scheme) == ("amqps", "rediss")
-    outgoing = only(found, "NetworkPolicy", "heimdall-gateway")["spec"]["egress"]
-    incoming = only(found, "NetworkPolicy", "rabbitmq")["spec"]["ingress"]
+    outgoing = only(resources, "NetworkPolicy", "heimdall-gateway")["spec"]["egress"]
+    incoming = only(resources, "NetworkPolicy", "rabbitmq")["spec"]["ingress"]
     for rules in (outgoing, incoming):
         assert urls["HEIMDALL_AMQP_URL"].port in {port["port"] for rule in rules for port in rule["ports"]}
 
@@ -493,54 +500,61 @@ SITES = [
 
 
 def site(folder: Path, base: str, components: list[str], **changes: Any) -> tuple[Manifest, ...]:
-    """Render the page's own overlay at its place, with a base and components that the page names."""
+    """Render the example overlay from docs/deployment.md with the given base and components."""
     assert all(name in PAGE for name in components)
     (text,) = re.findall(r"<!-- own overlay -->\n *```yaml\n(.*?)```", PAGE, re.DOTALL)
     content = yaml.safe_load(dedent(text)) | {"resources": [f"../{base}"], "components": components} | changes
-    place = copytree(KUBERNETES, folder / "kubernetes") / "overlays/site"
-    place.mkdir()
-    (place / "kustomization.yaml").write_text(yaml.safe_dump(content))
-    return rendered(place)
+    site_folder = copytree(KUBERNETES, folder / "kubernetes") / "overlays/site"
+    site_folder.mkdir()
+    (site_folder / "kustomization.yaml").write_text(yaml.safe_dump(content))
+    return rendered(site_folder)
 
 
 @pytest.mark.parametrize(("base", "components"), SITES, ids=str)
-def test_every_documented_overlay_works_as_a_whole(tmp_path: Path, base: str, components: list[str]) -> None:
-    """Its objects lie beside their Secrets, its images in the user's registry, and the policies allow every URL."""
-    found = site(tmp_path, base, components)
-    assert {m["metadata"].get("namespace") for m in found if m["kind"] != "Namespace"} == {"heimdall"}
-    assert set(_secret_keys(list(found))) <= secrets_of_page()
-    images = {m["metadata"]["name"]: _containers(m)[0]["image"] for m in of_kind(found, "Deployment")}
+def test_every_documented_overlay_combination_is_consistent(tmp_path: Path, base: str, components: list[str]) -> None:
+    """Each documented overlay has the right namespace, Secrets, image registry and network policies."""
+    resources = site(tmp_path, base, components)
+    assert {m["metadata"].get("namespace") for m in resources if m["kind"] != "Namespace"} == {"heimdall"}
+    assert set(_secret_keys(list(resources))) <= secrets_of_page()
+    images = {m["metadata"]["name"]: _containers(m)[0]["image"] for m in of_kind(resources, "Deployment")}
     names = {"heimdall-worker": "worker-gpu" if "../../gpu" in components else "worker"}
     names |= {"heimdall-gateway": "worker"} if GATEWAYS[base] in components else {}
     names |= {"mlflow": "mlflow"} if base == "small" else {}
     assert images == {pod: f"registry.example/heimdall-{name}:{VERSION}" for pod, name in names.items()}
-    pods = {m["metadata"]["name"]: m["spec"]["template"]["metadata"]["labels"] for m in found if _containers(m)}
+    pods = {m["metadata"]["name"]: m["spec"]["template"]["metadata"]["labels"] for m in resources if _containers(m)}
     pods["rabbitmq"] = {"app.kubernetes.io/name": "rabbitmq"}
     for client in names.keys() - {"mlflow"}:
-        urls = [urlsplit(value) for name, value in environment(found, client).items() if re.search("_UR[LI]$", name)]
+        urls = [
+            urlsplit(value) for name, value in environment(resources, client).items() if re.search("_UR[LI]$", name)
+        ]
         assert len(urls) == 3
         for url in urls:
             server = None if url.hostname.endswith(ELSEWHERE) else pods[url.hostname]
             port = url.port or {"https": 443}[url.scheme]
-            assert _allowed(found, "egress", pods[client], server, port), (client, url.hostname)
-            assert server is None or _allowed(found, "ingress", server, pods[client], port), (client, url.hostname)
+            assert _allowed(resources, "egress", pods[client], server, port), (client, url.hostname)
+            assert server is None or _allowed(resources, "ingress", server, pods[client], port), (client, url.hostname)
 
 
-def _allowed(manifests: tuple[Manifest, ...], way: str, pod: Manifest, peer: Manifest | None, port: int) -> bool:
-    """Whether a rule of a policy for this pod allows the peer and port. Pods are their labels; None is outside."""
+def _allowed(manifests: tuple[Manifest, ...], direction: str, pod: Manifest, peer: Manifest | None, port: int) -> bool:
+    """Return whether a network policy allows traffic between `pod` and `peer` on `port`.
+
+    Pods are given as their labels. A peer of None is a host outside the cluster.
+    """
 
     def selects(holder: Manifest, labels: Manifest | None) -> bool:
         return "podSelector" in holder and holder["podSelector"]["matchLabels"].items() <= (labels or {}).items()
 
-    peers = {"ingress": "from", "egress": "to"}[way]
+    peers = {"ingress": "from", "egress": "to"}[direction]
     specs = [m["spec"] for m in of_kind(manifests, "NetworkPolicy") if selects(m["spec"], pod)]
-    rules = [rule for spec in specs for rule in spec.get(way, []) if port in {one["port"] for one in rule["ports"]}]
-    return any(peers not in rule or any(selects(one, peer) for one in rule[peers]) for rule in rules)
+    rules = [
+        rule for spec in specs for rule in spec.get(direction, []) if port in {entry["port"] for entry in rule["ports"]}
+    ]
+    return any(peers not in rule or any(selects(selector, peer) for selector in rule[peers]) for rule in rules)
 
 
 @pytest.mark.parametrize("base", GATEWAYS)
 @pytest.mark.parametrize("namespace", [None, "radio"])
 def test_gateways_are_in_the_namespace_of_the_workers(tmp_path: Path, base: str, namespace: str | None) -> None:
-    """Also if the user's overlay names none, or another."""
-    found = site(tmp_path, base, [GATEWAYS[base]], namespace=namespace)
-    assert {m["metadata"].get("namespace") for m in found if m["kind"] != "Namespace"} == {namespace or "heimdall"}
+    """Gateways share the workers' namespace even if the user's overlay omits or changes it."""
+    resources = site(tmp_path, base, [GATEWAYS[base]], namespace=namespace)
+    assert {m["metadata"].get("namespace") for m in resources if m["kind"] != "Namespace"} == {namespace or "heimdall"}

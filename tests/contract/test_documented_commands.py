@@ -1,4 +1,4 @@
-"""Commands and programs on the pages use options, targets, modules and files that exist."""
+"""Tests that documented commands and programs use only options, targets, modules and files that exist."""
 
 import ast
 import importlib
@@ -17,38 +17,38 @@ from tests.contract.examples import PAGES, ROOT
 
 BLOCK = re.compile(r"^```(sh|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 ELSEWHERE = {"torch"}
-"""Modules that programs on the pages import where a model is trained; the program itself is run where they are."""
+"""Modules that documented programs may import although they are installed only for model training."""
 SEPARATORS = {"|", "||", "&&", ";"}
 MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
 HEIMDALL = typer.main.get_command(app)
 
 
 def blocks(kind: str) -> Iterator[tuple[str, str]]:
-    """Find all blocks of a language, with their page."""
+    """Yield (page name, text) for each code block in the given language."""
     for page in (ROOT / "README.md", *PAGES):
-        for found, text in BLOCK.findall(page.read_text(encoding="utf-8")):
-            if found == kind:
+        for language, text in BLOCK.findall(page.read_text(encoding="utf-8")):
+            if language == kind:
                 yield page.name, text
 
 
 def commands() -> list[tuple[str, list[str]]]:
-    """Split blocks into simple commands without leading assignments, with their page."""
-    found = []
+    """Return (page name, words) for each documented shell command, without leading variable assignments."""
+    parsed = []
     for page, text in blocks("sh"):
         for line in text.replace("\\\n", " ").splitlines():
             words: list[str] = []
             for word in [*split(line), ";"]:
                 if word in SEPARATORS:
                     if words:
-                        found.append((page, words))
+                        parsed.append((page, words))
                     words = []
                 elif words or not re.match(r"[A-Z_]+=", word):
                     words.append(word)
-    return found
+    return parsed
 
 
 def split(line: str) -> list[str]:
-    """Split a line into words; a line with an unclosed quotation is not one of our commands."""
+    """Split a shell line into words. If its quotes are unbalanced, keep only the part before `"$(`."""
     try:
         return shlex.split(line, comments=True)
     except ValueError:
@@ -61,8 +61,8 @@ def named(program: str) -> list[tuple[str, list[str]]]:
 
 
 @pytest.mark.parametrize(("page", "words"), named("heimdall"), ids=lambda value: "" if isinstance(value, str) else None)
-def test_a_command_exists_with_its_options(page: str, words: list[str]) -> None:
-    """Checks every subcommand and option of `heimdall`."""
+def test_documented_heimdall_commands_and_options_exist(page: str, words: list[str]) -> None:
+    """Every `heimdall` subcommand and option used in the documentation exists."""
     command: Any = HEIMDALL
     for word in words[1:]:
         if command is HEIMDALL and not word.startswith("-"):
@@ -78,8 +78,8 @@ def test_a_command_exists_with_its_options(page: str, words: list[str]) -> None:
     assert command is not HEIMDALL or len(words) > 1, (page, words)
 
 
-def test_targets_exist_with_their_variables() -> None:
-    """Checks every `make target VARIABLE=…`."""
+def test_documented_make_targets_and_variables_exist() -> None:
+    """Every `make` target and variable used in the documentation is in the Makefile."""
     assert named("make")
     for page, words in named("make"):
         for word in words[1:]:
@@ -88,8 +88,8 @@ def test_targets_exist_with_their_variables() -> None:
             assert re.search(pattern, MAKEFILE, re.MULTILINE), (page, words)
 
 
-def test_modules_exist_with_their_options() -> None:
-    """Checks every `python -m module --option` with a module of the project."""
+def test_documented_python_modules_and_options_exist() -> None:
+    """Every documented `python -m` command names an existing module and existing options."""
     found = [(page, words) for name in ("python", "python3") for page, words in named(name) if words[1:2] == ["-m"]]
     assert found
     for page, words in found:
@@ -103,8 +103,8 @@ def test_modules_exist_with_their_options() -> None:
             assert not option.startswith("--") or f'"{option.partition("=")[0]}"' in written, (page, words)
 
 
-def test_files_of_the_project_exist() -> None:
-    """Checks every path below the project's directories."""
+def test_files_named_in_documented_commands_exist() -> None:
+    """Every repository path used in a documented command exists."""
     ours = re.compile(r"(deploy|examples|docs|bench|schemas|tests)/[\w./-]+")
     for page, words in commands():
         for word in words:
@@ -115,7 +115,7 @@ def test_files_of_the_project_exist() -> None:
 @pytest.mark.parametrize(
     ("page", "text"), list(blocks("python")), ids=lambda value: value if value.endswith(".md") else ""
 )
-def test_a_program_finds_what_it_imports(page: str, text: str) -> None:
+def test_imports_of_documented_programs_resolve(page: str, text: str) -> None:
     """Every program compiles, and everything it imports exists."""
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):

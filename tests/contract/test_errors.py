@@ -1,4 +1,4 @@
-"""Error codes, their table and the worker's exceptions match."""
+"""Tests that the error codes, the error table and the worker's exception classes agree."""
 
 from heimdall.job_errors import JobError
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, error_row
@@ -6,16 +6,16 @@ from tests.contract.examples import ROOT
 
 
 def job_errors() -> list[type[JobError]]:
-    """Find all subclasses, direct and indirect."""
-    found, open_ = [], [JobError]
-    while open_:
-        below = open_.pop().__subclasses__()
-        found += below
-        open_ += below
-    return found
+    """Return all direct and indirect subclasses of `JobError`."""
+    subclasses, pending = [], [JobError]
+    while pending:
+        below = pending.pop().__subclasses__()
+        subclasses += below
+        pending += below
+    return subclasses
 
 
-def test_every_code_has_a_row_and_every_row_is_complete() -> None:
+def test_every_error_code_has_a_title_and_a_remedy() -> None:
     """Every code has a title and a remedy."""
     assert set(ERROR_TABLE) == set(ErrorCode)
     for code, row in ERROR_TABLE.items():
@@ -24,21 +24,21 @@ def test_every_code_has_a_row_and_every_row_is_complete() -> None:
         assert row.remedy.endswith(".")
 
 
-def test_every_job_error_has_a_code_of_its_own_and_every_code_an_exception() -> None:
-    """Exceptions and rows match one to one."""
+def test_exception_classes_and_error_codes_correspond_one_to_one() -> None:
+    """Each error code belongs to exactly one `JobError` subclass that has no more specific reason."""
     codes = [error.code for error in job_errors() if error.reason is None]
     assert sorted(codes) == sorted(ErrorCode)
 
 
-def test_what_an_exception_says_is_a_problem_of_the_wire() -> None:
-    """The body that the exception writes is valid, and its type is the documented URN."""
+def test_every_exception_produces_a_valid_problem_document() -> None:
+    """Each job error serialises to a valid problem document whose type is the documented URN."""
     for error in job_errors():
         problem = Problem.model_validate(error("why").problem("job-1"))
         assert problem.type == PROBLEM_TYPE_PREFIX + problem.code
         assert problem.title == error_row(problem.code, problem.reason).title
 
 
-def test_the_page_has_a_row_for_every_code() -> None:
+def test_every_error_code_is_documented() -> None:
     """docs/errors.md lists every code."""
     page = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
     assert all(f"| `{code}` | {row.title} |" in page for code, row in ERROR_TABLE.items())

@@ -1,4 +1,4 @@
-"""`make figures` names commands and pages that exist, and says beforehand how long they take."""
+"""Tests of `make figures`, which regenerates the measurements and pictures in the documentation."""
 
 import json
 from importlib.util import find_spec
@@ -10,7 +10,7 @@ from docs import figures
 
 @pytest.fixture(autouse=True)
 def runs(tmp_path, monkeypatch):
-    """Runs are recorded in a copy."""
+    """Redirect the record of past runs to a temporary file."""
     copy = tmp_path / "figures.json"
     copy.write_text('{"fuzz": {"minutes": 7, "commit": "abc1234"}}')
     monkeypatch.setattr(figures, "RUNS", copy)
@@ -18,14 +18,14 @@ def runs(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("part", figures.PARTS.values(), ids=figures.PARTS)
-def test_pages_and_modules_exist(part):
-    """Every part runs modules of the project and belongs to a page of it."""
+def test_each_step_refers_to_an_existing_page_and_modules(part):
+    """Each step of `make figures` runs existing modules and updates an existing documentation page."""
     assert part.page is None or (figures.ROOT / part.page).is_file()
     assert all(find_spec(module.split()[0]) for module in part.modules)
 
 
-def test_a_run_is_announced_and_recorded(runs, capsys):
-    """Durations are printed before the first command runs; afterwards the commit is known."""
+def test_expected_durations_are_printed_and_actual_durations_recorded(runs, capsys):
+    """Expected durations are printed before the first command runs, and new durations are saved afterwards."""
     shown = []
 
     def run(module):
@@ -39,16 +39,16 @@ def test_a_run_is_announced_and_recorded(runs, capsys):
     assert json.loads(runs.read_text())["map"]["minutes"] == 1
 
 
-def test_a_failure_does_not_stop_the_other_parts(runs, capsys):
-    """The failed part keeps its record, and the exit code is 1."""
+def test_failed_step_does_not_stop_the_other_steps(runs, capsys):
+    """When one step fails, its previous record is kept, the other steps still run, and the exit code is 1."""
     assert figures.main(["fuzz", "map"], lambda module: module != "tests.fuzz") == 1
     assert "fuzz: failed" in capsys.readouterr().err
     assert json.loads(runs.read_text())["fuzz"]["minutes"] == 7
     assert "map" in json.loads(runs.read_text())
 
 
-def test_an_unknown_part_is_refused(capsys):
-    """The message lists the parts."""
+def test_unknown_step_name_is_rejected(capsys):
+    """The error message for an unknown step lists the valid names."""
     with pytest.raises(SystemExit):
         figures.main(["benchmark"])
     assert "choose from benchmarks, reliability" in capsys.readouterr().err

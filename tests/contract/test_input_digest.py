@@ -1,4 +1,4 @@
-"""`input_digest` can be computed by the description in docs/wire.md."""
+"""Test that the algorithm described in docs/wire.md reproduces `input_digest`."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ BODY = b"\x00\x01" * 8
 
 
 def recipe(user_id: str, content_type: str, sigmf: str, body: bytes) -> str:
-    """Follow the page: hash four parts, each preceded by its length as eight bytes."""
+    """Compute the digest as documented, by hashing four parts that are each prefixed with an 8-byte length."""
     parts = (user_id.encode(), content_type.encode(), sigmf.encode(), blake3(body).digest())
     return "blake3:" + blake3(b"".join(len(p).to_bytes(8, "big") + p for p in parts)).hexdigest()
 
@@ -31,8 +31,10 @@ def recipe(user_id: str, content_type: str, sigmf: str, body: bytes) -> str:
         (("è", "application/octet-stream", b"{}"), ("è", "application/octet-stream", "{}")),
     ],
 )
-def test_the_recipe_gives_the_digest(delivered: tuple[Any, Any, Any], described: tuple[str, str, str]) -> None:
-    """Missing parts count as empty, and headers may be bytes."""
+def test_documented_algorithm_reproduces_the_input_digest(
+    delivered: tuple[Any, Any, Any], described: tuple[str, str, str]
+) -> None:
+    """The documented algorithm matches the worker's, including for missing fields and headers sent as bytes."""
     user_id, content_type, sigmf = delivered
     headers = {} if sigmf is None else {"sigmf": sigmf}
     message = Message(1, False, BODY, user_id=user_id, content_type=content_type, headers=headers)

@@ -13,8 +13,8 @@ PAGE = (ROOT / "docs/metrics.md").read_text(encoding="utf-8")
 ROWS = dict(re.findall(r"^\| `([a-z_]+)(?:\{.*\})?` \| (counter|gauge|histogram) \|", PAGE, re.MULTILINE))
 
 
-def test_documented_metrics_are_the_exported_ones() -> None:
-    """Compares name and type of each metric."""
+def test_documented_metrics_match_the_exported_metrics() -> None:
+    """docs/metrics.md and /metrics agree on the name and type of every metric."""
     families = text_string_to_metric_families(Metrics().render().decode())
     exported = {
         f"{family.name}_total" if family.type == "counter" else family.name: family.type
@@ -24,12 +24,12 @@ def test_documented_metrics_are_the_exported_ones() -> None:
     assert exported == ROWS
 
 
-def test_the_names_that_other_dashboards_use_are_there() -> None:
-    """Exactly these names exist in addition to our own."""
+def test_only_upstream_compatible_metrics_lack_the_heimdall_prefix() -> None:
+    """The only metrics without the `heimdall_` prefix are those kept for the upstream project's dashboards."""
     assert {name for name in ROWS if not name.startswith("heimdall_")} == set(UPSTREAM)
 
 
-def test_every_label_that_is_used_is_explained_and_no_other() -> None:
-    """Labels have fixed sets of values, which the page lists."""
+def test_documented_labels_match_the_labels_in_use() -> None:
+    """The documentation explains exactly the labels that the metrics use."""
     used = {label for labels in re.findall(r"^\| `[a-z_]+\{(.*)\}`", PAGE, re.MULTILINE) for label in labels.split(",")}
     assert used == set(LABELS)

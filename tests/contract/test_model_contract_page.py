@@ -1,4 +1,4 @@
-"""The example of docs/model-contract.md is a valid contract of a loadable version."""
+"""Tests that docs/model-contract.md is complete and that its example contract works."""
 
 import json
 from pathlib import Path
@@ -22,7 +22,7 @@ EXAMPLE = ROOT / "docs/example-contract.json"
 
 
 def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> None:
-    """Contract, graph and golden vectors fit: IQ for a single item, tensors with a batch axis."""
+    """The example contract loads with a matching graph, and both its IQ and its tensor golden vectors pass."""
     document = json.loads(EXAMPLE.read_text())
     assert by_schema("model-contract", document)
     assert {"body" in golden for golden in document["golden"]} == {True, False}
@@ -31,8 +31,8 @@ def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("index", [0, 1])
-def test_a_golden_vector_with_the_wrong_axes_is_refused(tmp_path: Path, index: int) -> None:
-    """IQ with a batch axis and tensors without one are detected by their shape."""
+def test_golden_vector_with_the_wrong_axes_is_rejected(tmp_path: Path, index: int) -> None:
+    """Expected outputs must have a batch axis for a tensor golden vector, and none for an IQ golden vector."""
     document = json.loads(EXAMPLE.read_text())
     golden = document["golden"][index]
     batched = "tensors" in golden
@@ -41,8 +41,8 @@ def test_a_golden_vector_with_the_wrong_axes_is_refused(tmp_path: Path, index: i
         load(tmp_path, document)
 
 
-def test_every_field_is_on_the_page() -> None:
-    """The page names every key of the contract, every feature and every column."""
+def test_every_contract_field_is_documented() -> None:
+    """docs/model-contract.md mentions every contract key, input feature and feature column."""
     page = (ROOT / PAGE).read_text(encoding="utf-8")
     definitions = ModelContract.model_json_schema()["$defs"]
     names = {name for part in definitions.values() for name in part.get("properties", {})}
@@ -54,7 +54,7 @@ def test_every_field_is_on_the_page() -> None:
 
 
 def load(directory: Path, document: dict[str, Any]) -> ModelVersion:
-    """Load a version with the example's graph and a contract."""
+    """Load the example graph as a model version, with `document` as its contract."""
     model = graph()
     helper.set_model_props(model, {METADATA_KEY: json.dumps(document)})
     path = directory / MODEL_NAME
@@ -64,7 +64,11 @@ def load(directory: Path, document: dict[str, Any]) -> ModelVersion:
 
 
 def graph() -> onnx.ModelProto:
-    """Position = mean of north and east, weighted by the first column; log-variance = mean square of that column."""
+    """Build an ONNX graph that matches the example contract.
+
+    Its position is the mean of the north and east columns, weighted by the first column. Its log-variance is the mean
+    square of the first column.
+    """
     nodes = [
         helper.make_node("Cast", ["signal_mask"], ["absent"], to=TensorProto.FLOAT),
         helper.make_node("Sub", ["one", "absent"], ["present"]),

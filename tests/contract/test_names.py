@@ -1,4 +1,4 @@
-"""Paths and module names on pages, in docstrings and in comments exist."""
+"""Tests that the paths and module names mentioned in documentation, docstrings and comments exist."""
 
 import ast
 import importlib
@@ -31,23 +31,23 @@ def prose_in(source: str) -> Iterator[str]:
 
 
 def leads_somewhere(name: str) -> bool:
-    """Whether a dotted name is a module, or a name in one."""
+    """Return whether a dotted name resolves to a module or to an attribute within one."""
     first, *rest = name.split(".")
-    found = importlib.import_module(first)
+    target = importlib.import_module(first)
     for part in rest:
         try:
-            found = importlib.import_module(f"{found.__name__}.{part}")
+            target = importlib.import_module(f"{target.__name__}.{part}")
         except (ImportError, AttributeError):
-            if part in getattr(found, "__annotations__", ()) and part == rest[-1]:
+            if part in getattr(target, "__annotations__", ()) and part == rest[-1]:
                 return True
-            if not hasattr(found, part):
+            if not hasattr(target, part):
                 return False
-            found = getattr(found, part)
+            target = getattr(target, part)
     return True
 
 
 def found(pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
-    """Find a pattern on pages, in docstrings and in comments: each match with its place."""
+    """Yield (file, match) for each match of `pattern` in documentation, docstrings and comments."""
     for page in PROSE:
         for match in pattern.findall(page.read_text(encoding="utf-8")):
             yield str(page.relative_to(ROOT)), match
@@ -58,12 +58,12 @@ def found(pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
                 yield str(file.relative_to(ROOT)), match
 
 
-def test_paths_exist():
+def test_paths_mentioned_in_documentation_exist():
     """Every path of the project that is named anywhere exists."""
     assert not {(place, path) for place, path in found(PATH) if not (ROOT / path).exists()}
 
 
-def test_module_names_lead_somewhere():
+def test_module_names_mentioned_in_documentation_resolve():
     """Every dotted name in backquotes that starts with one of our packages resolves."""
     assert not {(place, name) for place, name in found(NAME) if name not in NO_MODULES and not leads_somewhere(name)}
 
@@ -77,11 +77,11 @@ def test_module_names_lead_somewhere():
         ("worker.batch.pipeline.Pipeline.ran", False),
     ],
 )
-def test_a_name_that_is_gone_is_noticed(name: str, *, exists: bool):
-    """Proves that the check of names can fail."""
+def test_name_check_detects_a_nonexistent_name(name: str, *, exists: bool):
+    """The check of dotted names accepts existing names and rejects misspelt ones."""
     assert leads_somewhere(name) is exists
 
 
-def test_a_path_that_is_gone_is_noticed():
-    """Proves that the check of paths can fail."""
+def test_path_check_detects_a_nonexistent_path():
+    """The path check picks up a mention of a file that does not exist."""
     assert [path for path in PATH.findall("see `worker/nowhere.py`") if not (ROOT / Path(path)).exists()]

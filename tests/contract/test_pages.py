@@ -1,4 +1,4 @@
-"""Pages match the code: log events, settings, reasons and links."""
+"""Tests that the documentation's log events, settings, commands and links match the code."""
 
 import re
 from pathlib import Path
@@ -26,28 +26,28 @@ LOCAL = {
     DIRECTORY_VARIABLE,
     "HEIMDALL_DATA",
 }
-"""Variables of the local servers and of the matrix."""
+"""Environment variables that configure local servers and test tools, and so are not worker settings."""
 LOG_EVENT = re.compile(r'log\.(debug|info|warning|error|exception|critical)\(\s*"([a-z_]+\.[a-z_]+)"')
 
 
-def test_every_log_event_is_explained_and_no_other() -> None:
-    """The page lists every event with its level, and no others."""
-    found: dict[str, set[str]] = {}
+def test_documented_log_events_match_the_code() -> None:
+    """docs/operations.md lists exactly the worker's log events, each with the correct level."""
+    logged: dict[str, set[str]] = {}
     for file in (ROOT / "worker").rglob("*.py"):
         for level, event in LOG_EVENT.findall(file.read_text(encoding="utf-8")):
-            found.setdefault(event, set()).add("error" if level == "exception" else level)
+            logged.setdefault(event, set()).add("error" if level == "exception" else level)
     section = OPERATIONS.split("## Log events")[1].split("\n## ")[0]
     rows = re.findall(r"^\| ((?:`[a-z_.]+`(?:, )?)+) \| ([a-z, ]+) \|", section, re.MULTILINE)
     explained: dict[str, set[str]] = {}
     for events, levels in rows:
-        names, given = re.findall(r"`([a-z_.]+)`", events), levels.split(", ")
-        for place, name in enumerate(names):
-            explained[name] = set(given) if len(names) == 1 else {given[min(place, len(given) - 1)]}
-    assert explained == found
+        names, row_levels = re.findall(r"`([a-z_.]+)`", events), levels.split(", ")
+        for index, name in enumerate(names):
+            explained[name] = set(row_levels) if len(names) == 1 else {row_levels[min(index, len(row_levels) - 1)]}
+    assert explained == logged
 
 
-def test_every_reason_and_command_is_explained() -> None:
-    """Reasons for a stopped consumer, and commands to workers."""
+def test_every_readiness_blocker_and_control_command_is_documented() -> None:
+    """The documentation lists every reason why a worker stops consuming, and every control command."""
     assert all(f"| `{reason}` |" in OPERATIONS for reason in OBSTACLES)
     wire = (ROOT / "docs/wire.md").read_text(encoding="utf-8")
     commands = re.findall(r'"const": "([a-z]+)"', COMMAND.json_schema().__str__().replace("'", '"'))
@@ -56,15 +56,15 @@ def test_every_reason_and_command_is_explained() -> None:
 
 
 @pytest.mark.parametrize("page", OWN_PAGES, ids=lambda page: page.name)
-def test_settings_that_are_named_exist(page: Path) -> None:
-    """Every variable on the pages is read by the code."""
+def test_documented_environment_variables_exist(page: Path) -> None:
+    """Every `HEIMDALL_` variable in the documentation is read by the code."""
     named = set(re.findall(rf"{ENV_PREFIX}[A-Z_]+[A-Z]", page.read_text(encoding="utf-8")))
     of_gateway = {str(parameter.envvar) for parameter in typer.main.get_command(gateway).params if parameter.envvar}
     assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_gateway
 
 
 @pytest.mark.parametrize("page", OWN_PAGES, ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_resolve(page: Path) -> None:
     """Relative links lead to an existing file and heading."""
     for target in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text(encoding="utf-8")):
         path, _, heading = target.partition("#")

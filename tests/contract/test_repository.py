@@ -1,4 +1,4 @@
-"""Files for code hosts and contributors' tools are valid and have the same version."""
+"""Tests of repository metadata, such as GitHub workflows, CITATION.cff and pre-commit hooks."""
 
 import tomllib
 from pathlib import Path
@@ -23,18 +23,18 @@ READ_BY = {
 
 
 @pytest.mark.parametrize("path", READ_BY)
-def test_a_file_for_others_is_valid(path):
+def test_tool_configuration_file_matches_its_schema(path):
     """Each file matches the schema of the tool that reads it."""
     check_jsonschema("--builtin-schema", READ_BY[path], str(ROOT / path))
 
 
-def test_the_version_is_one():
+def test_citation_file_has_the_package_version():
     """CITATION.cff has the version of the package."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == project["version"]
 
 
-def test_hooks_run_what_exists():
+def test_pre_commit_hooks_run_existing_commands():
     """Each hook runs a program of the virtual environment or a target of the Makefile."""
     hooks = yaml.safe_load((ROOT / ".pre-commit-config.yaml").read_text())["repos"][0]["hooks"]
     targets = (ROOT / "Makefile").read_text()

@@ -19,23 +19,23 @@ JSON_JOB = {"iq_data": [[0.1, 0.2]] * 4, "sample_rate": 48_000}
 
 
 def test_every_schema_file_satisfies_its_metaschema() -> None:
-    """check-jsonschema accepts them as JSON Schema 2020-12."""
+    """Every schema file is valid JSON Schema 2020-12, according to check-jsonschema."""
     files = [str(path) for path in sorted(ROOT.glob("schemas/*.schema.json"))]
     assert len(files) == len(SCHEMAS)
     check_jsonschema("--check-metaschema", *files)
 
 
 @pytest.mark.parametrize("wire", SCHEMAS, ids=lambda wire: wire.name)
-def test_every_schema_has_its_own_name(wire: WireSchema) -> None:
-    """`$id` is a URN with the file name, and the dialect is stated."""
+def test_every_schema_declares_its_id_and_dialect(wire: WireSchema) -> None:
+    """Each schema's `$id` is a URN containing its name, and `$schema` specifies draft 2020-12."""
     document = schema(wire.name)
     assert document["$id"] == ID_PREFIX + wire.name
     assert document["$schema"] == "https://json-schema.org/draft/2020-12/schema"
 
 
 @pytest.mark.parametrize("found", examples(), ids=str)
-def test_every_example_is_what_it_says_it_is(found: Example) -> None:
-    """Each example is valid by its schema, and by the pydantic model of that schema."""
+def test_every_documented_example_matches_its_schema(found: Example) -> None:
+    """Each JSON example is accepted by both its schema and the corresponding pydantic model."""
     assert found.schema is not None, "put <!-- schema: name --> (or none) before the block"
     document = found.document
     if found.schema == "none":
@@ -44,14 +44,14 @@ def test_every_example_is_what_it_says_it_is(found: Example) -> None:
     assert by_model(BY_NAME[found.schema], document)
 
 
-def test_every_schema_but_the_headers_has_an_example() -> None:
-    """There is at least one example of each schema; that of the contract is a file, with a test of its own."""
+def test_schemas_have_documented_examples() -> None:
+    """The documentation has an inline example of every schema, apart from three listed exceptions."""
     shown = {found.schema for found in examples()}
     assert {wire.name for wire in SCHEMAS} - shown <= {"job-headers", "event-complete", "model-contract"}
 
 
-def test_an_event_of_a_result_and_of_one_sample_of_a_batch_job_validate() -> None:
-    """The event's data is a result, or a prediction with the fields of its job."""
+def test_completion_event_accepts_single_and_batch_results() -> None:
+    """An event's data may be a result, or one prediction of a batch merged with the job's common fields."""
     result, batch = example("docs/wire.md", "result"), example("docs/wire.md", "batch-result")
     of_job = {"inference_time_ms", "timings_ms", "predictions", "total_time_ms", "samples_per_second"}
     sample = {name: value for name, value in batch.items() if name not in of_job} | batch["predictions"][0]
@@ -78,8 +78,8 @@ def test_an_event_of_a_result_and_of_one_sample_of_a_batch_job_validate() -> Non
         ({"receivers": [{"id": "a", "geolocation": {"type": "Point", "coordinates": [200, 45]}}]}, False),
     ],
 )
-def test_the_schema_of_a_json_job_decides_as_the_worker_does(changes: dict[str, Any], *, valid: bool) -> None:
-    """The schema accepts what the worker accepts, including the shape of the IQ, which numpy checks, not the model."""
+def test_json_job_schema_accepts_the_same_jobs_as_the_worker(changes: dict[str, Any], *, valid: bool) -> None:
+    """The schema and the worker agree on which JSON jobs are valid, including the shape of the IQ data."""
     document = JSON_JOB | changes
     assert by_schema("job-json", document) is valid
     try:
@@ -105,16 +105,18 @@ def test_the_schema_of_a_json_job_decides_as_the_worker_does(changes: dict[str, 
         ("captures", "core:global_index", 3, True),
     ],
 )
-def test_fields_that_describe_a_file_are_refused_alike(where: str, name: str, value: object, *, valid: bool) -> None:
-    """The schema and the model reject the same fields."""
+def test_schema_and_model_both_reject_sigmf_file_layout_fields(
+    where: str, name: str, value: object, *, valid: bool
+) -> None:
+    """The JSON Schema and the pydantic model both reject SigMF fields that only make sense for files."""
     document = copy.deepcopy(SIGMF)
     (document[where] if where == "global" else document[where][0])[name] = value
     assert by_schema("sigmf-metadata", document) is valid
     assert by_model(BY_NAME["sigmf-metadata"], document) is valid
 
 
-def test_the_extension_must_be_declared() -> None:
-    """Fields of the namespace are rejected without the extension, or with another major version of it."""
+def test_heimdall_sigmf_extension_must_be_declared() -> None:
+    """`heimdall:` fields are rejected unless the extension is declared with a supported major version."""
     for extensions in ([], [{"name": "heimdall", "version": "2.0.0", "optional": False}]):
         document = copy.deepcopy(SIGMF)
         document["global"]["core:extensions"] = extensions
@@ -123,7 +125,7 @@ def test_the_extension_must_be_declared() -> None:
 
 
 def by_model(wire: WireSchema, document: object) -> bool:
-    """Whether the pydantic model accepts it."""
+    """Return whether the schema's pydantic model accepts `document`."""
     try:
         if isinstance(wire.model, TypeAdapter):
             wire.model.validate_python(document)

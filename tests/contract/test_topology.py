@@ -98,32 +98,32 @@ async def _establish(channel: RecordingChannel, *, declare: bool = False) -> Non
 
 
 async def declared(*, declare: bool) -> RecordingChannel:
-    """What a worker with default settings declares."""
+    """Return a recording of the topology that a worker with default settings declares."""
     channel = RecordingChannel()
     await _establish(channel, declare=declare)
     return channel
 
 
-async def test_exchanges_agree() -> None:
-    """Compares names, types and arguments."""
-    made = {e["name"]: (e["type"], e["durable"], e["arguments"]) for e in DEFINITIONS["exchanges"]}
-    assert made == (await declared(declare=True)).exchanges
+async def test_exchanges_in_definitions_json_match_those_the_worker_declares() -> None:
+    """definitions.json and the worker agree on each exchange's name, type, durability and arguments."""
+    defined = {e["name"]: (e["type"], e["durable"], e["arguments"]) for e in DEFINITIONS["exchanges"]}
+    assert defined == (await declared(declare=True)).exchanges
 
 
-async def test_queues_agree() -> None:
-    """Compares names and arguments; a difference would close the worker's channel at its first declaration."""
-    made = {q["name"]: (q["durable"], q["arguments"]) for q in DEFINITIONS["queues"]}
-    assert made == (await declared(declare=True)).queues
+async def test_queues_in_definitions_json_match_those_the_worker_declares() -> None:
+    """definitions.json and the worker agree on each queue. A mismatch would close the worker's channel."""
+    defined = {q["name"]: (q["durable"], q["arguments"]) for q in DEFINITIONS["queues"]}
+    assert defined == (await declared(declare=True)).queues
 
 
-async def test_bindings_agree() -> None:
-    """Compares sources, targets and routing keys."""
-    made = {(b["source"], b["destination"], b["routing_key"]) for b in DEFINITIONS["bindings"]}
-    assert made == (await declared(declare=True)).bindings
+async def test_bindings_in_definitions_json_match_those_the_worker_declares() -> None:
+    """definitions.json and the worker agree on each binding's source, destination and routing key."""
+    defined = {(b["source"], b["destination"], b["routing_key"]) for b in DEFINITIONS["bindings"]}
+    assert defined == (await declared(declare=True)).bindings
 
 
-async def test_a_worker_that_may_not_declare_only_looks() -> None:
-    """Everything it checks passively is in the definitions, and it creates nothing."""
+async def test_worker_declares_only_passively_when_declaring_is_disabled() -> None:
+    """With declaring disabled, a worker creates nothing and checks only names that are in definitions.json."""
     channel = await declared(declare=False)
     assert not channel.exchanges
     assert not channel.queues
@@ -131,8 +131,8 @@ async def test_a_worker_that_may_not_declare_only_looks() -> None:
     assert channel.passive <= {item["name"] for item in DEFINITIONS["exchanges"] + DEFINITIONS["queues"]}
 
 
-async def test_what_a_worker_may_not_look_at_is_not_missing() -> None:
-    """RabbitMQ 4.2 and later may refuse a passive declaration without permissions; missing names are still reported."""
+async def test_access_refused_on_passive_declare_is_tolerated() -> None:
+    """A passive declare may fail with ACCESS_REFUSED (RabbitMQ 4.2 and later), but NOT_FOUND is still an error."""
 
     async def refused(*_: object, **__: object) -> None:
         raise ChannelAccessRefused("ACCESS_REFUSED - configure access to exchange 'heimdall.events' refused")

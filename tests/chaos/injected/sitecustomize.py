@@ -1,4 +1,4 @@
-"""Install the fault suite's changes. Python imports this module at startup if its folder is on PYTHONPATH."""
+"""Install the fault injection hooks. Python imports this module at startup if it is on PYTHONPATH."""
 
 import os
 

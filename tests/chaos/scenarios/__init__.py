@@ -1,4 +1,4 @@
-"""The scenarios, by number."""
+"""The numbered table of all chaos scenarios."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,12 +30,12 @@ from tests.chaos.world import World
 
 @dataclass(frozen=True)
 class Scenario:
-    """A kind of fault.
+    """A fault to inject, and the behaviour expected in response.
 
     Attributes:
-        name: what is broken.
-        expected: what must hold, in addition to no job being lost, unexpected, differing or left.
-        run: breaks it, settles the world and checks the scenario's own bounds.
+        name: description of the fault.
+        expected: what must hold in addition to the delivery guarantees that every scenario checks.
+        run: function that injects the fault, waits for all jobs and makes the scenario's own checks.
     """
 
     name: str
@@ -210,4 +210,4 @@ SCENARIOS: Final[dict[int, Scenario]] = {
 }
 
 QUICK: Final = (1, 2, 5, 7, 12, 14)
-"""Scenarios of a quick run."""
+"""Numbers of the scenarios that `--quick` runs."""

@@ -1,4 +1,4 @@
-"""Wrong credentials and certificates: the worker never gets ready, and its log says why."""
+"""Scenario with wrong credentials or certificates, in which the worker must stay unready and log why."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,10 +20,10 @@ _TRIED: Final = 3
 
 @dataclass(frozen=True)
 class Case:
-    """A URL that must not work.
+    """A broker URL with which connecting must fail.
 
     Attributes:
-        phrases: the log must contain one of these.
+        phrases: texts of which at least one must appear in each logged error.
     """
 
     name: str
@@ -32,24 +32,24 @@ class Case:
 
 
 def wrong_access(world: World) -> None:
-    """19: wrong password, wrong CA, wrong host name, plain text to a TLS port, and TLS to a plain port."""
+    """Connect with a wrong password, CA or host name, and with mismatched use of TLS (scenario 19)."""
     with _tls_broker(world.directory) as (broker, port, ca, other_ca):
         world.amqp_url = broker.url
-        place, login = f"localhost:{port}", f"guest:{PASSWORD}"
+        address, login = f"localhost:{port}", f"guest:{PASSWORD}"
         plain = broker.url.rpartition(":")[2].rstrip("/")
         cases = [
-            Case("wrong password", f"amqps://{login}@{place}/?cafile={ca}", ("ACCESS_REFUSED", "refused")),
-            Case("wrong CA", f"amqps://{login}@{place}/?cafile={other_ca}", ("CERTIFICATE_VERIFY_FAILED",)),
+            Case("wrong password", f"amqps://{login}@{address}/?cafile={ca}", ("ACCESS_REFUSED", "refused")),
+            Case("wrong CA", f"amqps://{login}@{address}/?cafile={other_ca}", ("CERTIFICATE_VERIFY_FAILED",)),
             Case("wrong host name", f"amqps://{login}@127.0.0.1:{port}/?cafile={ca}", ("IP address mismatch",)),
             Case(
                 "plain text to the TLS port",
-                f"amqp://{login}@{place}/",
+                f"amqp://{login}@{address}/",
                 ("closed", "reset", "Invalid", "Connection"),
             ),
             Case("TLS to the plain port", f"amqps://{login}@localhost:{plain}/?cafile={ca}", ("SSL",)),
         ]
         refused = [world.fleet(1, env={"HEIMDALL_AMQP_URL": case.url}, wait=False)[0] for case in cases]
-        world.fleet(1, env={"HEIMDALL_AMQP_URL": f"amqps://guest:guest@{place}/?cafile={ca}"})
+        world.fleet(1, env={"HEIMDALL_AMQP_URL": f"amqps://guest:guest@{address}/?cafile={ca}"})
         with world.load():
             world.answers(50)
             for case, worker in zip(cases, refused, strict=True):
@@ -70,7 +70,7 @@ def _check(world: World, case: Case, worker: Worker) -> None:
 
 @contextmanager
 def _tls_broker(directory: Path) -> Iterator[tuple[BrokerServer, int, Path, Path]]:
-    """A broker with a TLS port, its CA, and an unrelated CA."""
+    """Start a broker with TLS, and yield it with its TLS port, its CA file and an unrelated CA file."""
     authority, stranger = trustme.CA(), trustme.CA()
     ca, other_ca = directory / "ca.pem", directory / "other-ca.pem"
     authority.cert_pem.write_to_path(ca)

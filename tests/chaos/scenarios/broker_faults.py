@@ -1,4 +1,4 @@
-"""A broker that freezes, restarts, closes connections, raises an alarm, is full, or loses a queue or exchange."""
+"""Scenarios in which the broker freezes, restarts, drops connections, fills up or loses its topology."""
 
 import math
 import threading
@@ -21,7 +21,7 @@ _REPLY_S: Final = 5.0
 
 
 def frozen_broker(world: World) -> None:
-    """5: SIGSTOP to the broker."""
+    """Freeze the broker with SIGSTOP (scenario 5)."""
     (worker,) = world.fleet(1)
     with world.load():
         world.answers(50)
@@ -36,14 +36,14 @@ def frozen_broker(world: World) -> None:
 
 
 def restarted_broker(world: World) -> None:
-    """6: the broker is restarted, and killed."""
-    world.replies_lost = world.events_lost = True  # They are not persistent, so it loses those still in its queues.
+    """Restart the broker, after both clean shutdowns and kills (scenario 6)."""
+    world.replies_lost = world.events_lost = True  # Replies and events are transient, so a restart loses queued ones.
     (worker,) = world.fleet(1)
     broker = world.site.broker
-    manners = [broker.stop] * world.scale.pick(1, 5) + [broker.kill] * world.scale.pick(1, 3)
+    shutdowns = [broker.stop] * world.scale.pick(1, 5) + [broker.kill] * world.scale.pick(1, 3)
     with world.load():
         world.answers(50)
-        for end in manners:
+        for end in shutdowns:
             _restart(world, worker, end)
             world.answers(20)
     world.settle()
@@ -59,7 +59,7 @@ def _restart(world: World, worker: Worker, end: Callable[[], None]) -> None:
 
 
 def closed_connections(world: World) -> None:
-    """7: the broker closes every connection, repeatedly."""
+    """Make the broker close all connections repeatedly (scenario 7)."""
     rounds = world.scale.pick(8, 200)  # Enough for one leak per connection to exceed the slack.
     tasks = world.directory / "tasks"
     (worker,) = world.fleet(1, env={injection.TASKS: str(tasks)})
@@ -81,14 +81,17 @@ def closed_connections(world: World) -> None:
 
 
 def _fewest_tasks(world: World, tasks: Path) -> int:
-    """Of the next three counts. The worker must be connected: it has far fewer tasks while it is not."""
+    """Return the minimum of the next three samples of the worker's asyncio task count.
+
+    The worker must be connected, because it has far fewer tasks while disconnected.
+    """
     before = len(tasks.read_text().split())
     wait_for(lambda: len(tasks.read_text().split()) >= before + 3, CONSUMING_S)
     return min(map(int, tasks.read_text().split()[before:]))
 
 
 def memory_alarm(world: World) -> None:
-    """10: the broker's memory alarm."""
+    """Trigger the broker's memory alarm (scenario 10)."""
     (worker,) = world.fleet(1)
     broker = world.site.broker
     with world.load(), _watched(worker) as sizes:
@@ -116,7 +119,7 @@ def memory_alarm(world: World) -> None:
 
 @contextmanager
 def _watched(worker: Worker) -> Iterator[list[int]]:
-    """Sample the resident memory, bytes, once per second while the block runs."""
+    """Yield a list to which the worker's resident memory, in bytes, is appended once per second."""
     sizes = [worker.system.memory_info().rss]
     over = threading.Event()
 
@@ -134,7 +137,7 @@ def _watched(worker: Worker) -> Iterator[list[int]]:
 
 
 def deleted_queue(world: World) -> None:
-    """11: the queue is deleted with jobs in it, and the worker declares it again."""
+    """Delete the job queue while it holds jobs, so that the worker must redeclare it (scenario 11)."""
     (worker,) = world.fleet(1)
     with world.load() as load:
         world.answers(50)
@@ -153,7 +156,7 @@ def deleted_queue(world: World) -> None:
         record = journal.read(*world.journals)
         world.excluded = {job for job, at in record.published.items() if at < frozen_at}
     gathering.until_recorded(world.journals)
-    world.excluded -= world.replies().keys()  # Without their queue, jobs that are stored but not answered stay so.
+    world.excluded -= world.replies().keys()  # Jobs deleted with the queue get no reply, even if already stored.
     world.settle()
     limit = waiting + PREFETCH
     gone = len(world.excluded)
@@ -162,7 +165,7 @@ def deleted_queue(world: World) -> None:
 
 
 def deleted_exchange(world: World) -> None:
-    """40: the event exchange is deleted under load; publishing to it closes the channel until it exists again."""
+    """Delete the events exchange under load, so that publishing closes the worker's channel (scenario 40)."""
     world.events_lost = True  # The deletion also removed the recorder's binding.
     (worker,) = world.fleet(1)
     with world.load():
@@ -178,7 +181,7 @@ def deleted_exchange(world: World) -> None:
 
 
 def full_queue(world: World) -> None:
-    """20: the queue is filled to its limit, then drained."""
+    """Fill the job queue to its size limit, then let it drain (scenario 20)."""
     (worker,) = world.fleet(1, env={"HEIMDALL_QUEUE_MAX_BYTES": str(MIB)})
     with world.load():
         world.answers(50)
@@ -199,12 +202,12 @@ def full_queue(world: World) -> None:
 
 
 def _slow_replies(worker: Worker) -> float:
-    found = worker.buckets("heimdall_stage_seconds", stage="reply")
-    return found[math.inf] - found[_REPLY_S]
+    buckets = worker.buckets("heimdall_stage_seconds", stage="reply")
+    return buckets[math.inf] - buckets[_REPLY_S]
 
 
 def check_no_dead_task(world: World, *workers: Worker) -> None:
-    """Check that no worker ended, nor any of their tasks."""
+    """Check that no worker process, background task or batch has crashed."""
     failed = [line.get("task") for worker in workers for line in worker.events("service.task_failed")]
     crashed = [line.get("exception", "") for worker in workers for line in worker.events("batch.crashed")]
     failed += [code for worker in workers for code in worker.codes]
@@ -213,7 +216,10 @@ def check_no_dead_task(world: World, *workers: Worker) -> None:
 
 
 def check_flat(world: World, what: str, series: list[int], *, slack: int) -> None:
-    """Check that a series does not grow. Minima of its first and last quarter are compared, because load adds peaks."""
+    """Check that a series grows by at most `slack`.
+
+    The minima of its first and last quarters are compared, because load causes temporary peaks.
+    """
     part = max(1, len(series) // 4)
     first, last = min(series[:part]), min(series[-part:])
     world.check(what, last <= first + slack, f"{first} → {last}", f"grow by ≤ {slack}")

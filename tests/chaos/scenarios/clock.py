@@ -1,4 +1,4 @@
-"""A wall clock that jumps."""
+"""Scenario in which the worker's wall clock jumps."""
 
 import json
 import time
@@ -18,7 +18,7 @@ _EXACT_S: Final = 60.0
 
 
 def clock_jumps(world: World) -> None:
-    """16: the worker's wall clock jumps forward, back, and by a day."""
+    """Set the worker's wall clock an hour ahead, an hour behind and a day ahead (scenario 16)."""
     offset = world.directory / "offset"
     (worker,) = world.fleet(1, env={injection.CLOCK: str(offset)})
     with world.load():
@@ -39,7 +39,7 @@ def clock_jumps(world: World) -> None:
 
 
 def _ahead_s(world: World) -> float:
-    """Offset of the clock that stamped the latest outcome, seconds."""
+    """Return how many seconds the latest outcome's timestamp is ahead of the real time."""
     stored = journal.confirmed(*world.journals)
     with redis.Redis.from_url(world.redis_url) as client:
         for job in reversed(stored):

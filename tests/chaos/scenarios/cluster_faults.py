@@ -1,4 +1,4 @@
-"""A cluster of three brokers that loses its queue's leader."""
+"""Scenario in which a three-node RabbitMQ cluster loses the leader of the job queue."""
 
 from functools import partial
 from typing import Final, NamedTuple
@@ -16,11 +16,11 @@ _MORE: Final = 20
 
 
 class _Kill(NamedTuple):
-    """What followed the death of a leader.
+    """Measurements taken after killing a queue leader.
 
     Attributes:
-        settled_s: seconds until jobs were settled without it; None = not within the limit.
-        stale_record: whether RabbitMQ still took the dead node for the leader then, which no client can change.
+        settled_s: seconds until jobs were completed again, or None on timeout.
+        stale_record: whether RabbitMQ still recorded the dead node as leader, which a client cannot work around.
     """
 
     settled_s: float | None
@@ -28,8 +28,8 @@ class _Kill(NamedTuple):
 
 
 def killed_leader(world: World) -> None:
-    """18: kill -9 of the leader of a three-node quorum queue."""
-    world.replies_lost = True  # While their queue has no leader, they are refused.
+    """Kill the leader of a three-node quorum queue (scenario 18)."""
+    world.replies_lost = True  # Replies are rejected while the reply queue has no leader.
     count = world.scale.pick(1, 10)
     with cluster.running() as brokers, through(*(member.url for member in brokers.members)) as (_, url):
         world.amqp_url = url
@@ -57,13 +57,13 @@ def killed_leader(world: World) -> None:
 
 
 def _kill_leader(world: World, brokers: Cluster, worker: Worker) -> _Kill:
-    """Kill the leader, wait until jobs are settled without it, and restart it."""
+    """Kill the queue leader, wait until jobs complete again, and restart the killed node."""
     brokers.until_whole(JOBS)
     leader = brokers.leader(JOBS)
     with world.disturbance():
         leader.kill()
         world.calm(2.0)
-    wait_for(partial(_settles_more, worker, 0.0), SETTLING_S)  # 0 while the page does not answer.
+    wait_for(partial(_settles_more, worker, 0.0), SETTLING_S)  # The metric reads 0 while /metrics is unreachable.
     settled_s = wait_for(partial(_settles_more, worker, worker.metric("heimdall_jobs_total")), SETTLING_S)
     stale_record = settled_s is None and brokers.has_stale_record(JOBS, leader)
     leader.start()

@@ -1,4 +1,4 @@
-"""Workers that are killed, at random and at each step of a job; replaced; frozen; or crashed by a job."""
+"""Scenarios in which workers are killed, replaced, frozen, or crashed by a poison message."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,11 +14,11 @@ DEADLY_ABOVE_DB: Final = 20.0
 SIGKILL: Final = -9
 READY_S: Final = 60.0
 MAX_SOLO_DEATHS: Final = 4
-"""Twice in a batch and twice alone; the third start with the job alone does not reach the computation."""
+"""Number of crashes that a poison message causes before it is dead-lettered: two in a batch, two alone."""
 
 
 def kills_at_random(world: World) -> None:
-    """1: `kill -9` of workers."""
+    """Kill randomly chosen workers with SIGKILL (scenario 1)."""
     kills = 1 if world.broken else world.scale.pick(2, 20)
     workers = world.fleet(world.scale.pick(1, 3))
     back = []
@@ -43,7 +43,7 @@ def _check_inferred_again(world: World, verdict: Verdict, limit: int) -> None:
 
 
 def _check_ready(world: World, back: Sequence[float | None]) -> None:
-    """Check how long each worker took to be ready again."""
+    """Check that every restarted worker became ready in time."""
     took = [seconds for seconds in back if seconds is not None]
     shown = f"{len(took)} of {len(back)}"
     world.check("workers that are ready again", len(took) == len(back), shown, f"each, in {READY_S:g} s")
@@ -57,11 +57,11 @@ ROWS: Final[dict[Point, tuple[int, int]]] = {
     Point.CONFIRMED: (1, 2),
     Point.ACKNOWLEDGED: (1, 1),
 }
-"""The promised number of inferences and replies for a single job when the worker dies at a point."""
+"""The expected (inference count, reply count) of a job for each stage at which the worker may crash."""
 
 
 def kills_at_each_point(world: World) -> None:
-    """2: a kill at each point between receive, infer, store, reply, confirm and acknowledge."""
+    """Kill a worker at each stage between receiving and acknowledging a job (scenario 2)."""
     points: Sequence[Point] = world.scale.pick((Point.INFERRED, Point.STORED, Point.CONFIRMED), tuple(Point))
     armed = world.directory / "armed"
     (worker,) = world.fleet(1, env={injection.ARMED: str(armed)})
@@ -74,7 +74,7 @@ def kills_at_each_point(world: World) -> None:
 
 
 def _lone_job(world: World, worker: Worker, point: Point, armed: Path) -> None:
-    """Kill the worker at a point during a single job, restart it, and compare inferences and replies with `ROWS`."""
+    """Kill the worker at one stage of a single job, and check the inference and reply counts against `ROWS`."""
     before, deaths = world.inferred(), len(worker.codes)
     injection.arm(armed, point)
     with world.load(limit=1, jobs=1):
@@ -90,7 +90,7 @@ def _lone_job(world: World, worker: Worker, point: Point, armed: Path) -> None:
 
 
 def _under_load(world: World, worker: Worker, point: Point, armed: Path, jobs: int) -> None:
-    """Kill the worker at a point under load."""
+    """Kill the worker at the given processing stage while it is under load."""
     with world.load(jobs=jobs):
         world.answers(20)
         deaths = len(worker.codes)
@@ -102,7 +102,7 @@ def _under_load(world: World, worker: Worker, point: Point, armed: Path, jobs: i
 
 
 def rolling_replacement(world: World) -> None:
-    """3: SIGTERM to one worker after another."""
+    """Restart the workers one at a time with SIGTERM (scenario 3)."""
     workers = world.fleet(2)
     codes, back = [], []
     with world.load():
@@ -122,7 +122,7 @@ def rolling_replacement(world: World) -> None:
 
 
 def frozen_worker(world: World) -> None:
-    """4: SIGSTOP to one of two workers."""
+    """Freeze one of two workers with SIGSTOP (scenario 4)."""
     victim, other = world.fleet(2)
     with world.load():
         world.answers(50)
@@ -138,7 +138,7 @@ def frozen_worker(world: World) -> None:
 
 
 def deadly_job(world: World) -> None:
-    """13: one job among many that crashes the process."""
+    """Send one job that crashes the worker among many valid jobs (scenario 13)."""
     (worker,) = world.fleet(1, env={injection.DEADLY: str(DEADLY_ABOVE_DB)})
     number = world.scale.jobs // 4
     with world.load(loud=number, jobs=2 * world.scale.jobs):

@@ -1,4 +1,4 @@
-"""Redis that fails over behind the same address, evicts keys, or is slow at full load."""
+"""Scenarios in which Redis fails over behind one address, evicts keys, or is slow under full load."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,7 +21,10 @@ _RATE: Final = 500.0
 
 
 def primary_becomes_replica(world: World) -> None:
-    """25: a fail-over behind one address: open connections lead to the read-only replica, new ones to the primary."""
+    """Fail Redis over so that existing connections point to a read-only replica (scenario 25).
+
+    New connections to the same address reach the new primary.
+    """
     with _pair() as (old, new), through(old.url) as (proxy, url):
         world.redis_url = new.url  # It has all outcomes in the end, because it was the replica.
         (worker,) = world.fleet(1, env={"HEIMDALL_REDIS_URL": url})
@@ -41,7 +44,7 @@ def primary_becomes_replica(world: World) -> None:
 
 
 def failover_with_lost_writes(world: World) -> None:
-    """26: the primary dies with writes that its replica never received, which can happen with Sentinel."""
+    """Kill the Redis primary before its writes are replicated, as can happen with Sentinel (scenario 26)."""
     world.store_emptied = True
     with _pair() as (old, new), through(old.url) as (proxy, url):
         world.redis_url = new.url
@@ -62,7 +65,7 @@ def failover_with_lost_writes(world: World) -> None:
 
 
 def evicting_store(world: World) -> None:
-    """27: a Redis that may evict keys is refused, and used as soon as it may not."""
+    """Check that a worker takes no jobs until key eviction is disabled in Redis (scenario 27)."""
     with redis_server({"maxmemory": "512mb", "maxmemory-policy": "allkeys-lru"}) as server:
         world.redis_url = server.url
         (worker,) = world.fleet(1, wait=False)
@@ -84,7 +87,7 @@ def evicting_store(world: World) -> None:
 
 
 def slow_store_at_full_load(world: World) -> None:
-    """28: each reply from Redis is 20 ms late, at 500 jobs per second."""
+    """Delay Redis traffic by 20 ms at 500 jobs per second (scenario 28)."""
     with through(world.redis_url) as (proxy, url):
         (worker,) = world.fleet(1, env={"HEIMDALL_REDIS_URL": url})
         with world.load(rate=_RATE):
@@ -112,7 +115,7 @@ def _mean_store_s(worker: Worker) -> float:
 
 @contextmanager
 def _pair() -> Iterator[tuple[RedisServer, RedisServer]]:
-    """A primary and its synchronised replica."""
+    """Start a Redis primary and a synchronised replica."""
     at_once = {"repl-diskless-sync-delay": "0"}  # By default, a primary waits five seconds for further replicas.
     with redis_server(at_once) as primary, redis_server() as replica:
         _do(replica.url, "REPLICAOF", "127.0.0.1", str(_port(primary)))
@@ -122,8 +125,8 @@ def _pair() -> Iterator[tuple[RedisServer, RedisServer]]:
 
 def _info(url: str) -> dict[str, Any]:
     with redis.Redis.from_url(url) as client:
-        found: dict[str, Any] = client.info("replication")
-    return found
+        info: dict[str, Any] = client.info("replication")
+    return info
 
 
 def _do(url: str, *words: str) -> None:

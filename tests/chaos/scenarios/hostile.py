@@ -1,4 +1,4 @@
-"""A publisher that claims all memory, time or storage. Other publishers must not notice."""
+"""Scenarios in which one publisher tries to exhaust memory, CPU or storage at the expense of other publishers."""
 
 import resource
 import sys
@@ -28,16 +28,16 @@ _SMALL: Final = {
     "HEIMDALL_MEMORY_BUDGET_BYTES": str(_BUDGET),
     "HEIMDALL_MAX_OVERLAP": "100",
 }
-"""The smallest memory budget for bodies of this size; other settings are the defaults."""
+"""Worker settings with 256 KiB job bodies and the smallest memory budget that allows them."""
 _MAPPED: Final = 128 * MIB
-"""Memory that is mapped but never used, such as thread stacks and malloc's heaps. The limit counts it, RSS does not."""
+"""Allowance for mapped but unused memory, such as thread stacks, which counts for RLIMIT_DATA but not RSS."""
 _DONE_S: Final = 1800.0
 _FULLEST: Final = 0.9
 _FLAT_MIB: Final = 32
 
 
 def everything_at_once(world: World) -> None:
-    """22: the largest jobs, whose hundred sample ranges each cover everything, while connections are lost."""
+    """Send the most memory-hungry jobs while broker connections are repeatedly closed (scenario 22)."""
     jobs = world.scale.pick(80, 160)
     (worker,) = world.fleet(1, env=_SMALL)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
@@ -52,15 +52,15 @@ def everything_at_once(world: World) -> None:
         grown = (worker.memory("VmHWM") - base) / MIB
     world.foreign = jobs * SAMPLES
     world.settle()
-    found = _ends(world, jobs)
-    world.check("how these jobs ended", found == {"result": jobs}, found, f"{jobs} results")
+    outcomes = _ends(world, jobs)
+    world.check("how these jobs ended", outcomes == {"result": jobs}, outcomes, f"{jobs} results")
     bound = 1.5 * _BUDGET / MIB
     world.check("peak memory, above that of an idle worker", grown <= bound, f"{grown:.0f} MiB", f"≤ {bound:g}")
     check_no_dead_task(world, worker)
 
 
 def neighbours_of_large_jobs(world: World) -> None:
-    """23: small jobs next to nearly as many large ones as a worker holds, which together take minutes."""
+    """Send small jobs while the worker is busy with several minutes' worth of large jobs (scenario 23)."""
     jobs = world.scale.pick(80, 120)
     (worker,) = world.fleet(1, env=_SMALL)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
@@ -70,14 +70,14 @@ def neighbours_of_large_jobs(world: World) -> None:
             _until_ended(world, jobs)
     world.foreign = jobs * SAMPLES
     world.settle()
-    found = _ends(world, jobs)
-    world.check("how these jobs ended", found == {"result": jobs}, found, f"{jobs} results")
+    outcomes = _ends(world, jobs)
+    world.check("how these jobs ended", outcomes == {"result": jobs}, outcomes, f"{jobs} results")
     check_waits(world)
     check_no_dead_task(world, worker)
 
 
 def fills_the_store(world: World) -> None:
-    """24: small jobs with the largest possible results: together twice what Redis may store."""
+    """Send small jobs whose very large results add up to twice Redis's memory limit (scenario 24)."""
     limit, jobs = world.scale.pick(48, 512) * MIB, world.scale.pick(100, 1500)
     with redis_server({"maxmemory": str(limit)}) as server:
         world.redis_url = server.url
@@ -100,7 +100,7 @@ def fills_the_store(world: World) -> None:
 
 
 def no_two_alike(world: World) -> None:
-    """36: jobs of every length, each with its own session and receiver: the worker must not keep state for each."""
+    """Check that the worker accumulates no state when jobs differ in length, session and receiver (scenario 36)."""
     first, more = world.scale.pick(300, 10_000), world.scale.pick(600, 90_000)
     (worker,) = world.fleet(1)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
@@ -124,7 +124,7 @@ def _series(worker: Worker) -> int:
 
 
 def _foreign_jobs(world: World, worker: Worker) -> int:
-    """Number of settled jobs that are not the load's."""
+    """Return the number of completed jobs that did not come from the load generator."""
     return int(worker.metric("heimdall_jobs_total")) - len(journal.answered(*world.journals))
 
 
@@ -137,14 +137,14 @@ def check_store(world: World, workers: Sequence[Worker], peak: int, limit: int) 
 
 
 def used_memory(url: str) -> int:
-    """Memory that Redis uses, bytes."""
+    """Return Redis's memory use in bytes."""
     with redis.Redis.from_url(url) as client:
         info: dict[str, Any] = client.info("memory")
     return int(info["used_memory"])
 
 
 def _stored_bytes(url: str) -> list[int]:
-    """Sizes of all stored outcomes."""
+    """Return the size in bytes of each stored outcome."""
     with redis.Redis.from_url(url) as client:
         keys = list(client.scan_iter(f"{RESULT_KEY_PREFIX}*", count=1000))
         pipeline = client.pipeline(transaction=False)
@@ -155,7 +155,7 @@ def _stored_bytes(url: str) -> list[int]:
 
 @contextmanager
 def rogue(world: World, kind: str, *, jobs: int, rate: float = 1e6, url: str = "") -> Iterator[OwnedProcess]:
-    """Run a rogue publisher while the block runs, or until it has published enough."""
+    """Run the hostile publisher until it has sent all its jobs or the context exits."""
     words = ["--url", url or world.amqp_url, "--kind", kind, "--jobs", str(jobs), "--rate", str(rate)]
     argv = [sys.executable, "-m", "tests.chaos.rogue", *words]
     process = OwnedProcess("rogue", argv, {"PYTHONPATH": str(Path.cwd())}, world.directory / f"rogue-{kind}.log")
@@ -167,14 +167,14 @@ def rogue(world: World, kind: str, *, jobs: int, rate: float = 1e6, url: str = "
 
 
 def _ends(world: World, jobs: int) -> Counter[str]:
-    """Count the stored outcomes of the rogue's overlapping jobs by error code, or `result`."""
+    """Count the outcomes of the hostile `overlap` jobs by error code, with successes under `result`."""
     with redis.Redis.from_url(world.redis_url) as client:
         stored: list[Any] = client.mget([f"{RESULT_KEY_PREFIX}rogue-overlap-{number}" for number in range(jobs)])
     return Counter(orjson.loads(outcome).get("code", "result") for outcome in stored if outcome)
 
 
 def check_waits(world: World) -> None:
-    """Check the 99th percentile of the other publishers' waiting times."""
+    """Check the 99th percentile latency of the well-behaved publisher's jobs."""
     waits = journal.read(*world.journals).waits
     p99 = float(np.percentile(waits, 99))
     world.check("small jobs' wait, 99 % below", p99 <= MAX_WAIT_S, f"{p99:.2f} s", f"≤ {MAX_WAIT_S:g} s")
@@ -185,7 +185,7 @@ def _until_ended(world: World, jobs: int) -> None:
 
 
 def _limit_memory(worker: Worker, more: int) -> int:
-    """Limit how much more memory the worker may allocate; returns its resident memory, bytes."""
+    """Limit the worker to `more` additional bytes of memory, and return its current RSS in bytes."""
     data = worker.memory("VmData")
     worker.system.rlimit(resource.RLIMIT_DATA, (data + more, data + more))
     Path(f"/proc/{worker.process.pid}/clear_refs").write_text("5")

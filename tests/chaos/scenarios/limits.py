@@ -1,4 +1,4 @@
-"""A broker with limits on how long a job may be held, on permissions, and on the frame size."""
+"""Scenarios that hit the broker's limits on acknowledgement time, permissions and frame size."""
 
 from typing import Final
 from urllib.parse import urlsplit, urlunsplit
@@ -17,7 +17,7 @@ _FRAME_MAX: Final = 8192
 
 
 def consumer_timeout(world: World) -> None:
-    """29: jobs are held, because Redis is down, for longer than the broker's `consumer_timeout`."""
+    """Block Redis so that the worker holds jobs beyond the broker's `consumer_timeout` (scenario 29)."""
     config = {"consumer_timeout": str(_TIMEOUT_MS)}
     with rabbitmq(config=config) as broker, through(world.redis_url) as (proxy, url):
         broker.ctl("eval", "application:set_env(rabbit, channel_tick_interval, 500).")  # Default: a minute.
@@ -42,14 +42,14 @@ def consumer_timeout(world: World) -> None:
 
 
 def may_not_publish(world: World) -> None:
-    """30: the worker's login loses its permission to publish under load, and gets it back."""
+    """Revoke the worker's permission to publish under load, then restore it (scenario 30)."""
     broker = world.site.broker
     broker.ctl("add_user", _USER, "secret")
     world.exits.callback(broker.ctl, "delete_user", _USER)
     broker.ctl("set_permissions", _USER, ".*", ".*", ".*")
     parts = urlsplit(world.amqp_url)
-    own = urlunsplit(parts._replace(netloc=f"{_USER}:secret@{parts.hostname}:{parts.port}"))
-    (worker,) = world.fleet(1, env={"HEIMDALL_AMQP_URL": own})
+    worker_url = urlunsplit(parts._replace(netloc=f"{_USER}:secret@{parts.hostname}:{parts.port}"))
+    (worker,) = world.fleet(1, env={"HEIMDALL_AMQP_URL": worker_url})
     with world.load():
         world.answers(50)
         with world.disturbance():
@@ -67,7 +67,7 @@ def may_not_publish(world: World) -> None:
 
 
 def small_frames(world: World) -> None:
-    """31: frames of 8 KiB, the minimum of RabbitMQ 4, and jobs whose dead letters have much longer headers."""
+    """Send jobs whose dead-letter headers exceed 8 KiB, the minimum frame size of RabbitMQ 4 (scenario 31)."""
     jobs = world.scale.pick(50, 1000)
     with rabbitmq(config={"frame_max": str(_FRAME_MAX)}) as broker:
         world.amqp_url = broker.url

@@ -1,4 +1,4 @@
-"""A cluster with the shipped configuration and users, which loses each of its three brokers in turn."""
+"""Scenario in which a RabbitMQ cluster configured from deploy/ loses each of its three nodes in turn."""
 
 import os
 import subprocess
@@ -24,14 +24,14 @@ from worker.rollout.registry.client import Registry
 _CLIENT_JOBS: Final = 100
 _PATIENCE_S: Final = 90.0
 _MAX_RATE: Final = 100.0
-"""Jobs per second. Three brokers on two cores sustain about 300; beyond that, the client's jobs expire in a backlog."""
+"""Maximum jobs per second. Three brokers on two cores sustain about 300, above which queued jobs expire."""
 
 
 def each_broker_killed(world: World) -> None:
-    """49: kill -9 of each node in turn. While it is dead, a client gets all its answers, and a version is promoted."""
+    """Kill each broker node in turn, checking that jobs and model promotions still succeed (scenario 49)."""
     silence_amqp()
     world.foreign = None
-    # The load's own queues refuse messages while they elect a leader. Unlike the client, it does not ask again.
+    # Reply and event queues reject messages during a leader election, and the load generator does not retry.
     world.replies_lost = world.events_lost = True
     with cluster.shipped() as brokers, through(*(member.url for member in brokers.members)) as (_, url):
         _add_user_of_the_load(brokers.members[0])

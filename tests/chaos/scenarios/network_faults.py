@@ -1,4 +1,4 @@
-"""A network that drops packets, resets connections, is slow, and breaks at any byte of a publish or acknowledgement."""
+"""Scenarios with network faults between the worker and the broker."""
 
 from typing import Final
 
@@ -16,7 +16,7 @@ _TAKEN_S: Final = 30.0
 
 
 def bad_network(world: World) -> None:
-    """8: packets are dropped, connections reset, and the bandwidth is low."""
+    """Drop packets, reset connections and limit the bandwidth (scenario 8)."""
     with through(world.amqp_url) as (proxy, url):
         (worker,) = world.fleet(1, env={"HEIMDALL_AMQP_URL": url})
         with world.load():
@@ -42,11 +42,11 @@ def bad_network(world: World) -> None:
 
 
 def cut_at_every_byte(world: World) -> None:
-    """9: the connection is cut at increasing offsets in what the worker publishes and acknowledges."""
+    """Cut the connection at successive byte offsets of publish and acknowledgement frames (scenario 9)."""
     step = world.scale.pick(7, 1)
     cuts = [Cut(ACK, after) for after in range(0, _ACK_BYTES + 1, step)]
     cuts += [Cut(PUBLISH, after) for after in _PUBLISH_OFFSETS[::step]]
-    made = 0
+    cuts_made = 0
     with through(world.amqp_url) as (proxy, url):
         (worker,) = world.fleet(1, env={"HEIMDALL_AMQP_URL": url})
         with world.load():
@@ -54,9 +54,9 @@ def cut_at_every_byte(world: World) -> None:
             for cut in cuts:
                 with world.disturbance():
                     proxy.cut = cut
-                    made += wait_for(lambda: proxy.cut is None, _TAKEN_S, 0.02) is not None
+                    cuts_made += wait_for(lambda: proxy.cut is None, _TAKEN_S, 0.02) is not None
                     world.calm(0.3)
                     wait_for(worker.ready, _TAKEN_S)
         world.settle()
-    world.check("cuts made", made == len(cuts), made, len(cuts))
+    world.check("cuts made", cuts_made == len(cuts), cuts_made, len(cuts))
     check_no_dead_task(world, worker)

@@ -1,4 +1,4 @@
-"""Faults of Redis under Sentinel and of a Redis Cluster, both with the shipped configuration and users."""
+"""Scenarios with faults in Redis Sentinel and Redis Cluster, both configured from deploy/."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -11,29 +11,29 @@ from tests.support.redis_groups import SERVICE, Group, Node, redis_cluster, redi
 from tests.support.waiting import wait_until
 
 _LOST_S: Final = 2.0
-"""A failover may lose the stored results of less than this time."""
+"""Upper limit on how many seconds' worth of stored results a failover may lose."""
 _MOVED_SLOTS: Final = 1000
 
 
 def sentinel_primary_killed(world: World) -> None:
-    """44: kill -9 of the primary, and of the Sentinel that the worker asks, as if they shared a machine."""
+    """Kill the Redis primary and the Sentinel that the worker uses, as if they shared a host (scenario 44)."""
     _lose_first_machine(world, lambda node: node.process.kill())
 
 
 def sentinel_primary_frozen(world: World) -> None:
-    """45: the same with SIGSTOP, so that their connections stay open."""
+    """Freeze the Redis primary and the worker's Sentinel, leaving their connections open (scenario 45)."""
     _lose_first_machine(world, lambda node: node.process.pause())
 
 
 def planned_failover(world: World) -> None:
-    """46: `SENTINEL FAILOVER`, after which the old primary accepts writes for ten more seconds."""
+    """Run `SENTINEL FAILOVER`, after which the old primary accepts writes for ten more seconds (scenario 46)."""
     with redis_sentinel() as group, _under_load(world, group, may_lose=True):
         group.sentinels[1].admin.execute_command("SENTINEL", "FAILOVER", SERVICE)
         wait_until(group.nodes[0].is_in_step, "the old primary to become a replica")
 
 
 def cluster_primary_killed(world: World) -> None:
-    """47: kill -9 of one of three primaries."""
+    """Kill one of the three primaries of a Redis Cluster (scenario 47)."""
     with redis_cluster() as group, _under_load(world, group, may_lose=True):
         primaries = group.primaries()
         primaries[0].process.kill()
@@ -41,7 +41,7 @@ def cluster_primary_killed(world: World) -> None:
 
 
 def slots_moved(world: World) -> None:
-    """48: a fourth primary joins, and takes over slots with their keys."""
+    """Add a fourth primary to a Redis Cluster and migrate hash slots to it (scenario 48)."""
     with redis_cluster() as group, _under_load(world, group, may_lose=False):
         known, added = group.nodes[0], group.add_cluster_node()
         group.cluster_command("add-node", added.address, known.address)
@@ -67,7 +67,10 @@ def _is_asked(sentinel: Node) -> bool:
 
 @contextmanager
 def _under_load(world: World, group: Group, *, may_lose: bool) -> Iterator[None]:
-    """Cause the block's fault while jobs flow. With `may_lose`, the last stored results may be missing afterwards."""
+    """Keep jobs flowing while the `with` body injects a fault, then check the outcomes.
+
+    If `may_lose` is true, the most recently stored results are allowed to be lost.
+    """
     world.redis_url, world.store_emptied = group.url("client"), may_lose
     (worker,) = world.fleet(1, env={"HEIMDALL_REDIS_URL": group.url("worker")})
     with world.load():

@@ -1,4 +1,4 @@
-"""A registry that does not answer, and a disk without space for a model."""
+"""Scenarios in which the model registry is unresponsive or the disk is too full for a model."""
 
 import json
 import os
@@ -19,11 +19,14 @@ _CONVERGED_S: Final = 60.0
 _DISK: Final = "1m"
 _CHUNK: Final = b"\0" * 4096
 _MOUNT: Final = 'mount -t tmpfs -o size="$0" tmpfs "$1" && shift && exec "$@"'
-"""Mounted in the worker's own mount namespace, so that the disk disappears with its last process."""
+"""Shell script that mounts a small tmpfs and then runs a command.
+
+The script runs in a private mount namespace, so the mount disappears when the worker exits.
+"""
 
 
 def registry_down(world: World) -> None:
-    """15: the registry is down at startup and during a reload."""
+    """Make the registry unavailable during worker startup and during a reload (scenario 15)."""
     state = {"HEIMDALL_STATE_DIR": str(world.directory / "state")}
     (serving,) = world.fleet(1, env=state)
     with world.load():
@@ -55,7 +58,7 @@ def registry_down(world: World) -> None:
 
 @contextmanager
 def locked(database: Path) -> Iterator[None]:
-    """Lock the registry's database, so that it answers no one."""
+    """Lock the registry's SQLite database so that all queries block."""
     with closing(sqlite3.connect(database, isolation_level=None, timeout=30.0)) as connection:
         connection.execute("BEGIN EXCLUSIVE")
         os.utime(database)  # Workers do not query a database whose file is unchanged.
@@ -66,7 +69,7 @@ def locked(database: Path) -> Iterator[None]:
 
 
 def disk_full(world: World) -> None:
-    """17: no disk space for the model's download."""
+    """Fill the disk so that a model download fails (scenario 17)."""
     argv, disk = small_disk(world, _DISK)
     env = {"TMPDIR": str(disk), "HEIMDALL_STATE_DIR": str(disk / "state")}
     (worker,) = world.fleet(1, argv=argv, env=env)
@@ -94,7 +97,7 @@ def disk_full(world: World) -> None:
 
 
 def small_disk(world: World, size: str) -> tuple[list[str], Path]:
-    """The command for a worker with a small disk of its own, and the disk's mount point."""
+    """Return a command that runs a worker with a small private disk, and the disk's mount point."""
     disk = world.directory / "disk"
     disk.mkdir(parents=True, exist_ok=True)
     namespace = ["unshare", *([] if os.geteuid() == 0 else ["--map-root-user"]), "--mount"]
@@ -102,12 +105,12 @@ def small_disk(world: World, size: str) -> tuple[list[str], Path]:
 
 
 def serving(worker: Worker) -> list[str]:
-    """Versions that the worker says it serves."""
+    """Return the model versions that the worker reports serving."""
     return [str(version["version"]) for version in json.loads(worker.page("/model/versions")[1] or "[]")]
 
 
 def _fill(worker: Worker, disk: Path) -> Path:
-    """Fill the worker's disk; returns the file that occupies it."""
+    """Fill the worker's disk with one file and return the file's path."""
     filler = Path(f"/proc/{worker.process.pid}/root{disk}/filler")
     with suppress(OSError), filler.open("ab", buffering=0) as file:
         while file.write(_CHUNK):

@@ -1,4 +1,4 @@
-"""An upgrade: workers of the last release and of this checkout share a queue and a store."""
+"""Upgrade scenario in which workers of the last release and of this checkout share a queue and Redis."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ NO_HISTORY: Final = "the last release is read from git's history, which is missi
 
 
 def two_releases(world: World) -> None:
-    """43: both compute jobs. Then each alone gets all jobs again, and answers with what either has stored."""
+    """Run an old and a new worker together, then check that each can return the other's results (scenario 43)."""
     commit = last_release()
     if commit is None:
         raise LocalStackError(NO_HISTORY)
@@ -43,7 +43,7 @@ def two_releases(world: World) -> None:
 
 
 def last_release() -> str | None:
-    """The newest commit whose files `tests/promises` keeps; None without a complete history."""
+    """Return the commit of the latest release recorded in `tests/promises`, or None without full git history."""
     if not (ROOT / ".git").exists() or _git("rev-parse", "--is-shallow-repository") == "true":
         return None
     return _git("log", "-1", "--format=%h", *(folder.name for folder in (ROOT / "tests/promises/released").iterdir()))

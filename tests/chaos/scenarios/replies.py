@@ -1,4 +1,4 @@
-"""Replies that nobody receives."""
+"""Scenario in which replies cannot be delivered."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ SHARE: Final = 0.5
 
 
 def nobody_listens(world: World) -> None:
-    """14: a reply queue that does not exist, and a requester that has disconnected."""
+    """Send jobs whose reply queue does not exist or whose client has disconnected (scenario 14)."""
     world.replies_lost = True
     (worker,) = world.fleet(1)
     with world.load(no_reply_queue=SHARE):

@@ -1,4 +1,4 @@
-"""Every attack at once and for minutes, on servers with the configuration and the logins of deploy/."""
+"""Scenario that runs all hostile job types for several minutes against servers configured from deploy/."""
 
 import time
 from collections import Counter
@@ -18,14 +18,14 @@ from tests.support.secured import Secured, secured_servers
 from worker.config.settings import Settings
 
 _CLIENT_QUEUE_BYTES: Final = 128 * MIB
-"""The policy `heimdall.replies`."""
+"""Size limit of a client's queue, as set by the RabbitMQ policy `heimdall.replies`."""
 _SAMPLE_S: Final = 1.0
 
 
 def siege(world: World) -> None:
-    """41: two workers with default settings, and a hostile publisher with the login `client`."""
+    """Run a hostile publisher with the `client` credentials against two default workers (scenario 41)."""
     limit, seconds = world.scale.pick(32, 512) * MIB, world.scale.pick(40, 600)
-    innocent, hostile = world.scale.pick((5.0, 15.0), (10.0, 40.0))  # Jobs per second; the former fit into a share.
+    innocent, hostile = world.scale.pick((5.0, 15.0), (10.0, 40.0))  # Jobs per second. Valid jobs fit their quota.
     servers = world.exits.enter_context(secured_servers(world.directory, {"maxmemory": str(limit)}))
     workers = _fleet(world, servers)
     jobs = int(seconds * hostile)
@@ -56,7 +56,7 @@ def siege(world: World) -> None:
 
 
 def _fleet(world: World, servers: Secured) -> list[Worker]:
-    """Start workers with their own login. The innocent publisher has the login of the other scenarios."""
+    """Create a broker user for the load generator, and start two workers with the `worker` credentials."""
     servers.broker.ctl("add_user", USER, USER)
     servers.broker.ctl("set_permissions", USER, ".*", ".*", ".*")
     world.amqp_url, world.redis_url = servers.amqp(USER), servers.redis("heimdall")

@@ -1,4 +1,4 @@
-"""Mixed jobs for a long time, with model swaps and reconnects: memory, tasks and latency must not grow."""
+"""Soak test that checks memory, task count and latency over a long run with model swaps and reconnects."""
 
 import time
 from collections.abc import Sequence
@@ -21,10 +21,10 @@ MAX_LAG_S: Final = 0.05
 MAX_SLOPE_MIB_PER_MIN: Final = 0.2
 MAX_P99_GROWTH: Final = 1.5
 _ROUND_MINUTES: Final = 3.0
-"""Each round has one swap and one reconnect."""
+"""Length in minutes of one round, which contains one model swap and one reconnect."""
 _WINDOW_S: Final = 10.0
 _SETTLED: Final = 0.2
-"""Share of the time before the slope is measured, while allocators fill their arenas."""
+"""Fraction of the run treated as allocator warm-up and excluded from the memory growth estimate."""
 _UNBOUNDED: Final = 100_000.0
 _SAMPLE_S: Final = 1.0
 
@@ -43,7 +43,7 @@ class Samples:
     descriptors: list[int] = field(default_factory=list)
 
     def take(self, worker: Worker, seconds: float) -> None:
-        """Measure for some time."""
+        """Sample the worker's memory and file descriptor count once per second for `seconds`."""
         end = time.monotonic() + seconds
         while (at := time.monotonic()) < end:
             self.at_s.append(at)
@@ -52,13 +52,13 @@ class Samples:
             time.sleep(_SAMPLE_S)
 
     def slope_mib_per_min(self) -> float:
-        """Slope of a line fitted to the memory after it has settled."""
+        """Return the memory growth in MiB per minute, from a linear fit that excludes the warm-up."""
         start = int(len(self.at_s) * _SETTLED)
         return float(np.polyfit(self.at_s[start:], self.rss_mib[start:], 1)[0] * 60.0)
 
 
 def soak(world: World) -> None:
-    """21: 70 % of this machine's capacity, including load and servers."""
+    """Run mixed jobs for a long time at 70 % of this machine's measured throughput (scenario 21)."""
     tasks, claims = world.directory / "tasks", world.directory / "claims"
     claims.mkdir()
     room = {"HEIMDALL_CLAIM_SOURCES": claims.as_uri(), "HEIMDALL_MEMORY_BUDGET_BYTES": str(2048 * MIB)}
@@ -77,7 +77,7 @@ def soak(world: World) -> None:
             changed = beside.submit(change, world)
             samples.take(worker, minutes * 60.0 / (2 * rounds))
             changed.result()
-            if change is _swap:  # During a reconnect a worker has fewer of both, which would pass for its minimum.
+            if change is _swap:  # Both counts drop during a reconnect, which would distort their minima.
                 counted += map(int, tasks.read_text().split()[counts:])
                 descriptors += samples.descriptors[measured:]
         lag = p99_s(before, _lags(worker))
@@ -96,7 +96,7 @@ def soak(world: World) -> None:
 
 
 def _swap(world: World) -> None:
-    """Serve a new version. It differs in latitude only, which the oracle ignores."""
+    """Deploy a new model version. It differs only in latitude, which the result check ignores."""
     model = write_model(world.directory / "next.onnx", latitude=LATITUDE + world.rng.random())
     Registry(world.tracking_uri, "heimdall").register(model)
     broker_side.command(world.amqp_url, "reload", timeout=90.0)
@@ -115,7 +115,10 @@ def _check_memory(world: World, samples: Samples) -> None:
 
 
 def _check_latency(world: World, waits: Sequence[float], windows: int) -> None:
-    """Compare the first third with the last. The median over windows leaves out those with a reconnect."""
+    """Check that the p99 latency grows little between the first and last third of the run.
+
+    Taking the median over short windows discounts the windows that contain a reconnect.
+    """
     p99s = [1000 * np.percentile(part, 99) for part in np.array_split(waits, max(3, windows))]
     first, _, last = (float(np.median(third)) for third in np.array_split(p99s, 3))
     what = f"median p99 of {_WINDOW_S:g} s, first and last third"
@@ -124,7 +127,7 @@ def _check_latency(world: World, waits: Sequence[float], windows: int) -> None:
 
 
 def _capacity(world: World, claims: Path, seconds: float) -> float:
-    """Replies per second when jobs arrive as fast as possible."""
+    """Measure the maximum throughput in replies per second."""
     with world.load(rate=_UNBOUNDED, jobs=1, mixed=claims):
         world.answers(100)
         before, began = len(journal.answered(*world.journals)), time.monotonic()
@@ -135,12 +138,12 @@ def _capacity(world: World, claims: Path, seconds: float) -> float:
 
 
 def _lags(worker: Worker) -> dict[float, float]:
-    """The worker's histogram of event loop lag: cumulative count by upper bound, seconds."""
+    """Return the worker's event loop lag histogram, as cumulative counts keyed by upper bound in seconds."""
     return worker.buckets("heimdall_event_loop_lag_seconds")
 
 
 def p99_s(before: dict[float, float], after: dict[float, float]) -> float:
-    """Upper bound of the 99th percentile of the observations between two readings of a histogram, seconds."""
+    """Return an upper bound in seconds on the p99 of the values observed between two histogram snapshots."""
     counts = {bound: after[bound] - before.get(bound, 0.0) for bound in sorted(after)}
     total = counts[float("inf")] if counts else 0.0
     return next((bound for bound, count in counts.items() if count >= 0.99 * total), float("inf"))

@@ -1,4 +1,4 @@
-"""A Redis that stops, freezes, runs out of memory, is slow, or comes back empty."""
+"""Scenario in which Redis stops, freezes, runs out of memory, slows down or restarts empty."""
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -21,7 +21,7 @@ _READY_S: Final = 20.0
 
 
 def redis_away(world: World) -> None:
-    """12: Redis fails in several ways."""
+    """Make Redis fail in several ways, one after another (scenario 12)."""
     seconds = world.scale.pick(2.0, 12.0)
     with shipped_redis() as server, through(with_login(server.url, "worker")) as (proxy, url):
         world.redis_url, world.store_emptied = server.url, True
@@ -29,7 +29,7 @@ def redis_away(world: World) -> None:
         (worker,) = world.fleet(1, env=settings)
         with world.load():
             world.answers(50)
-            for what, broken in _manners(server, proxy, world):
+            for what, broken in _faults(server, proxy, world):
                 with world.disturbance(), broken:
                     if what != "slow":
                         world.within(f"{what}: no more jobs are taken", partial(_stands_still, worker), PAUSED_S)
@@ -45,16 +45,16 @@ def _stands_still(worker: Worker) -> bool:
     return worker.page("/health/ready")[0] == 503 and worker.metric("heimdall_consuming") == 0
 
 
-def _manners(server: RedisServer, proxy: Proxy, world: World) -> list[tuple[str, AbstractContextManager[None]]]:
-    """The faults of Redis, in order. Each ends with its block."""
-    manners: list[tuple[str, AbstractContextManager[None]]] = [
+def _faults(server: RedisServer, proxy: Proxy, world: World) -> list[tuple[str, AbstractContextManager[None]]]:
+    """Return the Redis faults to inject, as (name, context manager) pairs."""
+    faults: list[tuple[str, AbstractContextManager[None]]] = [
         ("stopped", _stopped(server)),
         ("frozen", frozen(server)),
         ("out of memory", _out_of_memory(server)),
         ("slow", _slow(proxy)),
         ("restarted empty", _emptied(server, world)),
     ]
-    return [manners[1], manners[4]] if world.scale.quick else manners
+    return [faults[1], faults[4]] if world.scale.quick else faults
 
 
 @contextmanager
@@ -68,7 +68,7 @@ def _stopped(server: RedisServer) -> Iterator[None]:
 
 @contextmanager
 def _out_of_memory(server: RedisServer) -> Iterator[None]:
-    """Redis refuses writes, but not reads."""
+    """Lower `maxmemory` temporarily so that Redis rejects writes but still serves reads."""
     with redis.Redis.from_url(server.url) as client:
         usual = client.config_get("maxmemory")["maxmemory"]
         client.config_set("maxmemory", 1)

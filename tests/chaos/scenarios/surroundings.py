@@ -1,4 +1,4 @@
-"""SIGTERM during startup, and a trace collector that does not answer."""
+"""Scenarios with SIGTERM during startup and with an unresponsive trace collector."""
 
 import signal
 import socket
@@ -14,7 +14,7 @@ _DEFAULT_DEATHS: Final = (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 def ended_while_starting(world: World) -> None:
-    """38: SIGTERM to one of two workers at random times during startup, repeatedly."""
+    """Repeatedly send SIGTERM to a worker at random moments of its startup (scenario 38)."""
     starting, _ = world.fleet(2)
     codes = []
     with world.load():
@@ -35,7 +35,7 @@ def ended_while_starting(world: World) -> None:
 
 
 def silent_collector(world: World) -> None:
-    """39: traces go to a collector that accepts connections but never answers."""
+    """Export traces to a collector that accepts connections but never answers (scenario 39)."""
     with socket.create_server(("127.0.0.1", 0), backlog=128) as listener:
         endpoint = f"http://127.0.0.1:{listener.getsockname()[1]}"
         (worker,) = world.fleet(1, env={"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint, "HEIMDALL_GRACE_S": "8"})

@@ -1,4 +1,4 @@
-"""Versions that are deleted, changed or dangerous, and startup without a registry or disk space."""
+"""Scenarios with deleted, modified or harmful model versions, and with difficult worker startups."""
 
 import os
 from pathlib import Path
@@ -23,7 +23,7 @@ _HUGE_BYTES: Final = 3_000_000_000
 
 
 def cold_start_of_five(world: World) -> None:
-    """32: five workers start at once, without stored state, from one registry."""
+    """Start five workers at once from one registry, with no saved state (scenario 32)."""
     workers = world.fleet(_STARTED, wait=False)
     for worker in workers:
         world.within(f"{worker.instance} is ready", worker.ready, 2 * _READY_S, 2 * _READY_S)
@@ -35,7 +35,10 @@ def cold_start_of_five(world: World) -> None:
 
 
 def deleted_version(world: World) -> None:
-    """33: the production version is deleted while it serves. It continues to serve, and a reload reports the error."""
+    """Delete the production version from the registry while a worker serves it (scenario 33).
+
+    The worker must keep serving the version, and a reload must report the error.
+    """
     (worker,) = world.fleet(1, env={"HEIMDALL_STATE_DIR": str(world.directory / "state")})
     client = MlflowClient(world.tracking_uri, registry_uri=world.tracking_uri)
     with world.load():
@@ -51,7 +54,7 @@ def deleted_version(world: World) -> None:
 
 
 def changed_artifact(world: World) -> None:
-    """34: a version's file changes between two downloads. The worker that downloads it later refuses it."""
+    """Modify a model file after registration, and check that workers reject it (scenario 34)."""
     (first,) = world.fleet(1)
     with world.load():
         world.answers(50)
@@ -74,7 +77,7 @@ def changed_artifact(world: World) -> None:
 
 
 def kept_disk_full(world: World) -> None:
-    """35: the disk for the state directory is full. A worker starts anyway, and reports it."""
+    """Check that a worker whose state directory is full still starts, and logs the problem (scenario 35)."""
     argv, disk = small_disk(world, "8k")
     (worker,) = world.fleet(1, argv=argv, env={"HEIMDALL_STATE_DIR": str(disk)})
     with world.load():
@@ -87,7 +90,7 @@ def kept_disk_full(world: World) -> None:
 
 
 def deadly_proofs(world: World) -> None:
-    """37: versions whose proof never ends or allocates 100 GB are refused in bounded time, under load."""
+    """Check that models that hang or allocate 100 GB during validation are rejected in time (scenario 37)."""
     (worker,) = world.fleet(1, env={"HEIMDALL_PROOF_TIMEOUT_S": "3"})
     registry = Registry(world.tracking_uri, "heimdall")
     kinds = {"endless": endless, "greedy": greedy}
@@ -107,7 +110,7 @@ def deadly_proofs(world: World) -> None:
 
 
 def huge_artifact(world: World) -> None:
-    """42: a version's file is larger than an ONNX file can be, and has the right digest."""
+    """Promote a model file that has a correct digest but exceeds the ONNX size limit (scenario 42)."""
     (worker,) = world.fleet(1)
     version = Registry(world.tracking_uri, "heimdall").register(write_model(world.directory / "huge.onnx"), alias=None)
     [artifact] = _artifacts(world, version)

@@ -1,1 +1,1 @@
-"""`make fuzz`: unexpected inputs for every parser of external data."""
+"""Fuzz tests for every parser of external data. Run them with `make fuzz`."""

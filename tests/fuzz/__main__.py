@@ -18,7 +18,7 @@ from tests.fuzz.targets import TARGETS
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command, and return the exit code."""
+    """Fuzz the selected targets and return the exit code."""
     arguments = _arguments(argv)
     os.chdir(Path(__file__).resolve().parents[2])
     names: list[str] = arguments.targets
@@ -78,8 +78,8 @@ def _report(tallies: dict[str, Tally], guided: dict[str, int]) -> int:
 
 
 def _show(failure: Failure) -> None:
-    place = keep(failure.target, failure.data, failure.kind) if failure.data else "no input"
-    print(f"{failure.target}: {failure.kind}: {failure.message}; {place}")
+    saved_as = keep(failure.target, failure.data, failure.kind) if failure.data else "no input"
+    print(f"{failure.target}: {failure.kind}: {failure.message}; {saved_as}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Saved inputs: those that once caused a failure, and those that together reach most of the code."""
+"""The fuzzing corpus, which holds inputs that once caused a failure and inputs that add code coverage."""
 
 import hashlib
 from pathlib import Path
@@ -9,14 +9,14 @@ OUT: Final = Path("out/fuzz")
 
 
 def seeds(target: str) -> list[bytes]:
-    """Saved inputs of a target, sorted by name."""
+    """Return the corpus inputs of a fuzz target, sorted by file name."""
     return [path.read_bytes() for path in sorted((CORPUS / target).glob("*")) if path.is_file()]
 
 
 def keep(target: str, data: bytes, kind: str) -> Path:
-    """Save an input, unless it is there already."""
-    place = CORPUS / target
-    place.mkdir(parents=True, exist_ok=True)
-    path = place / f"{kind}-{hashlib.sha256(data).hexdigest()[:16]}"
+    """Save an input to the corpus under a name derived from its hash, and return the path."""
+    folder = CORPUS / target
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / f"{kind}-{hashlib.sha256(data).hexdigest()[:16]}"
     path.write_bytes(data)
     return path

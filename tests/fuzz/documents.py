@@ -5,7 +5,7 @@ from typing import Any
 
 
 def recording_contract(rng: Random | None = None) -> dict[str, Any]:
-    """Build a contract for any receivers, with a random spectrogram."""
+    """Build a model contract that accepts any receivers and has random spectrogram parameters."""
     rng = rng or Random(0)
     n_fft = rng.choice((64, 128, 256))
     return {

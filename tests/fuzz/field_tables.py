@@ -29,7 +29,7 @@ _TEXTS: Final = (b"", b"true", b"0.5", b"1e999", b"2026-01-01T00:00:00Z", "é".e
 
 
 def content(properties: dict[str, bytes]) -> bytes:
-    """Encode flags and values of a content header, with the values as given."""
+    """Encode the property flags of a content header, followed by the already encoded property values."""
     flags = sum(1 << (_HIGHEST_BIT - PROPERTIES.index(name)) for name in properties)
     return struct.pack(">H", flags) + b"".join(properties[name] for name in PROPERTIES if name in properties)
 
@@ -57,7 +57,7 @@ def array(values: list[bytes]) -> bytes:
 
 
 def value(rng: Random, depth: int = 0) -> bytes:
-    """Generate a tagged value of any type, from its whole range."""
+    """Generate a random AMQP field value of any type, including extreme values."""
     if depth == _DEEPEST or rng.random() < 0.6:
         return rng.choice(_PLAIN)(rng)
     if rng.random() < 0.2:

@@ -27,7 +27,7 @@ _KINDS: Final = {"crash": "crash", "timeout": "hang", "oom": "memory"}
 
 @dataclass(frozen=True, slots=True)
 class Guided:
-    """Result of one run.
+    """The result of one coverage-guided fuzzing run.
 
     Attributes:
         inputs: number of inputs that were run.
@@ -51,8 +51,8 @@ class Hunt:
         self._target = target
         self._artifacts = OUT / "found" / target
         self._log = OUT / f"{target}.log"
-        found = OUT / "corpus" / target
-        for directory in (self._artifacts, found, CORPUS / target):
+        new_corpus = OUT / "corpus" / target
+        for directory in (self._artifacts, new_corpus, CORPUS / target):
             directory.mkdir(parents=True, exist_ok=True)
         for old in self._artifacts.iterdir():
             old.unlink()
@@ -65,13 +65,13 @@ class Hunt:
             f"-artifact_prefix={self._artifacts}/",
             "-print_final_stats=1",
         ]
-        command = [sys.executable, "-m", _MODULE, target, *options, str(found), str(CORPUS / target)]
+        command = [sys.executable, "-m", _MODULE, target, *options, str(new_corpus), str(CORPUS / target)]
         self._deadline = time.monotonic() + seconds + _GRACE_S
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL)
 
     def result(self) -> Guided:
-        """Wait for the process. If it does not end by itself, it is killed, and counts as a hang."""
+        """Wait for the fuzzer and return its result. A fuzzer that overruns is killed and reported as a hang."""
         try:
             self._process.wait(max(1.0, self._deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
@@ -86,7 +86,7 @@ class Hunt:
         return Guided(inputs, failure)
 
     def stop(self) -> None:
-        """End the process."""
+        """Kill the fuzzer process."""
         self._process.kill()
         self._process.wait()
 
@@ -101,20 +101,20 @@ class Hunt:
 
 def hunt_all(names: Sequence[str], seconds: int, at_once: int, seed: int) -> dict[str, Guided]:
     """Fuzz each target for `seconds`, `at_once` of them at a time."""
-    found: dict[str, Guided] = {}
+    results: dict[str, Guided] = {}
     for start in range(0, len(names), at_once):
         hunts = {name: Hunt(name, seconds, seed) for name in names[start : start + at_once]}
         try:
             for name, hunt in hunts.items():
-                found[name] = hunt.result()
+                results[name] = hunt.result()
         finally:
             for hunt in hunts.values():
                 hunt.stop()
-    return found
+    return results
 
 
 def save(names: Sequence[str]) -> None:
-    """Add new inputs that reach more code to the corpus, as few as possible (libFuzzer's merge)."""
+    """Add a minimal set of new coverage-increasing inputs to the corpus, using libFuzzer's merge mode."""
     for name in names:
         command = [sys.executable, "-m", _MODULE, name, "-merge=1", f"-max_len={MAX_LEN}"]
         subprocess.run([*command, str(CORPUS / name), str(OUT / "corpus" / name)], check=True, capture_output=True)
@@ -129,8 +129,12 @@ def _main(argv: list[str]) -> None:
 
     quiet()
     target = TARGETS[argv[1]]
+
+    def run_input(data: bytes) -> None:
+        target.run(data)
+
     # To merge, libFuzzer starts itself again through a shell, so its name must be a complete command.
-    atheris.Setup([f"{sys.executable} -m {_MODULE} {target.name}", *argv[2:]], lambda data: target.run(data) and None)
+    atheris.Setup([f"{sys.executable} -m {_MODULE} {target.name}", *argv[2:]], run_input)
     atheris.Fuzz()
 
 

@@ -1,4 +1,4 @@
-"""Run one input with limits on time and memory, and describe the failure."""
+"""Run a fuzz input under time and memory limits, and describe any failure."""
 
 import resource
 import signal
@@ -19,23 +19,24 @@ CPU_S_PER_BYTE: Final = 1e-6
 PEAK_BYTES: Final = 8 * 1024 * 1024
 """Memory allowed for any input while it is parsed."""
 PEAK_PER_BYTE: Final = 100
-"""A list of Python numbers takes about 25 bytes per byte of JSON."""
+"""Extra memory allowed per input byte. A list of Python numbers takes about 25 bytes per byte of JSON."""
 ADDRESS_SPACE_BYTES: Final = 1024 * 1024 * 1024
 """Memory that a fuzzing process may map in addition to what it has at the start."""
 ATTEMPTS: Final = 3
-"""An input fails only if it exceeds a limit every time, because the garbage collector may run during one attempt."""
+"""Number of times an input must exceed a limit to fail, since garbage collection can disturb one attempt."""
 _SHOWN_FRAMES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """An input that a target failed on.
+    """An input on which a fuzz target failed.
 
     Attributes:
-        kind: `crash`: an undocumented exception, or a wrong result; `hang`: too slow; `memory`: too much memory.
-        target: name of the target.
+        kind: `crash` for an undocumented exception or a wrong result, `hang` for too much time, or `memory` for too
+            much memory.
+        target: name of the fuzz target.
         data: the input.
-        message: the error and where it was raised, in a line.
+        message: a one-line description of the error and where it was raised.
     """
 
     kind: Literal["crash", "hang", "memory"]
@@ -45,19 +46,19 @@ class Failure:
 
 
 class TooSlow(BaseException):
-    """The input exceeded its processor time. Not an `Exception`, because a parser might catch those."""
+    """Raised when an input exceeds its CPU time. It derives from `BaseException` so parsers do not catch it."""
 
 
 def attempt(target: Target, data: bytes, *, measure: bool) -> str | Failure:
-    """Run one input.
+    """Run a fuzz target on one input.
 
     Args:
-        target: the target.
-        data: the input.
-        measure: also trace memory. This makes the run several times slower, so its time is not checked.
+        target: the parser under test.
+        data: the input to parse.
+        measure: whether to check memory use instead of time. Tracing memory makes the run several times slower.
 
     Returns:
-        The target's verdict, or the failure.
+        `TAKEN` or `REFUSED` as returned by the target, or a `Failure`.
     """
     try:
         if measure:
@@ -75,7 +76,7 @@ def attempt(target: Target, data: bytes, *, measure: bool) -> str | Failure:
 
 @contextmanager
 def processor_time(seconds: float) -> Iterator[None]:
-    """Raise `TooSlow` in the main thread if the block takes more processor time."""
+    """Raise `TooSlow` in the main thread if the `with` block uses more than `seconds` of CPU time."""
     before = signal.signal(signal.SIGPROF, _too_slow)
     signal.setitimer(signal.ITIMER_PROF, seconds)
     try:

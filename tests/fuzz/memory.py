@@ -28,7 +28,7 @@ class Queued:
 
 @dataclass(eq=False)
 class MemorySession:
-    """Replaces `AmqpSession` for settling: the real ledger, with the broker's state in memory."""
+    """A fake `AmqpSession` that uses the real `AckLedger` with an in-memory broker."""
 
     broker: "MemoryBroker"
     number: int
@@ -38,11 +38,11 @@ class MemorySession:
     tags: int = 0
 
     def holds(self, message):
-        """Whether a message is not yet settled."""
+        """Return whether a message is still unacknowledged."""
         return message.delivery_tag in self.ledger
 
     async def publish(self, publications):
-        """Confirm all messages, or lose the session; messages to missing addresses and full queues are returned."""
+        """Publish messages and return whether each was accepted, or simulate a lost connection if so configured."""
         await asyncio.sleep(0)
         if self.lost.is_set() or self.broker.confirms_fail:
             self.broker.confirms_fail = False
@@ -53,13 +53,13 @@ class MemorySession:
         return taken
 
     def ack(self, messages):
-        """Acknowledge with the frames that the ledger requests."""
+        """Acknowledge messages, sending the broker the acks that `AckLedger` computes."""
         for tag, multiple in self.ledger.finish({message.delivery_tag for message in messages}):
             if not self.lost.is_set():
                 self.broker.on_ack(self, tag, multiple=multiple)
 
     def release(self, messages):
-        """Return unsettled messages to the queue, and count them."""
+        """Requeue those messages that are still unacknowledged, and return how many there were."""
         dropped = [message.delivery_tag for message in messages if self.ledger.drop(message.delivery_tag)]
         for tag in dropped:
             if not self.lost.is_set():
@@ -67,14 +67,14 @@ class MemorySession:
         return len(dropped)
 
     def lose(self, reason):
-        """Lose the connection: unsettled messages return to the queue."""
+        """Simulate a lost connection, which requeues all unacknowledged messages."""
         if not self.lost.is_set():
             self.lost.set()
             self.broker.on_lost(self)
 
 
 class MemoryBroker:
-    """A queue. `settled` counts how often each tag of each session was settled."""
+    """An in-memory broker with one job queue. `settled` counts the acks and nacks of each delivery tag."""
 
     def __init__(self):
         self.queue: deque[Queued] = deque()
@@ -89,11 +89,11 @@ class MemoryBroker:
         self.dead_refuses = False
 
     def publish(self, message):
-        """Add a job to the queue; its correlation id is unique."""
+        """Add a job to the queue. Its correlation id must be unique."""
         self.queue.append(Queued(message))
 
     def deliver(self):
-        """Deliver as many messages as the prefetch allows, like the intake."""
+        """Yield as many parsed deliveries as the prefetch limit allows."""
         session = self.session
         while self.queue and len(session.unacked) < PREFETCH:
             queued = self.queue.popleft()
@@ -111,7 +111,7 @@ class MemoryBroker:
             yield read_delivery(session, message, MAX_BODY_BYTES)
 
     def take(self, publication):
-        """Whether the address exists."""
+        """Record a message published by the worker, and return whether its destination accepted it."""
         if publication.exchange == DEAD:
             if self.dead_refuses:
                 self.dead_refuses = False
@@ -124,7 +124,7 @@ class MemoryBroker:
         return True
 
     def on_ack(self, session, tag, *, multiple):
-        """Settle a tag and, with `multiple`, all before it."""
+        """Handle an ack for one delivery tag or, with `multiple`, for all tags up to it."""
         if not self._knows(session, tag):
             return
         for covered in [t for t in session.unacked if t == tag or (multiple and t < tag)]:
@@ -146,7 +146,10 @@ class MemoryBroker:
         self.session = MemorySession(self, session.number + 1)
 
     def _knows(self, session, tag):
-        """Whether the tag is known; if not, RabbitMQ closes the channel. The pipeline would catch an exception here."""
+        """Return whether a delivery tag is known. If it is not, close the channel as RabbitMQ does.
+
+        Unknown tags are recorded rather than raised, because the pipeline would swallow an exception.
+        """
         if tag in session.unacked:
             return True
         self.unknown_tags.append((session.number, tag))
@@ -159,7 +162,7 @@ class MemoryBroker:
 
 
 class MemoryStore:
-    """Stores outcomes; it can be unavailable for some calls, and raises errors for jobs named `bug-…`."""
+    """An in-memory outcome store that can simulate outages, and raises an error for job ids starting `bug-`."""
 
     def __init__(self):
         self.outcomes: dict[str, bytes] = {}
@@ -172,7 +175,7 @@ class MemoryStore:
         return {job_id: self.outcomes[job_id] for job_id in job_ids if job_id in self.outcomes}
 
     async def save(self, outcomes: Sequence[tuple[str, bytes]], lives_s: Sequence[int] = ()) -> list[bytes]:
-        """Store outcomes that are not there yet, and return what is stored now."""
+        """Store each outcome unless its job already has one, and return the stored outcomes."""
         await self._answer()
         for job_id, body in outcomes:
             if job_id.startswith("bug-") and b'"code"' not in body:
@@ -180,18 +183,18 @@ class MemoryStore:
         return [self.outcomes.setdefault(job_id, body) for job_id, body in outcomes]
 
     async def count_suspect(self, job_id: str) -> int:
-        """Count a start."""
+        """Increment and return the attempt count of a suspected poison message."""
         await self._answer()
         self.suspects[job_id] += 1
         return self.suspects[job_id]
 
     async def clear_suspects(self, job_ids: Sequence[str]) -> None:
-        """Delete the counts."""
+        """Delete the attempt counts of the given jobs."""
         for job_id in job_ids:
             self.suspects.pop(job_id, None)
 
     async def forgive_suspects(self, job_ids: Sequence[str]) -> None:
-        """Subtract a start."""
+        """Decrement the attempt counts of the given jobs."""
         self.suspects.subtract(job_ids)
 
     async def _answer(self) -> None:

@@ -1,4 +1,4 @@
-"""Mutate a valid input: its bytes, or the tree of a JSON document. All randomness is passed as an argument."""
+"""Random mutations of byte strings and JSON documents. Every function takes its random generator as an argument."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -45,7 +45,7 @@ def spoil_json(rng: Random, document: Any) -> Any:
 
 
 def as_json(rng: Random, document: Any) -> bytes:
-    """Encode as JSON; sometimes with invalid literals (NaN), a byte order mark, or a deep or wide end."""
+    """Encode a document as JSON, allowing NaN and occasionally adding a BOM, deep nesting or many extra keys."""
     text = json.dumps(document, ensure_ascii=rng.random() < 0.5, separators=rng.choice([None, (",", ":")]))
     data = text.encode(errors="replace")
     match rng.randrange(400):
@@ -62,7 +62,7 @@ def as_json(rng: Random, document: Any) -> bytes:
 
 
 def valid_or_spoiled(rng: Random, document: Callable[[Random], Any]) -> bytes:
-    """Encode a generated document: valid, with invalid bytes, or mostly with invalid values."""
+    """Generate a JSON document and usually corrupt it, by mutating either its values or its bytes."""
     match rng.randrange(8):
         case 0:
             return json.dumps(document(rng)).encode()
@@ -73,7 +73,7 @@ def valid_or_spoiled(rng: Random, document: Callable[[Random], Any]) -> bytes:
 
 
 def odd_value(rng: Random) -> Any:
-    """Choose a value that is rarely valid."""
+    """Return a random edge-case value, such as a huge number, an odd string or an empty container."""
     return rng.choice(_ODD_VALUES)(rng)
 
 

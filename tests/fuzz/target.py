@@ -1,4 +1,4 @@
-"""A fuzz target: a parser of external data, a generator of its inputs, and its limits."""
+"""Definition of a fuzz target, which pairs a parser with generators for its inputs."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ class Target:
     """A parser to fuzz.
 
     Attributes:
-        name: of the target and of its corpus directory.
+        name: name of the target and of its corpus directory.
         valid: generates a valid input.
         make: generates any input, from valid to hostile; deterministic for a given random generator.
         run: parses an input and checks the result. Returns `TAKEN`, or `REFUSED` for a documented error; any other

@@ -13,12 +13,12 @@ PEAK_PER_BYTE = 100
 
 
 def wide_text(n):
-    """Build an array with text instead of numbers, one of them long."""
+    """Build a JSON job whose IQ array holds strings instead of numbers, one of them very long."""
     return json.dumps({"iq_data": [["a" * n, "b"]] + [["c", "d"]] * (n // 20)}).encode()
 
 
 def deep_lists(n):
-    """Build nested lists."""
+    """Build a JSON job whose IQ data is lists nested `n` deep."""
     return b'{"iq_data":' + b"[" * n + b"]" * n + b"}"
 
 
@@ -28,17 +28,17 @@ def many_keys(n):
 
 
 def many_samples(n):
-    """Build a batch job far over the limit."""
+    """Build a batch job with far more items than are allowed."""
     return json.dumps({"iq_samples": [[[0, 1]]] * n}).encode()
 
 
 def ragged(n):
-    """Build pairs, except for the last one."""
+    """Build a JSON job with `n` valid IQ pairs followed by one incomplete pair."""
     return json.dumps({"iq_data": [[0, 1]] * n + [[1]]}).encode()
 
 
 def mixed_depth(n):
-    """Mix numbers with lists of text."""
+    """Build a JSON job whose IQ pairs mix numbers with lists of strings."""
     return json.dumps({"iq_data": [[1, ["a" * n]]] + [[0, ["b"]]] * (n // 20)}).encode()
 
 
@@ -54,15 +54,15 @@ BODIES = [
 
 
 @pytest.mark.parametrize(("make", "n"), BODIES)
-def test_a_json_body_takes_memory_in_proportion(make, n):
-    """Text among many numbers, nested lists and thousands of fields: memory grows linearly with the body."""
+def test_memory_for_parsing_a_hostile_json_body_is_linear_in_its_size(make, n):
+    """Rejecting a body with long strings, deep nesting or thousands of fields takes memory linear in its size."""
     body = make(n)
     assert len(body) <= MAX_JSON_BODY_BYTES
     assert refused_at_peak(lambda: read_json(body)) <= 1_000_000 + PEAK_PER_BYTE * len(body)
 
 
-def test_metadata_take_memory_in_proportion():
-    """Metadata of the maximum size, deep or wide."""
+def test_memory_for_parsing_hostile_metadata_is_linear_in_its_size():
+    """Rejecting deeply nested or very wide SigMF metadata takes memory linear in its size."""
     deep = (
         '{"global":{"core:datatype":"cf32_le","core:sample_rate":1},"annotations":[{"a":'
         + "[" * 900
@@ -84,8 +84,8 @@ def test_metadata_take_memory_in_proportion():
         lambda n: field_tables.table([(b"k", field_tables.array([field_tables.array([])] * (n // 5)))]),
     ],
 )
-def test_headers_are_not_copied_for_each_entry(make):
-    """A broker accepts 128 KiB of them, and copying the rest for each entry would take quadratic time."""
+def test_header_parser_does_not_copy_the_buffer_for_each_entry(make):
+    """Parsing headers copies a linear number of bytes. With 128 KiB allowed, quadratic copying would be slow."""
     copied = []
 
     class Counted(bytes):
@@ -100,7 +100,7 @@ def test_headers_are_not_copied_for_each_entry(make):
 
 
 def refused_at_peak(read):
-    """Peak memory until the job is refused, bytes."""
+    """Call `read`, which must raise `JobError`, and return its peak memory use in bytes."""
     tracemalloc.start()
     try:
         with pytest.raises(JobError):

@@ -18,7 +18,7 @@ from tests.fuzz.test_settling import Settling
 
 
 def target(run):
-    """A target with inputs of a fixed length."""
+    """Wrap `run` in a fuzz target that generates trivial inputs."""
     return Target("broken", lambda _: b"x", lambda rng: rng.randbytes(8), run)
 
 
@@ -28,7 +28,7 @@ def crashes(data):
 
 
 def burns(data):
-    """Use processor time without end, and catch every exception."""
+    """Busy-loop for 20 seconds of CPU time, swallowing every `Exception`."""
     until = time.process_time() + 20
     while time.process_time() < until:
         try:
@@ -45,8 +45,8 @@ def swells(data):
 
 
 @pytest.mark.parametrize(("run", "kind"), [(crashes, "crash"), (burns, "hang"), (swells, "memory")])
-def test_a_broken_reader_is_found(run, kind, monkeypatch):
-    """Exceptions, hangs and excessive memory are reported as such, with the input."""
+def test_fuzzer_detects_crashes_hangs_and_excessive_memory(run, kind, monkeypatch):
+    """Each kind of parser failure is classified correctly and reported with the input that caused it."""
     monkeypatch.setattr(limits, "CPU_S", 0.05)
     failure = attempt(target(run), b"12345678", measure=kind == "memory")
     assert isinstance(failure, Failure)
@@ -54,8 +54,8 @@ def test_a_broken_reader_is_found(run, kind, monkeypatch):
     assert failure.message
 
 
-def test_a_crash_is_reported_and_kept(monkeypatch, capsys, tmp_path):
-    """The last line counts the crash, the exit code is 1, and its input is saved."""
+def test_crash_is_reported_and_its_input_saved(monkeypatch, capsys, tmp_path):
+    """A crash appears in the summary line, gives exit code 1, and has its input saved to the corpus."""
     monkeypatch.chdir(tmp_path)
     tally = Tally()
     tally.add(Failure("crash", "json", b"{", "KeyError: x (a.py:1)"))
@@ -66,16 +66,16 @@ def test_a_crash_is_reported_and_kept(monkeypatch, capsys, tmp_path):
     assert kept.read_bytes() == b"{"
 
 
-def test_numbered_inputs_are_the_same_everywhere():
-    """A number always gives the same input."""
+def test_numbered_inputs_are_reproducible():
+    """The same input number always generates the same fuzz input."""
     for name in ("iq", "sigmf", "amqp"):
         assert structured.input_of(name, 7) == structured.input_of(name, 7)
         assert structured.input_of(name, 7) != structured.input_of(name, 8)
 
 
 @pytest.mark.slow
-def test_processes_share_the_inputs():
-    """Every input is run once, by any of the processes."""
+def test_inputs_are_divided_among_processes():
+    """With several fuzzing processes, every input is run exactly once."""
     tallies = run_structured(["iq", "control"], 301, 2)
     assert [tally.inputs for tally in tallies.values()] == [151, 150]
     assert all(tally.failures == [] for tally in tallies.values())
@@ -83,29 +83,29 @@ def test_processes_share_the_inputs():
 
 
 @pytest.mark.slow
-def test_coverage_leads_to_inputs(tmp_path, monkeypatch):
-    """A coverage-guided run has its own process, which reports the number of inputs."""
+def test_coverage_guided_fuzzer_runs_and_reports_its_input_count(tmp_path, monkeypatch):
+    """A one-second coverage-guided run executes more than 100 inputs without a failure."""
     if find_spec("atheris") is None:
         pytest.skip("atheris has no wheel for this Python")
     monkeypatch.setenv("PYTHONPATH", str(Path.cwd()))
     monkeypatch.chdir(tmp_path)
-    [found] = hunt_all(["iq"], seconds=1, at_once=1, seed=1).values()
-    assert found.failure is None
-    assert found.inputs > 100
+    [result] = hunt_all(["iq"], seconds=1, at_once=1, seed=1).values()
+    assert result.failure is None
+    assert result.inputs > 100
 
 
 class CarelessSession(MemorySession):
-    """Acknowledges up to the highest finished tag, even if lower ones are not finished."""
+    """A deliberately faulty session that acknowledges all tags up to the highest finished one."""
 
     def ack(self, messages):
-        """Acknowledge with one frame."""
+        """Send one cumulative ack, which wrongly covers unfinished messages too."""
         tags = {message.delivery_tag for message in messages}
         if self.ledger.finish(tags) and not self.lost.is_set():
             self.broker.on_ack(self, max(tags), multiple=True)
 
 
 class Careless(Settling):
-    """The same state machine with a session that acknowledges too much."""
+    """A variant of the `Settling` state machine whose session acknowledges unfinished messages."""
 
     def __init__(self):
         super().__init__()
@@ -113,8 +113,8 @@ class Careless(Settling):
 
 
 @pytest.mark.parametrize("machine", [Settling, Careless])
-def test_a_careless_acknowledgement_is_found(machine):
-    """Proves that the state machine can fail, by a session that acknowledges unfinished messages."""
+def test_state_machine_detects_premature_acknowledgement(machine):
+    """The state machine's invariant fails if, and only if, the session acknowledges unfinished messages."""
     with capture_logs():
         line = machine()
         line.arrive(["cut", "sound", "expired", "sound"])  # Dead letters take longer, so the last ends first.
@@ -129,7 +129,7 @@ def test_a_careless_acknowledgement_is_found(machine):
             line.nothing_is_settled_twice()
 
 
-def test_generators_draw_from_their_argument_alone():
+def test_input_generator_depends_only_on_its_seed():
     """Two generators with the same seed give the same inputs, so there is no other randomness."""
     assert [structured.TARGETS["json"].make(Random(s)) for s in range(50)] == [
         structured.TARGETS["json"].make(Random(s)) for s in range(50)

@@ -51,7 +51,7 @@ def quiet():
 
 
 def versions():
-    """A version that fails on loud recordings, and one that does not; loaded once."""
+    """Return two cached model versions. The first fails on loud recordings and the second does not."""
     if not _versions:
         for number, shape in (("7", Shape(fails_above=0.0)), ("8", Shape())):
             with tempfile.TemporaryDirectory() as directory:
@@ -60,7 +60,7 @@ def versions():
 
 
 class Settling(RuleBasedStateMachine):
-    """The batcher, the ledger and the whole pipeline, between an in-memory broker and store."""
+    """State machine that runs the worker's pipeline against an in-memory broker and store, with random faults."""
 
     def __init__(self):
         super().__init__()
@@ -93,7 +93,7 @@ class Settling(RuleBasedStateMachine):
         return self.sturdy
 
     async def _replace(self, version, reason):
-        """Replace a faulty version, as the swapper does."""
+        """Roll back a faulty model version, as a real worker would."""
         if version is self.models.current.primary:
             self.models.replace(Rollout(self.sturdy))
 
@@ -107,13 +107,13 @@ class Settling(RuleBasedStateMachine):
             self.publish(kind)
 
     def publish(self, kind):
-        """Publish a job of some kind with a new id."""
+        """Publish a job of the given kind with a new id."""
         number = len(self.sent)
         self._send(kind, **({"message_id": f"{kind}-{number}"} | KINDS[kind]))
 
     @rule(which=st.integers(0, 100), same=st.booleans())
     def publish_again(self, which, same):
-        """Publish a job with a used id, with the same body or another."""
+        """Publish a job that reuses an earlier id, with either the same or a different body."""
         if self.sent:
             before = list(self.sent.values())[which % len(self.sent)]
             body = before.body if same else tone(which + 1)
@@ -122,13 +122,13 @@ class Settling(RuleBasedStateMachine):
     def _send(self, kind, **message):
         correlation_id = f"{kind}-{len(self.sent)}"
         defaults = {"reply_to": "amq.gen-x", "correlation_id": correlation_id, "user_id": "alice"}
-        made = sigmf_message(1, **(defaults | message))
-        self.sent[correlation_id] = made
-        self.broker.publish(made)
+        job = sigmf_message(1, **(defaults | message))
+        self.sent[correlation_id] = job
+        self.broker.publish(job)
 
     @rule(kinds=st.lists(st.sampled_from(sorted(KINDS)), max_size=6), milliseconds=st.sampled_from([0, 0, 1, 5]))
     def deliver(self, kinds, milliseconds):
-        """Publish more jobs, and deliver as many as allowed if the flow is open."""
+        """Publish more jobs and, unless consumption is paused, deliver as many as the prefetch limit allows."""
         for kind in kinds:
             self.publish(kind)
         if self.flow.open:
@@ -138,12 +138,12 @@ class Settling(RuleBasedStateMachine):
 
     @rule(milliseconds=st.sampled_from([0, 1, 20]))
     def work(self, milliseconds):
-        """Let time pass."""
+        """Run the event loop for the given time."""
         self._let(milliseconds / 1000)
 
     @rule()
     def lose_the_session(self):
-        """Lose a connection during whatever is in progress."""
+        """Drop the broker connection, whatever is in progress."""
         self.broker.session.lose("cut")
 
     @rule()
@@ -153,29 +153,29 @@ class Settling(RuleBasedStateMachine):
 
     @rule()
     def refuse_a_dead_letter(self):
-        """Let the dead-letter queue refuse a message."""
+        """Make the dead-letter queue reject the next message."""
         self.broker.dead_refuses = True
 
     @rule(calls=st.integers(1, 3))
     def store_away(self, calls):
-        """Let some calls of the store fail."""
+        """Make the next `calls` store operations fail."""
         self.store.away = calls
 
     @rule()
     def swap(self):
-        """Let the fragile version serve again."""
+        """Switch back to the model version that fails on loud recordings."""
         self.models.replace(Rollout(self.fragile))
 
     @rule(milliseconds=st.sampled_from([0, 5]))
     def pause_and_resume(self, milliseconds):
-        """Take no jobs for a while."""
+        """Pause consumption briefly, then resume it."""
         self.flow.stop("paused")
         self.deliver([], milliseconds)
         self.flow.clear("paused")
 
     @rule()
     def drain(self):
-        """Take no jobs, and wait until none is in progress."""
+        """Pause consumption and wait until no job is in progress."""
         self.flow.stop("paused")
         self.loop.run_until_complete(asyncio.wait_for(self.batcher.drain(), QUIET_S))
         assert not self.broker.session.unacked
@@ -184,32 +184,32 @@ class Settling(RuleBasedStateMachine):
 
     @rule()
     def withdraw(self):
-        """Return waiting jobs, as at the end of the grace period."""
+        """Requeue the waiting jobs, as a worker does when its shutdown grace period ends."""
         for job in self.batcher.withdraw():
             job.session.release([job.message])
 
     @invariant()
     def nothing_is_settled_twice(self):
-        """No tag of any session is settled twice, and no job."""
+        """Check that no delivery tag is acked or nacked twice, and that no job is acknowledged twice."""
         assert self.broker.unknown_tags == []
         assert max(self.broker.settled.values(), default=1) == 1
         assert max(self.broker.acked.values(), default=1) == 1
 
     @invariant()
     def the_ledger_and_the_broker_agree(self):
-        """The worker and the broker agree on the unsettled messages, which do not exceed the prefetch."""
+        """Check that worker and broker agree on the unacknowledged messages, and that the prefetch limit holds."""
         session = self.broker.session
         assert {tag for tag in range(1, session.tags + 1) if tag in session.ledger} == set(session.unacked)
         assert len(session.unacked) <= PREFETCH
 
     @invariant()
     def nothing_is_acknowledged_unanswered(self):
-        """An acknowledged job whose requester exists has its reply."""
+        """Check that every acknowledged job with a valid reply queue has received a reply."""
         for correlation_id in self.broker.acked:
             assert self.sent[correlation_id].reply_to != "amq.gen-x" or self.broker.replies.get(correlation_id)
 
     def teardown(self):
-        """Restore all services: then every tag is settled or lost, and every job has an outcome."""
+        """Clear all faults, let the work finish, and check that every job was acknowledged and has an outcome."""
         try:
             self.loop.run_until_complete(asyncio.wait_for(self._until_quiet(), QUIET_S))
             self._check_end()
@@ -236,7 +236,7 @@ class Settling(RuleBasedStateMachine):
         assert set(self.store.outcomes) == named
 
     def _check_failed(self):
-        """Check that each failure with a dead letter has one, under its job's id, or its own for a conflict."""
+        """Check that every job whose error code calls for a dead letter has one."""
         lettered = {self.sent[correlation_id].message_id for correlation_id in self.broker.dead}
         for correlation_id, bodies in self.broker.replies.items():
             code = json.loads(bodies[-1]).get("code")
@@ -254,4 +254,4 @@ class Settling(RuleBasedStateMachine):
 
 TestSettling = Settling.TestCase
 TestSettling.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
-TestSettling.__doc__ = "Every tag is settled exactly once, or left to a session that was lost, whatever comes when."
+TestSettling.__doc__ = "In any order of events, each delivery is acked or nacked once unless its connection is lost."

@@ -26,8 +26,8 @@ randoms = st.randoms(use_true_random=False)
 
 
 @targets
-def test_the_kept_corpus(name):
-    """Inputs that once caused a failure, or reach deep into a parser, give a documented result."""
+def test_saved_corpus_inputs_cause_no_crash(name):
+    """Every input in the saved corpus is accepted or raises a documented error."""
     kept = seeds(name)
     assert kept
     assert {TARGETS[name].run(data) for data in kept} <= VERDICTS
@@ -36,7 +36,7 @@ def test_the_kept_corpus(name):
 @targets
 @given(rng=randoms)
 @settings(max_examples=60)
-def test_any_input_ends_as_promised(name, rng):
+def test_generated_inputs_cause_no_crash(name, rng):
     """Every input is accepted or raises a documented error."""
     target = TARGETS[name]
     assert target.run(target.make(rng)) in VERDICTS
@@ -45,15 +45,15 @@ def test_any_input_ends_as_promised(name, rng):
 @targets
 @given(data=st.binary(max_size=200))
 @settings(max_examples=60)
-def test_noise_ends_as_promised(name, data):
-    """The same for random bytes."""
+def test_random_bytes_cause_no_crash(name, data):
+    """Random bytes are either accepted or rejected with a documented error."""
     assert TARGETS[name].run(data) in VERDICTS
 
 
 @targets
 @pytest.mark.slow
-def test_numbered_inputs_stand_and_reach_both_ends(name):
-    """Some inputs of `make fuzz` are accepted and some refused, and none exceeds a limit."""
+def test_structured_inputs_include_both_accepted_and_rejected_cases(name):
+    """Some inputs of `make fuzz` are accepted and some rejected, and none exceeds a time or memory limit."""
     tally = run_inputs(name, islice(count(), INPUTS))
     assert tally.failures == []
     assert set(tally.verdicts) == VERDICTS
@@ -61,26 +61,26 @@ def test_numbered_inputs_stand_and_reach_both_ends(name):
 
 
 @targets
-def test_sound_inputs_are_taken(name):
-    """Generators must produce valid inputs, or only refusals would be tested."""
+def test_valid_inputs_are_accepted(name):
+    """Each target accepts its own valid inputs. Otherwise fuzzing would exercise only the error paths."""
     target = TARGETS[name]
     assert {target.run(target.valid(Random(seed))) for seed in range(50)} == {TAKEN}
 
 
 @pytest.mark.parametrize("name", ["sigmf", "json", "amqp", "control", "contract"])
-def test_a_message_that_is_cut_short_is_refused(name):
-    """A valid input truncated at any byte is an error, because these formats have lengths."""
+def test_truncated_message_is_rejected(name):
+    """In a self-delimiting format, a valid input truncated at any byte is rejected."""
     target = TARGETS[name]
     for seed in range(VALID):
-        sound = target.valid(Random(seed))
-        taken = [end for end in range(len(sound)) if target.run(sound[:end]) == TAKEN]
-        assert taken == [], sound
+        valid = target.valid(Random(seed))
+        taken = [end for end in range(len(valid)) if target.run(valid[:end]) == TAKEN]
+        assert taken == [], valid
 
 
 @pytest.mark.parametrize("name", [datatype.name for datatype in DATATYPES])
 @pytest.mark.parametrize("channels", [1, 3])
-def test_a_dataset_that_is_cut_short_is_refused_or_a_shorter_recording(name, channels):
-    """A dataset has no length field: truncated after a whole sample it is shorter, elsewhere invalid."""
+def test_truncated_iq_data_is_accepted_only_at_a_sample_boundary(name, channels):
+    """IQ data truncated at a sample boundary is a shorter recording. Truncated elsewhere, it is invalid."""
     frame = Datatype.parse(name).sample_bytes * channels
     header = _header(name, channels)
     body = bytes(frame * 3)
@@ -92,7 +92,7 @@ def test_a_dataset_that_is_cut_short_is_refused_or_a_shorter_recording(name, cha
                 read_sigmf(header, body[:end])
 
 
-def test_a_dataset_whose_samples_are_named_does_not_end_before_them():
+def test_iq_data_shorter_than_its_declared_sample_ranges_is_rejected():
     """With `heimdall:samples` the metadata define the length, so a truncated dataset is an error."""
     header = _header("ci16_le", 2, **{"heimdall:samples": [{"sample_start": 1, "sample_count": 4}]})
     body = bytes(8 * 5)
@@ -104,8 +104,8 @@ def test_a_dataset_whose_samples_are_named_does_not_end_before_them():
 
 @given(st.binary(max_size=300), st.sampled_from(["cf32_le", "cf64_be", "ci16_be", "cu8", "cu32_le"]))
 @settings(max_examples=200)
-def test_any_body_under_sound_metadata_is_decoded_or_refused(body, datatype):
-    """A decoded body has one row per channel."""
+def test_any_body_with_valid_metadata_is_decoded_or_rejected(body, datatype):
+    """Arbitrary bytes either raise `JobError` or decode to an array with one row per channel."""
     try:
         recording = read_sigmf(_header(datatype, 2), body)
         samples = decode_capture(recording, 0).samples

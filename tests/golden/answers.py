@@ -1,6 +1,6 @@
-"""Answers and events of varied jobs, by a clock that stands still: what consumers have seen, byte for byte.
+"""Generate the golden replies and events for a variety of jobs, using a frozen clock.
 
-Run it only when a change of the wire is meant:
+Regenerate them only after an intentional change to the wire format:
 
     python -m tests.golden.answers
 """
@@ -25,7 +25,7 @@ from worker.rollout.versions import ModelVersion
 RECORDED: Final = Path(__file__).with_name("answers.jsonl")
 _NOW_NS: Final = 1_767_225_604_123_456_789
 _DIGEST: Final = re.compile(rb"sha256:[0-9a-f]{64}")
-"""Of the model's file, which depends on the library that wrote it."""
+"""Pattern for the model file's digest, which is masked because it depends on the library version."""
 _TWO: Final = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 200, "sample_count": 200}]
 _CHECKS: Final = [
     {"flag": "inconsistent", "output": "confidence", "below": 0.9},
@@ -34,7 +34,7 @@ _CHECKS: Final = [
 
 
 def answers() -> Iterator[bytes]:
-    """What is stored and sent of each job, each followed by its events."""
+    """Yield each job's serialised outcome, followed by its events."""
     with tempfile.TemporaryDirectory() as folder:
         for number, (contract, messages) in enumerate(_cases()):
             directory = Path(folder) / str(number)
@@ -51,15 +51,16 @@ def _answers(version: ModelVersion, messages: list[Message]) -> list[bytes]:
         patch("time.perf_counter", lambda: 1000.0),
     ):
         jobs = admitted(version, *messages)
-        if (last := jobs[-1]).delivery.job_id == "late":
+        last = jobs[-1]
+        if last.delivery.job_id == "late":
             late = Expired("the deadline passed 5 ms before the job was computed")
             jobs[-1] = RefusedJob(last.delivery, last.identity, None, late)
         outcomes = [answer.outcome for answer in answers_to(jobs)]
-        return [body for one in outcomes for body in (one.body, *(event for _, event in event_bodies(one)))]
+        return [body for outcome in outcomes for body in (outcome.body, *(event for _, event in event_bodies(outcome)))]
 
 
 def _cases() -> Iterator[tuple[dict[str, Any], list[Message]]]:
-    """A contract, and jobs of one batch."""
+    """Yield test cases as (model options, job messages of one batch)."""
     yield {}, [*_ordinary(), *_refused()]
     yield {"shape": Shape(position=(10.0, 180.0))}, [_asking(0.5, 0.95)]
     yield {"shape": Shape(position=(89.99, 30.0))}, [_asking(0.95)]

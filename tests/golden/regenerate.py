@@ -1,6 +1,6 @@
-"""Generate the golden log-mel spectrograms: a synthetic signal, processed by two specifications.
+"""Generate the golden log-mel spectrograms of a synthetic signal for two configurations.
 
-Run it only when a change of the features is meant, and say in the change why models may see other numbers:
+Regenerate them only after an intentional change to the features, and explain in the commit why model inputs may change:
 
     python -m tests.golden.regenerate
 """
@@ -52,7 +52,10 @@ SPECS = {
 
 
 def synthetic_iq() -> npt.NDArray[np.complex64]:
-    """Two receivers, 2,000 samples: a chirp at two levels in noise from a multiplicative hash, without random state."""
+    """Return 2,000 samples of a noisy chirp for each of two receivers.
+
+    The noise comes from a multiplicative hash, so it does not depend on a random number generator.
+    """
     n = np.arange(2000, dtype=np.uint64)
     chirp = np.exp(2j * np.pi * (0.05 + 5e-5 * n) * n)
     rows = []
@@ -64,7 +67,7 @@ def synthetic_iq() -> npt.NDArray[np.complex64]:
 
 
 def golden_log_mel() -> dict[str, npt.NDArray[np.float32]]:
-    """Log-mel (2, n_mels, frames) of the synthetic signal by each specification."""
+    """Return the synthetic signal's log-mel spectrogram, of shape (2, n_mels, frames), for each of `SPECS`."""
     return {name: LogMel(spec)(synthetic_iq()) for name, spec in SPECS.items()}
 
 

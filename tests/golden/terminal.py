@@ -1,6 +1,6 @@
-"""Recorded output of commands, on a terminal of 80 columns and in a pipe.
+"""Snapshots of command output, both on an 80-column terminal and in a pipe.
 
-`python -m tests.golden.terminal` records it anew; look at what has changed.
+Run `python -m tests.golden.terminal` to update the snapshots, then review the diff.
 """
 
 import io
@@ -127,7 +127,7 @@ SHOWN: Final[dict[str, Callable[[Console], None]]] = {
     "follow": _follow,
     "locate": _locate,
 }
-"""Each command's output."""
+"""The function that prints sample output for each command."""
 
 
 def shown(name: str, *, terminal: bool) -> str:
@@ -139,7 +139,7 @@ def shown(name: str, *, terminal: bool) -> str:
 
 
 def recorded(name: str, *, terminal: bool) -> Path:
-    """Path of the recorded output."""
+    """Return the path of a command's output snapshot."""
     return FOLDER / f"{name}.{COLUMNS if terminal else 'pipe'}.txt"
 
 

@@ -1,4 +1,4 @@
-"""Answers and events are what they were: every field, in its order, written as ever."""
+"""Tests that replies and events match the golden file in fields, field order and formatting."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ PROSE = {"title", "detail", "reason", "notes"}
 
 
 def shape(value: Any) -> Any:
-    """A document without its floats and its prose: keys in their order, and all other values."""
+    """Return a JSON document's structure, keeping key order but masking floats and free text."""
     if isinstance(value, dict):
         return [(key, None if key in PROSE else shape(inner)) for key, inner in value.items()]
     if isinstance(value, list):
@@ -20,18 +20,20 @@ def shape(value: Any) -> Any:
 
 
 def floats(value: Any) -> list[float]:
-    """Its floats."""
+    """Return all floats in a JSON document, in order."""
     if isinstance(value, float):
         return [value]
-    inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return [number for one in inner for number in floats(one)]
+    if not isinstance(value, dict | list):
+        return []
+    inner = value.values() if isinstance(value, dict) else value
+    return [number for item in inner for number in floats(item)]
 
 
-def test_answers_are_what_was_recorded() -> None:
-    """Numbers to single precision: processors differ in their last bits. No number is written in another way."""
-    recorded, found = RECORDED.read_bytes().splitlines(), list(answers())
-    assert len(found) == len(recorded)
-    for was, now in zip(recorded, found, strict=True):
+def test_replies_and_events_match_the_golden_file() -> None:
+    """Replies match the golden file. Floats are compared at single precision, since CPUs round differently."""
+    recorded, current = RECORDED.read_bytes().splitlines(), list(answers())
+    assert len(current) == len(recorded)
+    for was, now in zip(recorded, current, strict=True):
         before, after = orjson.loads(was), orjson.loads(now)
         assert orjson.dumps(after) == now
         assert shape(after) == shape(before)

@@ -1,6 +1,7 @@
-"""Run the corpus of ordinary inputs, and keep of each answer what programs rely on.
+"""Run a corpus of ordinary inputs and summarise the parts of each answer that client programs rely on.
 
-It uses only what all recorded releases have, so that it can record a release as well as check this checkout.
+This module uses only interfaces that every recorded release has, so it can both record an old release and check the
+current code.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ PATIENCE_S = 120
 
 
 def heimdall(line, env=None):
-    """Run the command in this process."""
+    """Run a `heimdall` command line in this process."""
     app = entry_points(group="console_scripts")["heimdall"].load()
     return CliRunner().invoke(app, line.format(table=TABLE).split(), env=env, catch_exceptions=False)
 
@@ -40,7 +41,7 @@ def succeed(line, env=None):
 
 
 def local_answers():
-    """The answers of the cases that need no servers, by name."""
+    """Run the cases that need no servers, and return their summaries by case name."""
     answers = {f"local: {name}": _locate(f"--local {line}") for name, line in CASES["local"].items()}
     for name, line in CASES["csv"].items():
         ran = heimdall(f"locate --local --csv {line}")
@@ -51,7 +52,7 @@ def local_answers():
 
 
 def queue_answers(env):
-    """The answers of a worker that serves the stored model, by name. `env` has the URLs of the servers."""
+    """Run the cases that need a worker, and return their summaries by case name. `env` holds the server URLs."""
     succeed("model register model/model.onnx --contract model/contract.json --alias production --no-check", env)
     with ServiceProcess([sys.executable, "-m", "worker"], env):
         answers = {
@@ -95,7 +96,7 @@ async def _reply(amqp_url, headers):
 
 
 def record(folder):
-    """Save into a folder what the imported release stores and answers. The environment has the servers' URLs."""
+    """Save the imported release's answers and stored data in `folder`. Server URLs come from the environment."""
     succeed("model golden model/model.onnx scene.sigmf-meta -o model/contract.json")
     succeed("calibrate --receivers receivers.csv --arrivals references.csv --out clocks.csv")
     env = {name: value for name, value in os.environ.items() if name.startswith(("HEIMDALL_", "PYTHONPATH"))}
@@ -108,7 +109,7 @@ def record(folder):
 
 
 def _write(path, by_name):
-    """One line for each entry, so that a diff shows which one has changed."""
+    """Write a dict as JSON with one entry per line, so that diffs are easy to read."""
     lines = ",\n".join(f"{json.dumps(name)}: {json.dumps(value)}" for name, value in by_name.items())
     path.write_text(f"{{\n{lines}\n}}\n", "utf-8")
 

@@ -1,4 +1,4 @@
-"""The features of fixed inputs, by which a test notices that `FEATURES_VERSION` must be raised.
+"""Compute model input features for fixed jobs, so that a test can detect when `FEATURES_VERSION` must be raised.
 
 After raising it, save the new features with `python -m tests.promises.features`.
 """
@@ -17,11 +17,11 @@ from heimdall.model.features import FEATURES_VERSION, FeaturePlan
 FOLDER = Path(__file__).with_name("feature_inputs")
 SAVED = FOLDER / f"features-{FEATURES_VERSION}.npz"
 KEPT_VALUES = 1000
-"""Larger tensors are thinned to about this size."""
+"""Approximate maximum number of values saved per tensor. Larger tensors are subsampled."""
 
 
 def features():
-    """The input tensors of each contract for each of its jobs, by a name that says which they are.
+    """Return the input tensors of every stored contract and job, keyed by model, job and tensor name.
 
     Contracts and jobs are stored, so that a change of the shipped models or of the simulator does not affect them.
     """

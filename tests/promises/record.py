@@ -1,7 +1,7 @@
-"""Record a release for the tests of the promises: `make record-release COMMIT=…`.
+"""Record a release for the backward compatibility tests. Run it with `make record-release COMMIT=…`.
 
-The commit's own code runs the corpus on real servers. Its answers, what it stored, its built-in model and its public
-surface go to `released/COMMIT`.
+The code of that commit runs the test corpus on real servers. Its answers, stored data, built-in model and public API
+are saved in `released/COMMIT`.
 """
 
 import os
@@ -26,7 +26,7 @@ def lay_out_corpus(release, folder):
 
 
 def record(commit):
-    """Record a commit, and return the folder of the record. A surface that was recorded before is kept."""
+    """Record a commit's behaviour and return the output folder. An existing `surface.txt` is kept."""
     release = RELEASED / _git("rev-parse", "--verify", f"{commit}^{{commit}}").decode()[:7]
     (release / "corpus").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as source, TemporaryDirectory() as work, rabbitmq() as broker, redis() as store:
@@ -35,7 +35,7 @@ def record(commit):
             surface = subprocess.check_output([sys.executable, "-m", "tests.promises.surface"], cwd=source)
             (release / "surface.txt").write_bytes(surface)
         shutil.copy(Path(source, "heimdall/solver/builtin.onnx"), release)
-        shutil.rmtree(Path(source, "tests"))  # The product is the release's, and the corpus is today's.
+        shutil.rmtree(Path(source, "tests"))  # Run the release's code with the current tests.
         lay_out_corpus(release, Path(work))
         env = {name: value for name, value in os.environ.items() if not name.startswith("HEIMDALL_")} | {
             "PYTHONPATH": os.pathsep.join([source, str(ROOT)]),

@@ -1,6 +1,7 @@
-"""A session with every command that prints JSON, against a real worker: its exit codes, keys and the worker's pages.
+"""Run every command that prints JSON against a real worker, and collect the exit codes and JSON keys.
 
-It uses only what all releases have, so that it can record a release as well as check this one.
+The JSON keys of the worker's HTTP endpoints are collected too. This module uses only interfaces that every release has,
+so it can both record an old release and check the current code.
 """
 
 import json
@@ -64,7 +65,7 @@ WITH_THE_WORKER = {
 
 
 def keys(value, path="") -> Iterator[str]:
-    """The path of every key in a JSON value."""
+    """Yield the path of every key in a JSON value."""
     if isinstance(value, dict):
         for key, member in value.items():
             yield f"{path}/{key}"
@@ -75,26 +76,29 @@ def keys(value, path="") -> Iterator[str]:
 
 
 def facts(env, service) -> set[str]:
-    """Run the session in the project's root. `service` is the class that runs the worker as a process."""
+    """Run all commands and return one line for each exit code and JSON key observed.
+
+    The working directory must be the repository root. `service` is the class that runs the worker process.
+    """
     env = env | {"HEIMDALL_INSTANCE": "one", "HEIMDALL_CONTROL_USERS": urlsplit(env["HEIMDALL_AMQP_URL"]).username}
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        found = _run(BEFORE_THE_WORKER, env, nowhere=f"amqp://127.0.0.1:{closed.getsockname()[1]}/")
+        observed = _run(BEFORE_THE_WORKER, env, nowhere=f"amqp://127.0.0.1:{closed.getsockname()[1]}/")
     with service([sys.executable, "-m", "worker"], env) as worker:
-        found |= _follow(env)
+        observed |= _follow(env)
         for page in PAGES:
             with urllib.request.urlopen(worker.http_url + page, timeout=60) as response:
-                found |= {f"GET {page}: key {key}" for key in keys(json.load(response))}
-        return found | _run(WITH_THE_WORKER, env, worker=worker.http_url)
+                observed |= {f"GET {page}: key {key}" for key in keys(json.load(response))}
+        return observed | _run(WITH_THE_WORKER, env, worker=worker.http_url)
 
 
-def _run(lines, env, **places) -> set[str]:
+def _run(lines, env, **urls) -> set[str]:
     app = entry_points(group="console_scripts")["heimdall"].load()
-    found = set()
+    observed = set()
     for name, line in lines.items():
-        ran = CliRunner().invoke(app, line.format(**places).split(), env=env, catch_exceptions=False)
-        found |= _facts(name, ran.exit_code, ran.stdout if "--json" in line else "")
-    return found
+        ran = CliRunner().invoke(app, line.format(**urls).split(), env=env, catch_exceptions=False)
+        observed |= _facts(name, ran.exit_code, ran.stdout if "--json" in line else "")
+    return observed
 
 
 def _follow(env) -> set[str]:

@@ -1,6 +1,7 @@
-"""The public surface of this checkout as lines, one promise each, so that an addition never changes an old line.
+"""Describe the public API as lines of text, for comparison with earlier releases.
 
-`tests.promises.record` saves them at a release.
+Each line states one fact, so adding to the API never changes an existing line. `tests.promises.record` saves the lines
+for each release.
 """
 
 import dataclasses
@@ -37,7 +38,7 @@ OPERATORS = {"__aenter__", "__aexit__", "__enter__", "__exit__", "__iter__", "__
 
 
 def shown(value: Any) -> str:
-    """A default value, without anything that differs between machines or runs."""
+    """Format a default value, omitting anything that differs between machines or runs."""
     if isinstance(value, enum.Enum):
         value = value.value
     if hasattr(value, "get_secret_value"):
@@ -45,7 +46,7 @@ def shown(value: Any) -> str:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, tuple | list | set | frozenset):
-        items = [shown(one) for one in value]
+        items = [shown(item) for item in value]
         return f"[{', '.join(items if isinstance(value, tuple | list) else sorted(items))}]"
     if value is None or isinstance(value, bool | int | float | str | bytes):
         return re.sub(r"//[^/@]*@", "//…@", repr(value))
@@ -53,34 +54,40 @@ def shown(value: Any) -> str:
 
 
 def is_ours(thing: Any) -> bool:
-    """Whether a class or function is defined by this project."""
+    """Return whether a class or function is defined by this project."""
     return getattr(thing, "__module__", "").partition(".")[0] in usage.PACKAGES
 
 
 def parameters(name: str, function: Any) -> Iterator[str]:
-    """Names, positions and defaults of parameters, including those behind `**options: Unpack[...]`."""
+    """Yield the name, position and default of each parameter, including those in `**options: Unpack[...]`."""
     try:
-        found = [one for one in inspect.signature(function).parameters.values() if one.name not in {"self", "cls"}]
+        params = [
+            parameter
+            for parameter in inspect.signature(function).parameters.values()
+            if parameter.name not in {"self", "cls"}
+        ]
     except (TypeError, ValueError):
         return
-    for index, one in enumerate(found):
-        if one.kind is one.VAR_KEYWORD:
-            for unpacked in getattr(one.annotation, "__args__", ()):
+    for index, param in enumerate(params):
+        if param.kind is param.VAR_KEYWORD:
+            for unpacked in getattr(param.annotation, "__args__", ()):
                 yield from (f"{name}({key}=)" for key in getattr(unpacked, "__annotations__", ()))
-        if one.kind in {one.VAR_KEYWORD, one.VAR_POSITIONAL}:
+        if param.kind in {param.VAR_KEYWORD, param.VAR_POSITIONAL}:
             continue
-        if one.kind is not one.POSITIONAL_ONLY:
-            yield f"{name}({one.name}=)"
-        if one.kind is not one.KEYWORD_ONLY:
-            yield f"{name}({one.name}) position {index}"
-        yield f"{name}({one.name}) " + ("required" if one.default is one.empty else f"default {shown(one.default)}")
+        if param.kind is not param.POSITIONAL_ONLY:
+            yield f"{name}({param.name}=)"
+        if param.kind is not param.KEYWORD_ONLY:
+            yield f"{name}({param.name}) position {index}"
+        yield f"{name}({param.name}) " + (
+            "required" if param.default is param.empty else f"default {shown(param.default)}"
+        )
 
 
 def members(name: str, kind: type) -> Iterator[str]:
-    """Bases, fields and methods of a class."""
+    """Yield lines that describe a class's bases, fields and methods."""
     yield from (f"{name} is a {base.__name__}" for base in kind.__mro__[1:] if issubclass(kind, BaseException))
     if issubclass(kind, enum.Enum):
-        yield from (f"{name}.{one.name} = {shown(one)}" for one in kind)
+        yield from (f"{name}.{member.name} = {shown(member)}" for member in kind)
         return
     if hasattr(kind, "model_fields"):
         for key, field in kind.model_fields.items():
@@ -97,7 +104,7 @@ def members(name: str, kind: type) -> Iterator[str]:
 
 
 def methods(name: str, kind: type) -> Iterator[str]:
-    """What a class and those of its bases that are ours define."""
+    """Yield lines for a class's public methods and attributes, including those inherited from project classes."""
     for base in filter(is_ours, kind.__mro__):
         for key, value in vars(base).items():
             if (key.startswith("_") and key not in OPERATORS) or key.startswith("model_"):
@@ -108,7 +115,7 @@ def methods(name: str, kind: type) -> Iterator[str]:
 
 
 def signature(name: str, function: Any) -> Iterator[str]:
-    """How a function is called."""
+    """Yield lines that describe a function's parameters and whether it is a coroutine."""
     if inspect.iscoroutinefunction(function):
         yield f"{name} is awaited"
     if name.rpartition(".")[2] not in OPERATORS:
@@ -116,7 +123,7 @@ def signature(name: str, function: Any) -> Iterator[str]:
 
 
 def described(name: str, thing: Any) -> Iterator[str]:
-    """One public name."""
+    """Yield a public name, followed by its members or signature if it is a class or function."""
     yield name
     if inspect.isclass(thing) and is_ours(thing):
         yield from members(name, thing)
@@ -125,13 +132,13 @@ def described(name: str, thing: Any) -> Iterator[str]:
 
 
 def in_releases(line: str) -> set[Any]:
-    """The groups of a pattern, from all released lines that it matches."""
+    """Match the regular expression `line` against all released API listings, and return the captured groups."""
     released = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("released/*/surface.txt"))
     return set(re.findall(f"^{line}$", released, re.MULTILINE))
 
 
 def python() -> Iterator[str]:
-    """What `heimdall` and `client` export, and what the modules of `schemas` offered in a release."""
+    """Describe the exports of `heimdall` and `client`, and the previously released names in `schemas`."""
     for package in EXPORTING:
         module = importlib.import_module(package)
         for key in module.__all__:
@@ -143,7 +150,10 @@ def python() -> Iterator[str]:
 
 
 def imported() -> Iterator[str]:
-    """What the pages and examples imported up to 0.5.0. A later name is promised only if it is exported."""
+    """Describe the names that documentation and examples imported up to release 0.5.0.
+
+    Names added after that release are public only if they are exported.
+    """
     for name in in_releases(r"imported ([\w.]+:\w+)"):
         module, _, key = name.partition(":")
         try:
@@ -156,27 +166,27 @@ def imported() -> Iterator[str]:
 
 
 def run() -> Iterator[str]:
-    """What pages and examples run with `python -m`, today or in a release."""
+    """Yield the modules that current or released documentation and examples run with `python -m`."""
     yield from usage.run_modules(ROOT)
     yield from (module for module in in_releases(r"run ([\w.]+)") if usage.is_runnable(ROOT, module))
 
 
 def choices(option: Any) -> list[Any]:
-    """The values of an option that has a fixed set of them. Older typers keep them in click's type."""
+    """Return the allowed values of a choice option. Older Typer versions keep them in the Click type."""
     kind = getattr(getattr(option, "type_descriptor", None), "annotation", None)
     if inspect.isclass(kind) and issubclass(kind, enum.Enum):
         return list(kind)
     return list(getattr(getattr(option, "type", None), "choices", ()))
 
 
-def command(name: str, one: Any) -> Iterator[str]:
-    """A command with its options, arguments and subcommands."""
+def command(name: str, definition: Any) -> Iterator[str]:
+    """Yield lines that describe a command's arguments, options and subcommands."""
     yield name
-    for index, argument in enumerate(p for p in one.params if p.param_type_name == "argument"):
+    for index, argument in enumerate(p for p in definition.params if p.param_type_name == "argument"):
         yield f"{name} argument {index}"
         if argument.required:
             yield f"{name} argument {index} required"
-    for option in (p for p in one.params if p.param_type_name == "option"):
+    for option in (p for p in definition.params if p.param_type_name == "option"):
         variables = [option.envvar] if isinstance(option.envvar, str) else option.envvar or []
         for flag in (*option.opts, *option.secondary_opts):
             yield f"{name} {flag} " + ("flag" if option.is_flag else "value")
@@ -186,21 +196,22 @@ def command(name: str, one: Any) -> Iterator[str]:
                 yield f"{name} {flag} required"
             elif option.default is not None and not option.is_flag:
                 yield f"{name} {flag} default {shown(option.default)}"
-    lazy = hasattr(one, "load")
-    for key in one.list_commands(None) if lazy else getattr(one, "commands", ()):
-        yield from command(f"{name} {key}", one.load(key) if lazy else one.commands[key])
+    lazy = hasattr(definition, "load")
+    for key in definition.list_commands(None) if lazy else getattr(definition, "commands", ()):
+        yield from command(f"{name} {key}", definition.load(key) if lazy else definition.commands[key])
 
 
 def cli() -> Iterator[str]:
-    """The tree of `heimdall`."""
+    """Describe the `heimdall` command and all its subcommands."""
     app = entry_points(group="console_scripts")["heimdall"].load()
     yield from command("heimdall", typer.main.get_command(app))
 
 
 def setting() -> Iterator[str]:
-    """The worker's variables, with defaults and limits."""
+    """Describe the worker's environment variables, with their defaults and limits."""
     for key, field in Settings.model_fields.items():
-        yield (name := f"HEIMDALL_{key.upper()}")
+        name = f"HEIMDALL_{key.upper()}"
+        yield name
         if field.default_factory is None:
             yield f"{name} default {shown(field.default)}"
         for limit in field.metadata:
@@ -211,40 +222,41 @@ def setting() -> Iterator[str]:
 
 
 def route() -> Iterator[str]:
-    """The gateway's operations. The worker's pages are called in `tests.promises.session`."""
+    """Describe the gateway's HTTP operations. `tests.promises.session` covers the worker's endpoints."""
     app = make_app(Gateway(GatewayOptions("amqp://unused.invalid/", "redis://unused.invalid/0")))  # It is not started.
     while not hasattr(app, "openapi"):
         app = next(value for key, value in vars(app).items() if key.strip("_") == "app")
     for path, operations in app.openapi()["paths"].items():
         for method, operation in operations.items():
-            yield (name := f"gateway {method.upper()} {path}")
-            yield from (f"{name} {one['in']} {one['name']}" for one in operation.get("parameters", ()))
+            name = f"gateway {method.upper()} {path}"
+            yield name
+            yield from (f"{name} {param['in']} {param['name']}" for param in operation.get("parameters", ()))
             yield from (f"{name} body {kind}" for kind in operation.get("requestBody", {}).get("content", ()))
             yield from (f"{name} status {status}" for status in operation["responses"])
 
 
 def metric() -> Iterator[str]:
-    """Names, types and labels of the worker's and the gateway's metrics."""
+    """Yield the name, type and labels of each worker and gateway metric."""
     owners = [Metrics(), GatewayMetrics()]
-    for one in (value for owner in owners for value in vars(owner).values() if hasattr(value, "_labelnames")):
-        yield f"{one._name} {one._type} labels [{', '.join(one._labelnames)}]"
+    for collector in (value for owner in owners for value in vars(owner).values() if hasattr(value, "_labelnames")):
+        yield f"{collector._name} {collector._type} labels [{', '.join(collector._labelnames)}]"
 
 
 def error() -> Iterator[str]:
-    """Error codes of the worker and the gateway."""
+    """Yield the error codes of the worker and the gateway."""
     yield from (f"worker {code.value}" for code in ErrorCode)
     yield from (f"gateway {code} {row.status}" for code, row in TABLE.items())
 
 
 def log() -> Iterator[str]:
-    """Names of the worker's log events."""
+    """Yield the names of the worker's log events."""
     call = r"\b(?:log\.\w+|debug|info|warning|error|critical|exception)\(\s*\"([a-z_]+\.[a-z_]+)\""
     for file in (*(ROOT / "worker").rglob("*.py"), *(ROOT / "heimdall").rglob("*.py")):
         yield from re.findall(call, file.read_text("utf-8"))
 
 
 def schema_node(path: str, node: Any, root: dict[str, Any], seen: frozenset[str]) -> Iterator[str]:
-    """Properties by their path in a document, so that the names of definitions do not matter."""
+    """Describe a JSON Schema node recursively by document path, so that renaming a `$defs` entry has no effect."""
     if not isinstance(node, dict):
         return
     if (ref := node.get("$ref", "")).startswith("#/$defs/") and ref not in seen:
@@ -269,14 +281,14 @@ def schema_node(path: str, node: Any, root: dict[str, Any], seen: frozenset[str]
 
 
 def schema() -> Iterator[str]:
-    """The JSON Schemas."""
+    """Describe all published JSON Schemas."""
     for file in (ROOT / "schemas").glob("*.schema.json"):
         document = json.loads(file.read_text("utf-8"))
         yield from schema_node(file.name.removesuffix(".schema.json") + ":", document, document, frozenset())
 
 
 def project() -> Iterator[str]:
-    """Extras, scripts and make targets."""
+    """Yield the project's optional extras, console scripts and make targets."""
     document = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     yield from (f"extra {name}" for name in document["optional-dependencies"])
     yield from (f"script {name}" for name in document["scripts"])
@@ -290,7 +302,7 @@ PARTS = {
 
 
 def lines(part: str) -> set[str]:
-    """The lines of one part, each after the part's name."""
+    """Return the lines that describe one part of the public API, each prefixed with the part's name."""
     return {f"{part} {line}" for line in PARTS[part]()}
 
 

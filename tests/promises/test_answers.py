@@ -1,4 +1,4 @@
-"""What a release answered, this checkout answers too: the same exit codes, counts, keys and positions."""
+"""Tests that the current code gives the same exit codes, counts, JSON keys and positions as past releases."""
 
 import json
 import shutil
@@ -16,14 +16,14 @@ from tests.support.children import children_in_process  # noqa: F401
 
 CORRECTIONS = tomllib.loads(Path(__file__).with_name("corrections.toml").read_text("utf-8"))["correction"]
 REFUSED = 2
-"""The exit code for wrong input. What a release refused, a later one may accept."""
+"""The exit code for invalid input. Input that an old release rejected may be accepted now."""
 MAX_SHIFT_SIGMAS = 0.5
-"""Estimators may improve, but a fix that moves further, in units of its released uncertainty, needs a reason."""
+"""How far a fix may move from its released position, in sigmas, without an entry in corrections.toml."""
 
 
 @pytest.fixture(params=sorted(folder.parent.name for folder in RELEASED.glob("*/corpus")))
 def release(request, tmp_path, monkeypatch):
-    """The name of a recorded release. The working directory has the corpus, and the files that the release stored."""
+    """Change to a folder with the test corpus and one release's stored files, and return the release's name."""
     folder = RELEASED / request.param
     lay_out_corpus(folder, tmp_path)
     shutil.copy(folder / "corpus/contract.json", tmp_path / "model")
@@ -33,32 +33,32 @@ def release(request, tmp_path, monkeypatch):
 
 
 def recorded(release, name):
-    """A JSON file of a release's record."""
+    """Load one of the JSON files recorded for a release."""
     return json.loads((RELEASED / release / "corpus" / name).read_bytes())
 
 
 def shift_sigmas(old, new):
-    """The Mahalanobis distance between two fixes, by the old one's covariance."""
+    """Return the Mahalanobis distance between two fixes, using the old fix's covariance."""
     offset_m = np.ravel(wgs84_to_enu(old["latitude"], old["longitude"], new["latitude"], new["longitude"]))
     return float(np.sqrt(offset_m @ np.linalg.solve(old["covariance_m2"], offset_m)))
 
 
 def differences(old, new):
-    """How today's answer differs from a released one, by aspect."""
-    found = {name: f"{old[name]} became {new[name]}" for name in ("exit_code", "count") if old[name] != new[name]}
+    """Describe how a current answer differs from a released one, keyed by what differs, such as `exit_code`."""
+    changes = {name: f"{old[name]} became {new[name]}" for name in ("exit_code", "count") if old[name] != new[name]}
     if gone := sorted(set(old["keys"]) - set(new["keys"])):
-        found["keys"] = f"{len(gone)} are gone, such as {gone[:4]}"
+        changes["keys"] = f"{len(gone)} are gone, such as {gone[:4]}"
     if len(old["fixes"]) != len(new["fixes"]):
-        found["fixes"] = f"{len(old['fixes'])} became {len(new['fixes'])}"
+        changes["fixes"] = f"{len(old['fixes'])} became {len(new['fixes'])}"
     elif (shift := max(map(shift_sigmas, old["fixes"], new["fixes"]), default=0.0)) > MAX_SHIFT_SIGMAS:
-        found["positions"] = f"moved by {shift:.3g} sigma"
-    return found
+        changes["positions"] = f"moved by {shift:.3g} sigma"
+    return changes
 
 
 def assert_as_released(release, answers):
-    """The differences must be exactly the accepted corrections."""
+    """Check that answers differ from the release's only as listed in corrections.toml, and that no entry is stale."""
     released = recorded(release, "answers.json")
-    found = {
+    changes = {
         (case, aspect): difference
         for case, answer in answers.items()
         if released[case]["exit_code"] != REFUSED
@@ -71,19 +71,19 @@ def assert_as_released(release, answers):
         for case in answers.keys() & correction["cases"]
         for aspect in correction["aspects"]
     }
-    faults = [f"{case}: {aspect}: {found[case, aspect]}" for case, aspect in found.keys() - accepted]
-    faults += [f"{case}: {aspect}: the correction no longer applies" for case, aspect in accepted - found.keys()]
+    faults = [f"{case}: {aspect}: {changes[case, aspect]}" for case, aspect in changes.keys() - accepted]
+    faults += [f"{case}: {aspect}: the correction no longer applies" for case, aspect in accepted - changes.keys()]
     assert not faults, "\n".join(sorted(faults))
 
 
-def test_commands_answer_as_released(release):
-    """Recordings and tables, also with the model and the calibration that the release stored."""
+def test_local_commands_give_the_same_answers_as_past_releases(release):
+    """Local commands reproduce a release's answers, including with its stored model and clock calibration."""
     assert_as_released(release, local_answers())
 
 
 @pytest.mark.slow
-def test_a_worker_answers_as_released(release, amqp_url, redis_url, registry_file, tmp_path):
-    """It serves the release's model, and finds the release's outcomes in Redis."""
+def test_worker_gives_the_same_answers_as_past_releases(release, amqp_url, redis_url, registry_file, tmp_path):
+    """A current worker can serve an old release's model and return the outcomes that release stored in Redis."""
     with redis.Redis.from_url(redis_url) as store:
         for job_id, outcome in recorded(release, "outcomes.json").items():
             store.set(RESULT_KEY.format(job_id), json.dumps(outcome))
@@ -96,8 +96,8 @@ def test_a_worker_answers_as_released(release, amqp_url, redis_url, registry_fil
     assert_as_released(release, queue_answers(env))
 
 
-def test_every_case_was_accepted_by_a_release():
-    """A mistyped case would be refused by all, and so never be compared."""
+def test_every_corpus_case_was_accepted_by_at_least_one_release():
+    """Some release accepted each case. A mistyped case would be rejected by all, and so never be compared."""
     records = [json.loads(file.read_bytes()) for file in RELEASED.glob("*/corpus/answers.json")]
     accepted = {case for answers in records for case, answer in answers.items() if answer["exit_code"] != REFUSED}
     assert accepted == {f"{group}: {name}" for group, cases in CASES.items() for name in cases}

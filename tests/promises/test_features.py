@@ -1,4 +1,4 @@
-"""The version of the features protects the cache and golden vectors from a release that computes them differently."""
+"""Tests of `FEATURES_VERSION`, which protects caches and golden vectors when feature computation changes."""
 
 import json
 import shutil
@@ -20,10 +20,10 @@ from tests.support.kernels import using
 REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 
 
-def test_features_change_only_with_their_version():
-    """The tolerance allows for the rounding of other processors and library versions."""
+def test_features_do_not_change_without_a_version_bump():
+    """Computed features match those saved for the current `FEATURES_VERSION`, apart from rounding."""
     assert SAVED.exists(), REMEDY
-    with using("numpy"):  # It defines the result.
+    with using("numpy"):  # NumPy is the reference implementation.
         computed = features()
     with np.load(SAVED) as saved:
         assert computed.keys() == set(saved)
@@ -33,7 +33,7 @@ def test_features_change_only_with_their_version():
 
 @pytest.fixture
 def stored_model(tmp_path):
-    """Writes the solver of 0.4.0 with its golden vector of a recording, after a change of the contract."""
+    """Return a function that writes the built-in model of release 0.4.0, optionally with a modified contract."""
 
     def write(change=lambda _: None):
         contract = json.loads((RELEASED / "9b3cb62/corpus/contract.json").read_bytes())
@@ -44,15 +44,15 @@ def stored_model(tmp_path):
     return write
 
 
-def test_a_vector_of_an_earlier_release_is_judged_by_its_fix(stored_model):
-    """It misses its tolerances, and `model check` says why it passes."""
+def test_golden_vector_from_an_older_release_passes_if_its_fix_matches(stored_model):
+    """An old golden vector passes if the fix agrees, even when raw outputs differ, and `model check` says so."""
     model = stored_model()
     ran = heimdall(f"model check {model} --contract {model.with_name('contract.json')} --max-batch 1 --json")
     assert (ran.exit_code, "judged by its fix" in ran.stdout) == (0, True), ran.output
 
 
-def test_a_new_vector_records_the_version(stored_model):
-    """In its metadata, where earlier workers accept unknown fields."""
+def test_new_golden_vector_records_the_features_version(stored_model):
+    """A new golden vector stores `FEATURES_VERSION` in its SigMF metadata, where older workers ignore it."""
     model = stored_model()
     succeed(f"model golden {model} {CORPUS}/scene.sigmf-meta -o {model.with_name('new.json')}")
     (vector,) = json.loads(model.with_name("new.json").read_bytes())["golden"]
@@ -61,8 +61,8 @@ def test_a_new_vector_records_the_version(stored_model):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("maker", "worker"), [("numpy", "portable"), ("avx2", "numpy")])
-def test_workers_with_other_kernels_accept_a_new_vector(stored_model, maker, worker):
-    """The residuals differ by more than their tolerance, but the fix is the same."""
+def test_golden_vector_passes_with_a_different_kernel_implementation(stored_model, maker, worker):
+    """A golden vector made with other kernels passes because the fix agrees, although the residuals differ."""
     path = stored_model()
     with using(maker):
         succeed(f"model golden {path} {CORPUS}/scene.sigmf-meta -o {path.with_name('new.json')}")
@@ -72,20 +72,20 @@ def test_workers_with_other_kernels_accept_a_new_vector(stored_model, maker, wor
 
 
 def of_this_version(contract):
-    """Then the fix may differ only by rounding, which does not explain a twentieth of a sigma."""
+    """Mark the golden vector as current and shift its fix by 0.05 sigma, which is more than rounding explains."""
     expected = contract["golden"][0]["expected"]
     expected["position"][0] += 0.05 * expected["cholesky"][0]
     contract["golden"][0]["sigmf"]["global"][VERSION_KEY] = FEATURES_VERSION
 
 
 def moved(contract):
-    """By at least 1.2 sigma."""
+    """Shift the golden vector's expected position by at least 1.2 sigma."""
     expected = contract["golden"][0]["expected"]
     expected["position"][0] += 1.2 * expected["cholesky"][0]
 
 
 def scaled(factor):
-    """Another uncertainty."""
+    """Return a function that scales the golden vector's expected uncertainty by `factor`."""
 
     def change(contract):
         expected = contract["golden"][0]["expected"]
@@ -95,19 +95,19 @@ def scaled(factor):
 
 
 def wrong_column_scale(contract):
-    """The arrival times are 1 % too large."""
+    """Change the scale of the contract's arrival time column by 1 %."""
     (graph_input,) = contract["inputs"].values()
     next(column for column in graph_input["columns"] if column["name"] == "arrival_ns")["scale"] *= 1.01
 
 
 def wrong_shape(contract):
-    """Of an output that is no part of the fix."""
+    """Give the golden vector's expected residuals, which do not affect the fix, the wrong shape."""
     contract["golden"][0]["expected"]["residuals"].pop()
 
 
 @pytest.mark.parametrize("change", [of_this_version, moved, scaled(1.5), scaled(0.6), wrong_column_scale, wrong_shape])
-def test_a_wrong_model_or_contract_is_still_refused(stored_model, change):
-    """Another version of the features explains none of these."""
+def test_wrong_golden_vector_or_contract_is_rejected(stored_model, change):
+    """The relaxed check for older golden vectors still rejects a wrong fix, uncertainty, scale or shape."""
     model, _ = load_model(stored_model(change), SessionOptions())
     with pytest.raises(ModelRejected, match=r"golden\[0\], output"):
         check_golden(model)

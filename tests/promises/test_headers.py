@@ -1,4 +1,4 @@
-"""A header that a release ignored may be the publisher's own, and never costs a fix."""
+"""Tests that headers ignored by earlier releases never fail a job, since publishers may already use them."""
 
 import json
 import random
@@ -31,19 +31,19 @@ DOCUMENTS = [
 
 
 def random_value(rng):
-    """Any value of an AMQP table."""
+    """Return a random value that can be sent as an AMQP header."""
     value = rng.choice([rng.choice(SCALARS), json.dumps(rng.choice(DOCUMENTS))])
     return rng.choice([value, value, [value, value], {"radius_m": value}])
 
 
-def test_new_headers_have_the_prefix():
-    """These three came before that rule."""
+def test_newly_added_headers_have_the_heimdall_prefix():
+    """New job headers must start with `heimdall-`, except for three that predate this rule."""
     assert sorted(ADDED) == ["frame", "truth", "within"]
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_further_headers_never_lose_a_fix(jobs, seed):
-    """Whatever their type and value."""
+async def test_arbitrary_values_in_newer_headers_do_not_affect_the_fix(jobs, seed):
+    """A job gets the same fix when unknown or recently added headers hold values of any type."""
     rng, names = random.Random(seed), [*sorted(ADDED), "unparsed", "warnings", "site", "source"]
     names += ["truth_sigma_m", "heimdall-truth-sigma-m"]
     position = (await jobs.locate()).json["position"]
@@ -54,7 +54,7 @@ async def test_further_headers_never_lose_a_fix(jobs, seed):
 
 
 async def test_an_ignored_header_is_named_in_a_warning(jobs):
-    """The other headers still apply, and no flag makes a program discard the fix."""
+    """An invalid optional header causes a warning but no quality flag, and the other headers still apply."""
     result = (await jobs.locate(headers={"frame": 17, "session_id": "van"})).json
     (warning,) = result["warnings"]
     assert (warning["code"], "`frame`" in warning["detail"]) == ("header_ignored", True)

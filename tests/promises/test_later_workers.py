@@ -1,4 +1,4 @@
-"""This client reads what later workers may send: unknown flags, warnings, codes, reasons and fields."""
+"""Tests that the client accepts unknown flags, warnings, error codes and fields from newer workers."""
 
 import json
 from pathlib import Path
@@ -17,12 +17,12 @@ PROBLEM = {"code": "quota_2", "type": "urn:heimdall:problem:quota_2", "reason": 
 
 
 def stored(kind):
-    """A released outcome."""
+    """Load an outcome that an earlier release stored."""
     return json.loads((RELEASED / f"outcome-{kind}.json").read_text("utf-8"))
 
 
 def shown(renderable):
-    """The text on a terminal."""
+    """Render a Rich object as terminal text."""
     console = Console(width=200)
     with console.capture() as capture:
         console.print(renderable)
@@ -30,7 +30,7 @@ def shown(renderable):
 
 
 def test_a_fix_with_an_unknown_flag_and_warning_is_read_and_shown():
-    """Nothing of it is dropped."""
+    """The client keeps and displays a flag and a warning that it does not recognise."""
     document = stored("result") | FIX
     result = read_reply(document["job_id"], "application/json", json.dumps(document).encode(), batch=False)
     assert (result.flags, result.warnings[0].code) == (["jammed"], "aurora")
@@ -38,8 +38,8 @@ def test_a_fix_with_an_unknown_flag_and_warning_is_read_and_shown():
     assert "it glows" in shown(describe_result("file", result))
 
 
-def test_an_unknown_code_is_an_error_of_the_job():
-    """It equals its text and no known code, and has a remedy."""
+def test_unknown_error_code_raises_a_localization_error():
+    """An unknown error code is preserved, and the message suggests that the worker is newer than the client."""
     body = json.dumps(stored("error") | PROBLEM).encode()
     with pytest.raises(LocalizationError) as raised:
         read_reply("short-1", "application/problem+json", body, batch=False)
@@ -50,8 +50,8 @@ def test_an_unknown_code_is_an_error_of_the_job():
     assert "newer than the client" in shown(describe_error("file", error))
 
 
-def test_a_batch_keeps_every_sample():
-    """Whatever is new in its fixes and errors."""
+def test_batch_result_with_unknown_fields_keeps_every_prediction():
+    """Every prediction of a batch is parsed, even if it has unknown flags, fields or error codes."""
     document = stored("batch")
     document["predictions"] = [document["predictions"][0] | FIX, stored("error") | PROBLEM | {"sample": 1}]
     fix, problem = read_reply(

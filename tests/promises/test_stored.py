@@ -1,4 +1,7 @@
-"""What a release has stored opens whole. The files in `released/` were written by those releases: never change them."""
+"""Tests that data stored by earlier releases can be read without loss.
+
+The files in `released/` were written by those releases and must never be changed.
+"""
 
 import csv
 import json
@@ -37,17 +40,17 @@ RELEASED = Path(__file__).parent / "released"
 
 @pytest.fixture(params=["15e9db3", "eab9504", "0dfad63"])
 def release(request):
-    """The folder of one release's files. Later releases have only those whose format they added or changed."""
+    """Return the folder of one release's files. Later releases include only formats that they added or changed."""
     return RELEASED / request.param
 
 
 def every(pattern):
-    """Run a test with the matching `file` of every release."""
+    """Parametrise a test's `file` argument over the released files that match a glob pattern."""
     return pytest.mark.parametrize("file", sorted(RELEASED.glob(pattern)), ids=lambda f: f"{f.parent.name}-{f.stem}")
 
 
 def assert_holds(read, stored, path=""):
-    """Every member of the stored JSON value is in what was read, with its value."""
+    """Check recursively that `read` contains every field of `stored` with the same value."""
     if isinstance(stored, dict):
         for key, member in stored.items():
             assert key in read, f"{path}/{key} is lost"
@@ -61,22 +64,22 @@ def assert_holds(read, stored, path=""):
 
 
 @pytest.mark.parametrize("read", [{"a": [{}]}, {"a": [{"b": 2}]}, {"a": []}])
-def test_a_loss_is_noticed(read):
-    """Proves that the comparison can fail."""
+def test_comparison_helper_detects_missing_or_changed_fields(read):
+    """`assert_holds` fails if a field is missing, a value differs or a list is shorter."""
     with pytest.raises(AssertionError):
         assert_holds(read, {"a": [{"b": 1}]})
 
 
 @every("*/outcome-*.json")
-def test_outcomes(file):
-    """As they lie in Redis."""
+def test_outcomes_stored_by_old_releases_are_read_without_loss(file):
+    """Outcomes that earlier releases stored in Redis are parsed with all their fields."""
     body = file.read_bytes()
     stored = json.loads(body)
     assert_holds(read_outcome(stored["job_id"], body).model_dump(mode="json"), stored)
 
 
-def test_files_of_follow(release):
-    """The events are read whole, and give the GeoJSON sequence that was written beside them."""
+def test_old_follow_events_are_read_and_give_the_same_geojson(release):
+    """Events saved by an old `heimdall follow` parse without loss and export to the same GeoJSON features."""
     written = []
     for line in (release / "follow.events.jsonl").read_bytes().splitlines():
         stored = json.loads(line)
@@ -84,21 +87,21 @@ def test_files_of_follow(release):
         assert_holds(event.model_dump(mode="json"), stored)
         if isinstance(event, CompleteEvent):
             written += exported(GeojsonSequence, Found("a", event.data))
-    features = {one["id"]: one for one in (json.loads(line[1:]) for line in written)}
+    features = {feature["id"]: feature for feature in (json.loads(line[1:]) for line in written)}
     for line in (release / "follow.geojsonl").read_bytes().splitlines():
         stored = json.loads(line[1:])
         assert_holds(features[stored["id"]], stored)
 
 
 def exported(export, found):
-    """The lines that an export writes for a fix."""
+    """Return the lines that an exporter writes for one fix."""
     pieces = []
     export(pieces.append, ExportOptions()).add([found])
     return b"".join(pieces).splitlines()
 
 
 def replayed_tracks():
-    """The released lines of `follow --tracks --json` that are tracks, each with its fix and today's point."""
+    """Replay old `follow --tracks --json` output, yielding (stored track event, fix, recomputed track point)."""
     tracks = Tracks()
     for line in (RELEASED / "0dfad63/follow-tracks.jsonl").read_bytes().splitlines():
         stored = json.loads(line)
@@ -109,15 +112,15 @@ def replayed_tracks():
             yield stored, fix, point
 
 
-def test_tracks_keep_their_members():
-    """Their values may change with the filter."""
+def test_track_events_keep_their_json_fields():
+    """Track events keep all their released fields, although the values may change with the tracking filter."""
     pairs = [(stored["data"], track_members(Found("a", fix, track=point))) for stored, fix, point in replayed_tracks()]
     assert len(pairs) == 2
     assert all(set(keys(stored)) <= set(keys(written)) for stored, written in pairs)
 
 
-def test_tracks_keep_their_identity_in_cursor_on_target():
-    """Another uid or type would leave a second marker on the users' maps."""
+def test_cursor_on_target_track_events_keep_their_uid_and_type():
+    """Tracks keep their Cursor on Target uid and type, or users' maps would show duplicate markers."""
     stored = (RELEASED / "0dfad63/follow-tracks.cot").read_text("utf-8")
     _, fix, point = next(replayed_tracks())
     for event in map(bytes.decode, exported(CotEvents, Found("a", fix, track=point))):
@@ -125,8 +128,8 @@ def test_tracks_keep_their_identity_in_cursor_on_target():
 
 
 @every("*/clocks.csv")
-def test_calibration_table(file):
-    """Every cell is read, as receivers and as clocks."""
+def test_old_clock_calibration_table_is_read_without_loss(file):
+    """Every cell of an old clocks.csv is read, either as receiver data or as clock data."""
     rows, clocks = list(csv.DictReader(file.read_text("utf-8").splitlines())), Calibration.read(file).clocks
     for row, receiver in zip(rows, read_receivers(file), strict=True):
         clock = clocks[row.pop("id")]
@@ -139,8 +142,8 @@ def test_calibration_table(file):
         assert [*read, clock.offset_ns, clock.drift_ppm, clock.frequency_ppm] == [float(cell) for cell in row.values()]
 
 
-def test_a_table_of_fixes_keeps_its_columns():
-    """Spreadsheets refer to them by position. The figures may change with the model, within its uncertainty."""
+def test_csv_output_keeps_its_column_order():
+    """CSV columns keep their positions, which spreadsheets rely on. Values may change slightly with the model."""
     tables = RELEASED.parents[2] / "examples/tables"
     files = ["--receivers", str(tables / "receivers.csv"), "--arrivals", str(tables / "arrivals.csv")]
     ran = CliRunner().invoke(app, ["locate", "--local", *files, "--time-sigma", "100ns", "--csv", "--tracks"])
@@ -148,15 +151,15 @@ def test_a_table_of_fixes_keeps_its_columns():
     written = csv.DictReader(ran.stdout.splitlines())
     assert written.fieldnames[: len(stored.fieldnames)] == stored.fieldnames
     for old, new in zip(stored, written, strict=True):
-        # Three fixes that leap back and forth show no speed or course, which that release stated all the same.
+        # These three erratic fixes no longer get a speed or course, although that release reported them.
         assert all(new[name] for name, cell in old.items() if cell and name not in {"speed_m_s", "course_deg"})
         assert all(new[name] == old[name] for name in ("transmission", "locator", "receiver_count", "receivers"))
         for name in ("latitude", "longitude"):
             assert float(new[name]) == pytest.approx(float(old[name]), abs=5e-4)
 
 
-def test_a_table_in_local_metres_keeps_its_columns(tmp_path):
-    """Those of marks and of the speed's sigma follow all that 9b3cb62 wrote."""
+def test_csv_output_in_local_coordinates_keeps_its_column_order(tmp_path):
+    """The newer columns for marks and speed uncertainty come after all the previously released columns."""
     (tmp_path / "anchors.csv").write_text("name,x_m,y_m\na,0,0\nb,20,0\nc,20,20\nd,0,20\n")
     (tmp_path / "room.csv").write_text("transmission,receiver,arrival_ns\nt,a,0\nt,b,0\nt,c,0\nt,d,0\n")
     files = ["--receivers", str(tmp_path / "anchors.csv"), "--arrivals", str(tmp_path / "room.csv")]
@@ -167,15 +170,15 @@ def test_a_table_in_local_metres_keeps_its_columns(tmp_path):
     assert set(added.split(",")) == {"speed_sigma_m_s", "distance_to_door_m"}
 
 
-def test_a_mark_takes_no_key_from_the_json():
-    """With a mark, the result is parsed and written again; that must keep the keys whose value is null."""
+def test_mark_option_removes_no_key_from_the_json_output():
+    """`--mark` re-serialises the result, and must not drop keys whose value is null."""
     line = ["locate", "--local", "--json", str(RELEASED.parents[2] / "examples/scene.sigmf-meta")]
     plain, marked = (json.loads(CliRunner().invoke(app, line + more).stdout) for more in ([], ["--mark", "a=45,7"]))
     assert [*plain, "marks"] == list(marked)
 
 
-async def test_model_pages():
-    """The gateway shows what a released worker has put into Redis."""
+async def test_gateway_serves_model_info_stored_by_an_old_worker():
+    """The gateway's model endpoints return the data that a worker of an earlier release stored in Redis."""
     stored = (RELEASED / "0dfad63/model-pages.json").read_bytes()
     pages = WorkerPages(None, SimpleNamespace(model_pages=AsyncMock(return_value=stored)))
     assert await pages.trouble() is None
@@ -183,8 +186,8 @@ async def test_model_pages():
         assert json.loads(await pages.get(path)) == page
 
 
-def test_dead_letter(release):
-    """Its diagnostics, and the headers that a replay needs."""
+def test_old_dead_letter_is_read_without_loss(release):
+    """A dead letter from an earlier release keeps its diagnostics and the headers needed to replay it."""
     properties = json.loads((release / "dead-letter.properties.json").read_text("utf-8"))
     absent = dict.fromkeys(("user_id", "reply_to", "content_encoding"))
     message = SimpleNamespace(**absent | properties, body=(release / "dead-letter.body").read_bytes())
@@ -194,19 +197,19 @@ def test_dead_letter(release):
     assert_holds(read | document["headers"], headers)
 
 
-def test_report(release):
-    """Scored again, it gives the same document."""
+def test_old_evaluation_report_gives_the_same_scores(release):
+    """Re-scoring an evaluation report from an earlier release reproduces its figures."""
     stored = json.loads((release / "report.json").read_text("utf-8"))
     again = as_document(evaluate(read_report(release / "report.json")), stored["datasets"])
-    if release.name == "15e9db3":  # Its intervals of coverages were too narrow.
+    if release.name == "15e9db3":  # That release's confidence intervals for coverage were too narrow.
         stored["figures"] = {name: {"value": figure["value"]} for name, figure in stored["figures"].items()}
         del stored["intervals"]
     assert_holds(json.loads(json.dumps(again)), stored)
     assert again["format_version"] == 1
 
 
-def test_kept_job():
-    """Evaluated again with its truth and its circle, it gives the fix that was kept beside it."""
+def test_job_saved_by_an_old_worker_gives_the_same_fix():
+    """A saved job keeps its ground truth and search area, and locating it again reproduces the saved fix."""
     (kept,) = find_labelled(RELEASED / "cdd89f0/kept")
     stored = json.loads(kept.path.with_suffix(".result.json").read_bytes())
     assert kept.labels[0].truth.coordinates == pytest.approx([7.530, 45.111])
@@ -216,8 +219,8 @@ def test_kept_job():
 
 
 @every("*/*.journal")
-def test_journal(file, tmp_path):
-    """Every confirmed window, watched file and located group is known, and the file can be continued."""
+def test_old_journal_can_be_read_and_appended_to(file, tmp_path):
+    """Every entry in an earlier release's journal is recognised, and new entries can be appended."""
     path = Path(shutil.copy(file, tmp_path))
     head, *lines = path.read_text("utf-8").splitlines()
     with Journal(path) as journal:
@@ -234,8 +237,8 @@ def test_journal(file, tmp_path):
         ({"compact": True, "time_sigma_ns": 100.0}, "drive-1.cu8-b8eac5d60e85-000007"),
     ],
 )
-def test_job_ids_of_a_journal_never_change(options, job_id):
-    """Otherwise a window that was published but not recorded would become two jobs. These ids are eab9504's."""
+def test_job_ids_derived_from_a_journal_are_stable_across_releases(options, job_id):
+    """Job ids match those of release eab9504, so resuming `publish` after an upgrade creates no duplicates."""
     state = SimpleNamespace(st_size=96_000, st_mtime_ns=1_700_000_000_000_000_000)
     file = SimpleNamespace(resolve=lambda: "/recordings/drive 1.cu8", stat=lambda: state)
     source = SimpleNamespace(files=[file], name="drive 1.cu8")
@@ -245,8 +248,8 @@ def test_job_ids_of_a_journal_never_change(options, job_id):
     assert (key, publishing._job_id(source, key, Stretch(7, 0, 0.2), 48_000.0)) == ("dacd8d923227dfde", job_id)
 
 
-def test_keys_of_watched_files_never_change():
-    """Otherwise a restart would locate every group again. These keys are 9b3cb62's."""
+def test_journal_keys_of_watched_files_are_stable_across_releases():
+    """File keys match those of release 9b3cb62, so an upgrade does not cause files to be processed again."""
     state = SimpleNamespace(st_size=96_000, st_mtime_ns=1_700_000_000_000_000_000)
     file = SimpleNamespace(resolve=lambda: "/recordings/north.wav", stat=lambda: state)
     delivery = SimpleNamespace(path=file, frequency_hz=77_500.0, start_ns=1_700_000_000_123_456_789)
@@ -254,8 +257,8 @@ def test_keys_of_watched_files_never_change():
     assert identity([file]) == "ff323fd7d1dc63051bb9bd9f8a71b8cef3ae63be413d44d603b3a86a08785ff6"
 
 
-def test_files_of_a_later_release_are_refused_as_such(tmp_path):
-    """Not misread, and not called something else."""
+def test_files_from_a_newer_release_are_rejected_with_a_clear_error(tmp_path):
+    """A report or journal in a newer format is rejected with an error that says it is too new."""
     (tmp_path / "report.json").write_text('{"format_version": 2, "scenes": [], "failures": []}')
     with pytest.raises(CaptureError, match="format version 2"):
         read_report(tmp_path / "report.json")

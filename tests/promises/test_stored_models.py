@@ -1,4 +1,4 @@
-"""Models, registries and kept roll-outs of released versions open whole."""
+"""Tests that models, registries and saved rollout state from earlier releases can still be read."""
 
 import json
 import shutil
@@ -22,8 +22,8 @@ MODELS = [path for folder in (ROOT / "examples/models", ROOT / "heimdall", RELEA
 
 
 @pytest.mark.parametrize("release", ["15e9db3", "eab9504", "0dfad63"])
-def test_a_kept_rollout(release, tmp_path):
-    """The first had no marker of their format. One written today has it, and all that the releases read."""
+def test_old_rollout_state_file_is_read_and_rewritten_without_loss(release, tmp_path):
+    """An old rollout.json loads, and rewriting it only adds the format version if that was missing."""
     file = shutil.copytree(RELEASED / release, tmp_path / "heimdall") / "rollout.json"
     stored, cache = json.loads(file.read_bytes()), ModelCache(None, tmp_path, "heimdall")
     assert_holds(asdict(cache.last_known()) | {"format_version": 1}, stored)
@@ -31,8 +31,8 @@ def test_a_kept_rollout(release, tmp_path):
     assert json.loads(file.read_bytes()) == stored | {"format_version": 1}
 
 
-def test_a_rollout_that_a_later_release_kept(tmp_path):
-    """It is not guessed at."""
+def test_rollout_state_file_from_a_newer_release_is_rejected(tmp_path):
+    """A rollout.json with a newer format version raises an error instead of being misread."""
     file = shutil.copytree(RELEASED / "eab9504", tmp_path / "heimdall") / "rollout.json"
     file.write_text(json.dumps(json.loads(file.read_bytes()) | {"format_version": 2}))
     with pytest.raises(Unavailable, match=r"rollout\.json has format version 2, from a later release"):
@@ -40,15 +40,15 @@ def test_a_rollout_that_a_later_release_kept(tmp_path):
 
 
 @pytest.mark.parametrize("release", ["eab9504", "0dfad63"])
-def test_a_kept_view_of_the_registry(release, tmp_path):
-    """It is found by its fingerprint."""
+def test_old_cached_registry_snapshot_is_read_without_loss(release, tmp_path):
+    """A registry snapshot cached by an earlier release is found by its fingerprint and loads completely."""
     shutil.copytree(RELEASED / release, tmp_path / "heimdall")
     stored = json.loads((RELEASED / release / "registry.json").read_bytes())
     assert_holds(asdict(LastView(kept_view(tmp_path, "heimdall")).at(stored["stamp"])), stored["view"])
 
 
-def test_a_registry_with_the_released_tags(registry_file, tmp_path):
-    """Production has failed and gives way to the version before; there is a canary, a shadow and a pause."""
+def test_registry_tags_written_by_old_releases_are_understood(registry_file, tmp_path):
+    """The released registry tags for a failed version, a canary, a shadow and a pause keep their meaning."""
     registry = Rollouts(f"sqlite:///{shutil.copy(registry_file, tmp_path)}", "old")
     client = registry._client()
     client.create_registered_model("old", tags={"heimdall.paused": "alice: storm"})
@@ -58,8 +58,8 @@ def test_a_registry_with_the_released_tags(registry_file, tmp_path):
         "canary": {"heimdall.canary_weight": "12.5"},
         "shadow": {"heimdall.served": "1"},
     }.items():
-        made = client.create_model_version("old", str(tmp_path), tags=tags | {"heimdall.digest": f"sha256:{alias}"})
-        client.set_registered_model_alias("old", alias, made.version)
+        created = client.create_model_version("old", str(tmp_path), tags=tags | {"heimdall.digest": f"sha256:{alias}"})
+        client.set_registered_model_alias("old", alias, created.version)
     view = registry.view()
     plan = plan_rollout(view)
     assert [record.digest for record in plan.versions] == ["sha256:first", "sha256:canary", "sha256:shadow"]
@@ -69,12 +69,12 @@ def test_a_registry_with_the_released_tags(registry_file, tmp_path):
 
 @pytest.mark.parametrize("path", MODELS, ids=lambda path: path.name)
 def test_a_shipped_model_reproduces_its_golden_vectors(path):
-    """Also the solver as a release wrote it."""
+    """Every bundled model, including those of earlier releases, passes its golden vector check."""
     assert check_golden(load_model(path, SessionOptions())[0])
 
 
-def test_the_first_name_of_the_registry():
-    """It is the same class."""
+def test_registry_class_is_importable_from_its_original_module():
+    """The original import path of `Registry` gives the same class as the current one."""
     from worker.serving.registry import Registry as First  # noqa: PLC0415
 
     assert First is Registry

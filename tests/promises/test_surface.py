@@ -1,4 +1,4 @@
-"""A program that was written against a release keeps working: nothing that it offered is removed or changed."""
+"""Tests that nothing in the public API of an earlier release has been removed or changed incompatibly."""
 
 import re
 import runpy
@@ -19,19 +19,23 @@ from worker.stack import ServiceProcess
 
 RELEASED = Path(__file__).parent / "released"
 MAY_GO = re.compile(r" required$|^schema \S*(flags\[\]|code) value |^schema .* limit pattern |^route worker ")
-"""What may be dropped, because that only accepts more; and the worker's routes, which the session calls."""
+"""Pattern for the API lines that may disappear without breaking compatibility.
+
+Most are restrictions whose removal only accepts more input. The rest are the worker's routes, which
+`tests.promises.session` checks instead.
+"""
 LIMIT = re.compile(r"(.* limit (\w+)) (-?[\d.e+]+)$")
 LOWER = {"minimum", "exclusiveMinimum", "minLength", "minItems", "ge", "gt"}
 
 
 def released(name, part=""):
-    """The lines of all releases in a file of this name."""
+    """Return the lines that start with `part` in every release's file called `name`."""
     lines = {line for file in RELEASED.glob(f"*/{name}") for line in file.read_text("utf-8").splitlines()}
     return {line for line in lines if line.startswith(part)}
 
 
 def broken(old, new):
-    """What is gone, newly required of an old caller, or limited more tightly."""
+    """Return the breaking API changes: removals, newly required arguments and tightened limits."""
     gone = {line for line in old - new if not MAY_GO.search(line) and not LIMIT.match(line)}
     owners = {re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "cli "))}
     owners |= {line.partition("(")[0] for line in old if line.startswith("imported ") and "(" in line}
@@ -48,15 +52,15 @@ def broken(old, new):
 
 
 @pytest.mark.parametrize("part", surface.PARTS)
-def test_the_released_surface_is_whole(part):
-    """Python names, what examples use, commands, settings, routes, metrics, errors, log events, schemas, targets."""
+def test_public_api_has_no_breaking_changes(part):
+    """Released Python names, commands, settings, routes, metrics, errors and schemas all remain compatible."""
     old = released("surface.txt", f"{part} ")
     assert old
     assert sorted(broken(old, surface.lines(part))) == []
 
 
-def test_a_removed_name_is_noticed(monkeypatch):
-    """Proves that the comparison sees the code."""
+def test_compatibility_check_detects_a_removed_method(monkeypatch):
+    """Deleting a public method makes the API comparison report it."""
     monkeypatch.delattr(heimdall.HeimdallClient, "locate_many")
     assert "python heimdall.HeimdallClient.locate_many" in broken(
         released("surface.txt", "python "), surface.lines("python")
@@ -76,13 +80,13 @@ def test_a_removed_name_is_noticed(monkeypatch):
         ({"setting A limit ge 5"}, {"setting A limit ge 6"}, True),
     ],
 )
-def test_additions_break_nothing_and_changes_do(old, new, breaks):
-    """The rules of the comparison."""
+def test_compatibility_check_allows_additions_but_flags_breaking_changes(old, new, breaks):
+    """Additions and looser limits are compatible. New defaults, required arguments and tighter limits are not."""
     assert bool(broken(old, new)) == breaks
 
 
 def test_workers_send_only_flags_and_codes_that_released_clients_know():
-    """Those clients refuse a whole reply for one that they do not know."""
+    """The sets of flags and error codes are frozen, because old clients reject a reply with an unknown one."""
     lines = released("surface.txt")
     flags = {line.split("'")[1] for line in lines if line.startswith("schema result:/flags[] value ")}
     assert set(get_args(Flag)) == flags
@@ -102,15 +106,15 @@ def test_workers_send_only_flags_and_codes_that_released_clients_know():
         ("worker.rollout.registry:Registry", "worker.rollout.registry.client:Registry"),
     ],
 )
-def test_released_module_names_give_the_same_objects(old, new):
-    """So that `isinstance` and `except` work across old and new imports."""
+def test_old_import_paths_give_the_same_objects(old, new):
+    """Old and new import paths give identical objects, so `isinstance` and `except` work across them."""
     first, second = (getattr(import_module(name.split(":")[0]), name.split(":")[1]) for name in (old, new))
     assert first is second
 
 
 @pytest.mark.parametrize(("old", "new"), [("train", "train"), ("evaluate_model", "evaluate"), ("familiar", "familiar")])
-def test_a_released_command_runs_its_successor(old, new, monkeypatch):
-    """The successor is replaced here, because training needs PyTorch."""
+def test_old_training_command_names_run_the_renamed_modules(old, new, monkeypatch):
+    """Each old `python -m examples.NAME` calls its successor, which is mocked because it needs PyTorch."""
     successor = Mock()
     monkeypatch.setitem(sys.modules, f"examples.training.{new}", successor)
     runpy.run_module(f"examples.{old}", run_name="__main__")
@@ -119,8 +123,8 @@ def test_a_released_command_runs_its_successor(old, new, monkeypatch):
 
 @pytest.mark.parametrize("name", ["clocks", "band", "timing.situations"])
 @pytest.mark.slow
-def test_a_measuring_program_keeps_its_released_name(name):
-    """To run, and to import from."""
+def test_accuracy_benchmarks_are_available_under_their_old_names(name):
+    """Benchmarks that moved out of `examples` can still be run and imported under their old names."""
     line = [sys.executable, "-m", f"examples.{name}", "--help"]
     ran = subprocess.run(line, cwd=surface.ROOT, capture_output=True, text=True, check=True)
     assert ran.stdout.startswith("usage:")
@@ -128,8 +132,8 @@ def test_a_measuring_program_keeps_its_released_name(name):
     assert import_module(f"examples.{module}") is import_module(f"bench.accuracy.{module}")
 
 
-def test_the_steps_of_a_released_example_locate_a_scene():
-    """Its methods and fields have other names today. Both of its ways give the same features."""
+def test_example_code_using_the_old_model_api_still_works():
+    """Released example code still works, although the methods and fields it uses have since been renamed."""
     old = {name: import_module(f"worker.model.{name}") for name in ("contract", "features", "model", "session")}
     session = old["session"].OnnxSession(surface.ROOT / "examples/models/torino.onnx", old["session"].SessionOptions())
     contract = old["contract"].ModelContract.model_validate_json(session.metadata[old["contract"].METADATA_KEY])
@@ -147,16 +151,16 @@ def test_the_steps_of_a_released_example_locate_a_scene():
         assert (tensor == plan.feed(model.features(item))[name]).all()
 
 
-def test_the_library_imports_beside_a_users_modules(tmp_path):
-    """Most web projects have a module `schemas`."""
+def test_library_imports_despite_user_modules_with_clashing_names(tmp_path):
+    """`heimdall` imports even if the user's project has modules named `client`, `schemas` or `worker`."""
     for name in ("client", "schemas", "worker"):
         (tmp_path / f"{name}.py").write_text("raise RuntimeError('the user\\'s own module')")
     subprocess.run([sys.executable, "-c", "from heimdall import *"], cwd=tmp_path, check=True)
 
 
 @pytest.mark.slow
-def test_exit_codes_and_keys_of_json_are_as_released(amqp_url, redis_url, tmp_path, monkeypatch):
-    """Of every command with `--json`, and of the worker's pages."""
+def test_exit_codes_and_json_keys_match_past_releases(amqp_url, redis_url, tmp_path, monkeypatch):
+    """Commands keep their exit codes, and `--json` output and the worker's endpoints keep their keys."""
     monkeypatch.chdir(surface.ROOT)
     env = {
         "HEIMDALL_AMQP_URL": amqp_url,

@@ -1,4 +1,4 @@
-"""AMQP 1.0 as used by Java, .NET and Go clients; RabbitMQ supports it from 4.0 on."""
+"""Helpers for AMQP 1.0, which Java, .NET and Go clients use and RabbitMQ supports from version 4.0."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,7 +19,7 @@ EXCHANGE = "/exchanges/heimdall.iq/localize"
 
 
 def need_rabbitmq(broker: BrokerServer, first: tuple[int, int] = (4, 0)) -> None:
-    """Skip the test with an older broker."""
+    """Skip the test if the broker is older than version `first`."""
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         version = connection._impl.server_properties["version"]  # The HTTP API of a busy node may answer 500.
     if tuple(map(int, version.split(".")[:2])) < first:
@@ -30,7 +30,7 @@ class DirectReplyTo(proton_reactor.LinkOption):
     """Receiver option for direct replies: RabbitMQ assigns a queue that is deleted with the link."""
 
     def apply(self, link: Any) -> None:
-        """Set the option."""
+        """Configure a receiver link for direct reply-to."""
         link.source.dynamic = True
         link.source.expiry_policy = proton.Terminus.EXPIRE_WITH_LINK
         link.source.capabilities.put_array(False, proton.Data.SYMBOL)
@@ -60,6 +60,6 @@ def amqp10_connection(url: str) -> Iterator[Any]:
 
 @contextmanager
 def amqp10_sender(url: str, address: str = QUEUE) -> Iterator[Any]:
-    """Open a sender with its own connection, to an address of RabbitMQ (version 2)."""
+    """Open an AMQP 1.0 sender on a new connection. `address` uses RabbitMQ's v2 address format."""
     with amqp10_connection(url) as connection:
         yield connection.create_sender(address)

@@ -1,4 +1,4 @@
-"""Results of a timing model, with delays that are computed on the ellipsoid, for the tests of what shows them."""
+"""Synthetic TDOA results with geodesically computed delays, for testing the code that displays results."""
 
 import math
 from typing import Any
@@ -11,14 +11,17 @@ from tests.unit.client.fakes import ELLIPSE, result
 
 EUROPE = ((50.0155, 9.0108), (46.5, 8.8), (51.5, 3.6), (52.4, 13.1))
 FIJI = ((-17.0, 179.95), (-18.1, 178.4), (-16.4, 179.4), (-18.2, -178.8))
-"""A transmitter and its receivers."""
+"""Positions of a transmitter, followed by its receivers, on both sides of the antimeridian."""
 MARKUP = '"></title></text></svg><img src=x onerror=alert(1)>'
 SMALL = ELLIPSE | {"semi_major_m": 40.0, "semi_minor_m": 15.0}
 _RADIUS_M = 6.371e6
 
 
 def timed(network, *, fix=None, propagation="ground", height_m=None, ids="rx", **changes: Any) -> LocalizationResult:
-    """The result of exact delays; `fix` is where it places the transmitter, by default at the truth."""
+    """Build a result with noise-free delays for `network`, which lists a transmitter and then its receivers.
+
+    `fix` is the reported position, and defaults to the transmitter's true position.
+    """
     truth, *receivers = network
     fix = fix or truth
 
@@ -49,7 +52,7 @@ def timed(network, *, fix=None, propagation="ground", height_m=None, ids="rx", *
 
 
 def second_position(latitude: float, longitude: float) -> dict[str, Any]:
-    """The field of that name."""
+    """Build the `second_position` field of a result."""
     position = {"latitude": latitude, "longitude": longitude}
     return {"position": position, "covariance_m2": [[1e6, 0], [0, 1e6]], "ellipses": [ELLIPSE]}
 
@@ -57,5 +60,6 @@ def second_position(latitude: float, longitude: float) -> dict[str, Any]:
 def _path_m(ground_m: float, propagation: str, height_m: float) -> float:
     if propagation == "ground":
         return ground_m
-    legs, high = 2 if propagation == "sky" else 1, _RADIUS_M + height_m
+    legs = 2 if propagation == "sky" else 1
+    high = _RADIUS_M + height_m
     return legs * math.sqrt(_RADIUS_M**2 + high**2 - 2 * _RADIUS_M * high * math.cos(ground_m / legs / _RADIUS_M))

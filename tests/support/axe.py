@@ -1,4 +1,4 @@
-"""axe-core, from npm: finds accessibility problems of a page."""
+"""Helpers that check a web page for accessibility problems with the npm package axe-core."""
 
 import base64
 import hashlib
@@ -19,7 +19,7 @@ TIMEOUT_S = 120
 
 
 def axe_source(folder: Path) -> str:
-    """Return the script; skip the test without npm or a registry."""
+    """Download axe-core and return its JavaScript source. Skip the test if npm cannot provide it."""
     npm = shutil.which("npm")
     if npm is None:
         pytest.skip("npm is not installed, which gives axe-core")
@@ -35,10 +35,12 @@ def axe_source(folder: Path) -> str:
 
 
 def violations(driver: webdriver.Chrome, source: str) -> str:
-    """List the problems of the current page, one line each: rule, requirement and place."""
+    """Return the current page's accessibility violations, one per line, with the rule and affected elements."""
     driver.execute_script(source)
-    found: list[dict[str, Any]] = driver.execute_async_script(
+    problems: list[dict[str, Any]] = driver.execute_async_script(
         "const done = arguments[1]; axe.run(document, { runOnly: arguments[0] }).then((r) => done(r.violations))",
         list(STANDARDS),
     )
-    return "\n".join(f"{one['id']}: {one['help']}: {[node['html'][:200] for node in one['nodes']]}" for one in found)
+    return "\n".join(
+        f"{rule['id']}: {rule['help']}: {[node['html'][:200] for node in rule['nodes']]}" for rule in problems
+    )

@@ -1,4 +1,4 @@
-"""A bad job for every code in the error table that a publisher can cause."""
+"""One invalid job for each error code that a publisher can cause."""
 
 import json
 import time
@@ -20,8 +20,8 @@ def _not_finite() -> Job:
 
 def _far_receiver() -> Job:
     sigmf = metadata(1)
-    place = sigmf["global"]["heimdall:receivers"][0]["geolocation"]
-    place["coordinates"] = place["coordinates"][::-1]
+    position = sigmf["global"]["heimdall:receivers"][0]["geolocation"]
+    position["coordinates"] = position["coordinates"][::-1]
     return {"sigmf": sigmf}
 
 
@@ -43,4 +43,4 @@ BAD_JOBS: dict[str, Callable[[], Job]] = {
 }
 
 NOT_DEAD = {"expired"}
-"""Answered and acknowledged, but not dead-lettered."""
+"""Error codes whose jobs are answered and acknowledged, but not dead-lettered."""

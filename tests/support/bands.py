@@ -1,4 +1,4 @@
-"""Small busy bands, with stations that a test chooses."""
+"""Small simulated wideband recordings that contain several transmitters."""
 
 import json
 from functools import cache
@@ -26,13 +26,13 @@ STATIONS = [
 
 
 def scene(*stations: Station, setting: Setting = SETTING, seed: int = 1) -> Scene:
-    """A band with these stations, and the receivers' spurs and images."""
+    """Simulate a band containing the given stations, plus receiver spurs and image signals."""
     return simulate(setting, np.random.default_rng(seed), stations)
 
 
 @cache
 def busy() -> Scene:
-    """A band with `STATIONS`, the strongest first, and `DECOYS`."""
+    """Return a cached simulated band that contains `STATIONS` (listed strongest first) and `DECOYS`."""
     return scene(*STATIONS, *DECOYS)
 
 

@@ -1,4 +1,4 @@
-"""Captures of simulated scenes."""
+"""Helpers that build `Capture` objects from simulated recordings."""
 
 from dataclasses import replace
 
@@ -9,7 +9,7 @@ from heimdall.wire.sigmf import SampleRange, SigmfMetadata
 
 
 def simulated(seed=1, *, array=False, **changes):
-    """A scene of the Torino network as 16-bit bytes, or as an array."""
+    """Simulate a capture from the Torino receiver network, as ci16 bytes or, with `array`, as a NumPy array."""
     scene = next(fresh_scenes(TORINO, 1, seed))
     metadata = SigmfMetadata.model_validate(scene.metadata)
     capture = Capture(
@@ -26,5 +26,5 @@ def simulated(seed=1, *, array=False, **changes):
 
 
 def windows(*ranges):
-    """Windows from (start, count)."""
+    """Convert (start, count) pairs to `SampleRange` objects."""
     return [SampleRange(sample_start=start, sample_count=count) for start, count in ranges]

@@ -16,14 +16,14 @@ from worker import child
 
 
 class InProcess:
-    """Stands in for `worker.child.Child`. Orders and lines pass through JSON, as they do through the pipes."""
+    """An in-process replacement for `worker.child.Child` that still passes all messages through JSON."""
 
     def __init__(self, module):
         self._work = import_module(module).work
         self.alive = True
 
     def run(self, order, timeout_s, limits=None, on_line=lambda _: None):
-        """Do the work, without any limit."""
+        """Run the request in this process, ignoring the timeout and resource limits."""
         lines = []
 
         def tell(line):
@@ -34,7 +34,7 @@ class InProcess:
         return child.Ended(lines)
 
     def kill(self):
-        """Take no more orders."""
+        """Mark this fake child process as no longer alive."""
         self.alive = False
 
     close = kill
@@ -42,7 +42,7 @@ class InProcess:
 
 @pytest.fixture(scope="module", autouse=True)
 def children_in_process():
-    """Start no child process for proofs, checks, reruns and the registry."""
+    """Run model validation, checks, job reruns and registry calls in the test process instead of subprocesses."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(child, "start", InProcess)
         yield

@@ -38,7 +38,7 @@ STAGES: Final = {
     "model": "runtime",
     "demo-model": "runtime",
 }
-"""Stage of deploy/Dockerfile that defines how each of our images runs."""
+"""The deploy/Dockerfile stage that defines each Heimdall service's entrypoint and environment."""
 FOLDERS: Final = {"redis": "/data", "mlflow": "/data", "worker": "/tmp"}
 OF_IMAGE: Final = {
     "rabbitmq": {"HOME": "/var/lib/rabbitmq", "RABBITMQ_CONFIG_FILES": "/etc/rabbitmq/conf.d", "LANG": "C.UTF-8"}
@@ -46,14 +46,14 @@ OF_IMAGE: Final = {
 
 
 def worker_environment(folder: Path) -> Path:
-    """Install what deploy/Dockerfile installs for the worker: the packages of its lock file, and our wheel."""
-    made = folder / "worker"
+    """Create a virtual environment like the worker image's, with the locked dependencies and Heimdall's wheel."""
+    venv = folder / "worker"
     lock = ["--no-deps", "--require-hashes", "-r", "requirements/worker.lock"]
-    _install("sh", "deploy/local/venv.sh", str(made), *lock)
+    _install("sh", "deploy/local/venv.sh", str(venv), *lock)
     _install(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder))
     (wheel,) = folder.glob("*.whl")
-    _install(str(made / "bin/python"), "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", str(wheel))
-    return made
+    _install(str(venv / "bin/python"), "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", str(wheel))
+    return venv
 
 
 def _install(*argv: str) -> None:
@@ -78,33 +78,33 @@ class Service:
     @classmethod
     def of(cls, name: str) -> "Service":
         """Read a service from docker-compose.yml and the Dockerfile."""
-        output = SERVICES[name]
+        definition = SERVICES[name]
         stage = _stage(STAGES[name]) if name in STAGES else ""
-        entrypoint = output.get("entrypoint") or ENTRYPOINTS.get(name) or _instruction(stage, "ENTRYPOINT")
+        entrypoint = definition.get("entrypoint") or ENTRYPOINTS.get(name) or _instruction(stage, "ENTRYPOINT")
         path = f"{PATHS.get(name, '/opt/heimdall/bin')}:/usr/sbin:/usr/bin:/sbin:/bin"
-        env = OF_IMAGE.get(name, {}) | _variables(stage) | output.get("environment", {}) | {"PATH": path}
-        test = output.get("healthcheck", {}).get("test") or ["CMD", *_instruction(stage, "CMD")]
+        env = OF_IMAGE.get(name, {}) | _variables(stage) | definition.get("environment", {}) | {"PATH": path}
+        test = definition.get("healthcheck", {}).get("test") or ["CMD", *_instruction(stage, "CMD")]
         health = ["sh", "-c", test[1]] if test[0] == "CMD-SHELL" else test[1:]
-        return cls(name, [*entrypoint, *output.get("command", [])], env, health)
+        return cls(name, [*entrypoint, *definition.get("command", [])], env, health)
 
 
 class Room:
-    """The environment of the services; closing it ends all of them."""
+    """A sandbox of Linux namespaces in which the Compose services run. Closing it stops them all."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         script = ["sh", str(ROOT / "tests/support/room.sh"), str(directory / "files")]
         (directory / "files").mkdir()
         self._shell = OwnedProcess("room", [*NAMESPACES, *script], os.environ, directory / "room.log")
-        self._inhabitant = ""
-        """Process id of the environment's shell; other commands enter its namespaces."""
+        self._shell_pid = ""
+        """Process id of the sandbox's shell, whose namespaces all other commands enter."""
         self._processes: list[OwnedProcess] = []
 
     def open(self) -> None:
-        """Create the environment, with a name server and the volumes of all services."""
+        """Create the sandbox, start its DNS server and mount the volumes of all services."""
         self._shell.start()
         self._shell.wait_ready(lambda: "ready" in self._shell.log.read_text(), START_S, "a room")
-        self._inhabitant = _only_child(_only_child(str(self._shell.pid)))
+        self._shell_pid = _only_child(_only_child(str(self._shell.pid)))
         self.run(["sh", "-c", "rm -f /etc/resolv.conf && echo nameserver 127.0.0.11 > /etc/resolv.conf"])
         self.run(["sh", "-c", "echo '127.0.0.1 localhost rabbitmq' > /etc/hosts"])
         self.run(["mount", "-t", "tmpfs", "tmpfs", "/etc/rabbitmq"])  # Hide the machine's own configuration.
@@ -115,13 +115,13 @@ class Room:
                     self._mount(*volume.split(":")[:2])
 
     def close(self) -> None:
-        """End all services."""
+        """Stop the sandbox and all its services."""
         self._shell.stop(0)
         for process in self._processes:
             process.stop(0)
 
     def link(self, place: str, target: Path) -> None:
-        """Link a path to a directory of this machine."""
+        """Create a symbolic link at `place` in the sandbox that points to the host directory `target`."""
         self.run(["mkdir", "-p", str(Path(place).parent)])
         self.run(["ln", "-sfn", str(target), place])
 
@@ -135,7 +135,7 @@ class Room:
 
     def restart(self, service: Service) -> None:
         """Stop a service with SIGTERM, start it with the same volumes, and wait until it is healthy."""
-        (process,) = [one for one in self._processes if one.name == service.name]
+        (process,) = [started for started in self._processes if started.name == service.name]
         os.kill(int(_only_child(str(process.pid))), signal.SIGTERM)  # nsenter passes no signal on.
         process.wait(START_S)
         process.start()
@@ -165,28 +165,28 @@ class Room:
         return output
 
     def _inside(self, argv: Sequence[str], env: dict[str, str], folder: str) -> list[str]:
-        enter = ["nsenter", "--target", self._inhabitant, "--mount", "--net", "--uts", "--pid", "--root"]
+        enter = ["nsenter", "--target", self._shell_pid, "--mount", "--net", "--uts", "--pid", "--root"]
         variables = [f"{name}={value}" for name, value in ({"HOME": "/root"} | env).items()]
         return [*enter, "env", "-i", f"--chdir={folder}", *variables, *argv]
 
-    def _mount(self, source: str, place: str) -> None:
+    def _mount(self, source: str, target: str) -> None:
         if not source.startswith("."):
-            self.run(["sh", "-c", f"mkdir -p {place} && mount -t tmpfs tmpfs {place}"])
+            self.run(["sh", "-c", f"mkdir -p {target} && mount -t tmpfs tmpfs {target}"])
             return
         path = ROOT / source
-        make = f"mkdir -p {place}" if path.is_dir() else f"mkdir -p {Path(place).parent} && touch {place}"
-        self.run(["sh", "-c", f"{make} && mount --bind {path} {place} && mount -o remount,bind,ro {place}"])
+        make = f"mkdir -p {target}" if path.is_dir() else f"mkdir -p {Path(target).parent} && touch {target}"
+        self.run(["sh", "-c", f"{make} && mount --bind {path} {target} && mount -o remount,bind,ro {target}"])
 
 
 @contextmanager
 def room(directory: Path) -> Iterator[Room]:
-    """Open an environment, which is closed at the end of the block."""
-    it = Room(directory)
+    """Open a sandbox for the Compose services, and close it when the context exits."""
+    sandbox = Room(directory)
     try:
-        it.open()
-        yield it
+        sandbox.open()
+        yield sandbox
     finally:
-        it.close()
+        sandbox.close()
 
 
 def _only_child(pid: str) -> str:

@@ -1,4 +1,4 @@
-"""Change the graphs of tests; some of the changes let a model's test never end or exhaust the memory."""
+"""Helpers that modify test ONNX graphs, for example to make them hang or exhaust memory."""
 
 import numpy as np
 import onnx
@@ -40,7 +40,7 @@ def add_constants(model: onnx.ModelProto, **values: np.generic | np.ndarray) -> 
 
 
 def before_column(model: onnx.ModelProto, *nodes: onnx.NodeProto, answer: str) -> None:
-    """Insert nodes between the mean and the column that the outputs are computed from."""
+    """Insert nodes before the test graph's `column` node, and make the tensor `answer` that node's input."""
     column = _column(model)
     index = list(model.graph.node).index(column)
     column.input[0] = answer

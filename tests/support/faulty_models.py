@@ -1,4 +1,4 @@
-"""Models that pass validation, and go wrong on loud jobs."""
+"""Test models that pass validation but misbehave on loud (high-amplitude) jobs."""
 
 import sys
 
@@ -7,16 +7,23 @@ import onnx
 from tests.support.models import write_model
 
 LOUD, LOUD_DB = 300.0, 5.0
-"""Jobs of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
+"""A signal amplitude that triggers the model faults, and the trigger threshold in dB.
+
+Warm-up inputs and golden vectors stay below the threshold.
+"""
 
 
 def raising(path):
-    """A graph that raises on loud jobs."""
+    """Write a model that raises an error on high-amplitude jobs."""
     return write_model(path, poison_above_db=LOUD_DB)
 
 
 def _with_fault(path, output, operators, **contract):
-    """Pass an output through operators in ONNX's text syntax, which make `faulty` of `sound` and `loud_jobs`."""
+    """Write a test model with one output passed through extra operators.
+
+    `operators` is in ONNX text syntax. It must compute the tensor `faulty`, and may use the original output `sound` and
+    the number of high-amplitude jobs `loud_jobs`.
+    """
     model = onnx.load(write_model(path, **contract))
     for node in model.graph.node:
         for names in (node.input, node.output):
@@ -35,7 +42,10 @@ def _with_fault(path, output, operators, **contract):
 
 
 def giving(output, numerator, denominator=1.0, *, kind="sigma"):
-    """The writer of a model whose output is a quotient for loud jobs, which may also be infinite or NaN."""
+    """Return a function that writes a model whose `output` is wrong for high-amplitude jobs.
+
+    The wrong value is `numerator / denominator`, which allows infinity and NaN.
+    """
     operators = f"""
         numerator = Constant <value_float = {numerator}> ()
         denominator = Constant <value_float = {denominator}> ()
@@ -46,7 +56,7 @@ def giving(output, numerator, denominator=1.0, *, kind="sigma"):
 
 
 def cutting(axis):
-    """The writer of a model whose positions lose a row or a column for each loud job."""
+    """Return a function that writes a model whose output is too short along `axis` for high-amplitude jobs."""
     operators = f"""
         axes = Constant <value_ints = [{axis}]> ()
         ends = Constant <value_ints = [1000]> ()
@@ -56,7 +66,7 @@ def cutting(axis):
 
 
 def failing_in_batches(path):
-    """A graph that raises if it gets several loud jobs at once."""
+    """Write a model that raises an error if a batch contains more than one high-amplitude job."""
     operators = """
         zeros = Constant <value_floats = [0.0, 0.0]> ()
         addend = Gather (zeros, loud_jobs)
@@ -65,7 +75,7 @@ def failing_in_batches(path):
 
 
 def hanging(path):
-    """A graph that loops for days on loud jobs."""
+    """Write a model that loops for days on high-amplitude jobs."""
     operators = """
         many = Constant <value_int = 1000000000000> ()
         rounds = Mul (loud_jobs, many)
@@ -80,7 +90,10 @@ def hanging(path):
 
 
 def worker_that_on_failure(statement):
-    """The command of a worker that executes a statement whenever the graph of a `session` raises."""
+    """Return the command line of a worker that executes `statement` whenever ONNX inference fails.
+
+    The statement can refer to the ONNX session as `session`.
+    """
     program = f"""
 import os, runpy
 from heimdall.model.session import OnnxSession

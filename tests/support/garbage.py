@@ -1,4 +1,4 @@
-"""Find reference cycles. What they hold stays in memory until a garbage collection, and those are rare in a worker."""
+"""Helper that finds reference cycles, which hold on to memory because a worker rarely collects garbage."""
 
 import gc
 from collections import Counter
@@ -9,15 +9,18 @@ from types import FrameType, FunctionType
 
 @contextmanager
 def cyclic_garbage() -> Iterator[Counter[str]]:
-    """Yield a counter. After the block, it has what only a collection can free, by the names of types and functions."""
-    found: Counter[str] = Counter()
+    """Count the cyclic garbage created in a `with` block.
+
+    On exit, the yielded counter is filled with the number of objects of each type or function name.
+    """
+    counts: Counter[str] = Counter()
     while gc.collect():  # Freeing what earlier tests have left can make more garbage, as in SQLAlchemy's registry.
         pass
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
-        yield found
+        yield counts
         gc.collect()
-        found.update(map(_name, gc.garbage))
+        counts.update(map(_name, gc.garbage))
     finally:
         gc.set_debug(0)
         gc.garbage.clear()

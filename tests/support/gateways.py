@@ -1,4 +1,4 @@
-"""Run a gateway for a station's worker, with logins and tokens for its callers."""
+"""Helpers that run an HTTP gateway in a test environment, with broker users and tokens for its clients."""
 
 import sys
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ class RunningGateway:
     process: ServiceProcess
 
     def client(self, token: str | None = None, **options: object) -> httpx.AsyncClient:
-        """Create an HTTP client for it."""
+        """Create an HTTP client for the gateway, optionally with a bearer token."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         return httpx.AsyncClient(
             base_url=self.process.http_url, headers=headers, timeout=60.0, trust_env=False, **options
@@ -42,7 +42,7 @@ class RunningGateway:
 
 @contextmanager
 def running_gateway(station: Station, *options: str, **settings: str) -> Iterator[RunningGateway]:
-    """Run a gateway for a station until the end of the block."""
+    """Run a gateway connected to the test environment's broker and Redis."""
     env = {"HEIMDALL_AMQP_URL": station.amqp_url, "HEIMDALL_REDIS_URL": station.redis_url}
     with ServiceProcess(
         (*GATEWAY, *options), env | settings, port_variable="HEIMDALL_GATEWAY_PORT", name="gateway"
@@ -51,7 +51,7 @@ def running_gateway(station: Station, *options: str, **settings: str) -> Iterato
 
 
 def write_tokens(broker: BrokerServer, station: Station, directory: Path) -> Path:
-    """Create logins at the broker, and write the file with a token for each."""
+    """Create the test users on the broker, and write the gateway's token file."""
     vhost = urlsplit(station.amqp_url).path.removeprefix("/")
     guest = urlsplit(station.amqp_url)
     for user in ("alice", "bob"):

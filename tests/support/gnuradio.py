@@ -1,4 +1,4 @@
-"""Headers of GNU Radio's metadata format: 48 kS/s, from noon of New Year's Day 2024."""
+"""Builder of GNU Radio file metadata headers for a 48 kS/s recording that starts at 2024-01-01 12:00 UTC."""
 
 import struct
 
@@ -12,14 +12,14 @@ def gr_header(
     dated: bool = True,
     vector: int = 0,
 ) -> bytes:
-    """A header of GNU Radio's File Meta Sink, as its serialiser writes it, with the tag `rx_freq`.
+    """Build a header as GNU Radio's File Meta Sink writes it, including the `rx_freq` tag.
 
-    Without `dated`, the time counts from 0. With `vector`, another tag holds so many floats.
+    If `dated` is false, the time counts from zero. A non-zero `vector` adds a tag holding that number of floats.
     """
 
     def pairs(**values: bytes) -> bytes:
-        each = (b"\x09\x07\x02" + struct.pack(">H", len(key)) + key.encode() + value for key, value in values.items())
-        return b"".join(each) + b"\x06"
+        items = (b"\x09\x07\x02" + struct.pack(">H", len(key)) + key.encode() + value for key, value in values.items())
+        return b"".join(items) + b"\x06"
 
     taps = {"taps": struct.pack(">BBIBB", 10, 8, vector, 1, 0) + bytes(4 * vector)} if vector else {}
     tags = pairs(**taps, **({} if frequency is None else {"rx_freq": struct.pack(">Bd", 4, frequency)}))
@@ -29,7 +29,7 @@ def gr_header(
         cplx=b"\0",
         type=struct.pack(">Bi", 3, kind[0]),
         size=struct.pack(">Bi", 3, kind[1]),
-        rx_time=struct.pack(">BIBQBd", 12, 2, 11, 1_704_110_400 * dated, 4, after_s),
+        rx_time=struct.pack(">BIBQBd", 12, 2, 11, 1_704_110_400 if dated else 0, 4, after_s),
         rx_rate=struct.pack(">Bd", 4, 48_000.0),
         version=struct.pack(">Bi", 3, 0),
     )

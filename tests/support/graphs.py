@@ -4,7 +4,7 @@ Every graph reads a log-mel spectrogram and a mask, and computes
 
     position = POSITION + mean(spectrogram) · SLOPE,  uncertainty = constants
 
-so that its outputs can be checked by hand. `Shape` defines the differences from this.
+so that its outputs can be checked by hand. `Shape` holds the options for variants of this graph.
 """
 
 import base64
@@ -39,16 +39,16 @@ MEL_AXES = ["batch", "receiver", "mel", "frame"]
 
 @dataclass(frozen=True)
 class Shape:
-    """Properties of a graph.
+    """Options for building a test ONNX graph.
 
     Attributes:
         uncertainty: the constant uncertainty output, one value per component.
         position: constant part of the position.
-        mel, mask: names of the inputs; no mask input if `mask` is empty.
+        mel, mask: names of the inputs. If `mask` is empty, the graph has no mask input.
         mel_type, mel_shape: type and shape of the spectrogram.
-        fails_above: mean of an item's spectrogram above which the run fails; None = never.
-        fails_from_batch: number of items from which the run fails; None = never.
-        confidence: constant value of an additional output; None = no such output.
+        fails_above: if set, inference fails when an item's mean spectrogram value exceeds this.
+        fails_from_batch: if set, inference fails for batches of at least this size.
+        confidence: if set, the graph has a confidence output with this constant value.
         position_columns: number of columns of the position output.
     """
 
@@ -69,7 +69,7 @@ ANSWERS_NAN = Shape(position=(float("nan"), 7.6))
 
 
 def graph(shape: Shape = LINEAR) -> onnx.ModelProto:
-    """Build the graph of a shape."""
+    """Build a test ONNX model with the options in `shape`."""
     constants: dict[str, Any] = {
         "slope": np.array([SLOPE], np.float32),
         "constant": np.array([shape.position], np.float32),
@@ -120,7 +120,7 @@ def graph(shape: Shape = LINEAR) -> onnx.ModelProto:
 
 
 def _failing(shape: Shape, constants: dict[str, Any]) -> list[onnx.NodeProto]:
-    """Add nodes from `mean` to `safe`: they pass the value through, or fail with an index out of range."""
+    """Return nodes that copy the tensor `mean` to `safe`, or fail with an index error if `shape` says so."""
     if shape.fails_above is not None:
         constants |= {"limit": np.float32(shape.fails_above), "table": np.zeros(1, np.float32)}
         return [
@@ -140,7 +140,7 @@ def _failing(shape: Shape, constants: dict[str, Any]) -> list[onnx.NodeProto]:
 
 
 def contract(**changes: Any) -> dict[str, Any]:
-    """The contract of `LINEAR`, without golden vectors; `changes` replace whole fields."""
+    """Return the default test graph's contract, without golden vectors. `changes` replace top-level fields."""
     document: dict[str, Any] = {
         "version": "1",
         "sample_rate": SAMPLE_RATE,
@@ -156,7 +156,7 @@ def contract(**changes: Any) -> dict[str, Any]:
 
 
 def mel_input(**changes: Any) -> dict[str, Any]:
-    """The spectrogram input of `LINEAR`."""
+    """Return the contract entry for the default test graph's spectrogram input."""
     document: dict[str, Any] = {
         "feature": "log_mel",
         "axes": MEL_AXES,
@@ -176,7 +176,7 @@ def mel_input(**changes: Any) -> dict[str, Any]:
 
 
 def mask_input(**changes: Any) -> dict[str, Any]:
-    """The mask input of `LINEAR`."""
+    """Return the contract entry for the default test graph's mask input."""
     document: dict[str, Any] = {
         "feature": "receiver_mask",
         "dtype": "bool",
@@ -187,7 +187,7 @@ def mask_input(**changes: Any) -> dict[str, Any]:
 
 
 def tone(seed: int = 0, *, n: int = 256, channels: int = 1, amplitude: float = 0.5) -> bytes:
-    """Generate the tone of `tests.support.models`, long enough for these graphs."""
+    """Generate a noisy tone as cf32_le, with a default length that suits these graphs."""
     return models.tone(seed, n=n, channels=channels, amplitude=amplitude)
 
 
@@ -200,7 +200,7 @@ def receivers(n: int, **fields: Any) -> list[dict[str, Any]]:
 
 
 def metadata(channels: int = 1, **changes: Any) -> dict[str, Any]:
-    """SigMF metadata of `tone`."""
+    """Return SigMF metadata for the samples that `tone` generates."""
     info: dict[str, Any] = {
         "core:datatype": "cf32_le",
         "core:sample_rate": SAMPLE_RATE,
@@ -213,7 +213,7 @@ def metadata(channels: int = 1, **changes: Any) -> dict[str, Any]:
 
 
 def iq_golden(document: dict[str, Any], shape: Shape = LINEAR) -> dict[str, Any]:
-    """A golden vector with IQ, whose expected output is computed by numpy."""
+    """Build a golden vector with IQ input, computing its expected output with NumPy."""
     channels = 2
     body = tone(1, channels=channels)
     iq = np.frombuffer(body, "<c8").reshape(-1, channels).T.copy()
@@ -231,7 +231,7 @@ def iq_golden(document: dict[str, Any], shape: Shape = LINEAR) -> dict[str, Any]
 
 
 def tensor_golden(shape: Shape = LINEAR, level: float = -20.0) -> dict[str, Any]:
-    """A golden vector with tensors."""
+    """Build a golden vector whose input is a constant spectrogram tensor."""
     mel = np.full([1, *(n for n in shape.mel_shape if isinstance(n, int))], level)
     tensors = {shape.mel: mel.tolist()} | ({shape.mask: [[True] * RECEIVERS]} if shape.mask else {})
     return {
@@ -241,7 +241,7 @@ def tensor_golden(shape: Shape = LINEAR, level: float = -20.0) -> dict[str, Any]
 
 
 def answer(mean: float, shape: Shape = LINEAR) -> list[float]:
-    """The position output for a mean of the spectrogram."""
+    """Return the position that the test graph outputs for a given mean spectrogram value."""
     return [constant + mean * slope for constant, slope in zip(shape.position, SLOPE, strict=True)]
 
 
@@ -249,10 +249,10 @@ def write(directory: Path, shape: Shape = LINEAR, *, inside: Any = None, beside:
     """Write `model.onnx` with its contract inside or next to it, and return its registry record.
 
     Args:
-        directory: for the model.
-        shape: shape of the graph.
-        inside: contract for the file's metadata: a document, or text.
-        beside: contract for a separate file: a document, or text.
+        directory: where to write the model.
+        shape: options for the graph.
+        inside: contract to embed in the model's metadata, as a dict or text.
+        beside: contract to write to `contract.json`, as a dict or text.
     """
     model = graph(shape)
     if inside is not None:
@@ -279,7 +279,7 @@ def record(digest: str | None, **changes: Any) -> VersionRecord:
 
 
 def load(directory: Path, shape: Shape = LINEAR, *, version: str = "7", **changes: Any) -> ModelVersion:
-    """Load a version of a shape; `changes` apply to the contract."""
+    """Write a test graph and load it as a model version. `changes` replace fields of its contract."""
     document = contract(**changes)
     written = replace(write(directory, shape, beside=document), version=version)
     return load_version(directory, written, LoadOptions(2, require_golden=False))

@@ -1,4 +1,4 @@
-"""Recordings that are easily located wrongly, simulated without the project's simulator.
+"""Recordings with pitfalls that can cause a wrong fix, generated independently of the project's simulator.
 
 A transmitter sends a sum of tones, which can be evaluated at any instant. So each receiver may have its own rate, start
 and gaps, and no interpolation is involved.
@@ -21,7 +21,7 @@ SPEED_M_S, EARTH_RADIUS_M = 299_792_458 / 1.0003, 6_371_000
 NOON_NS = parse_datetime_ns("2026-03-04T12:00:00Z")
 NOON_OF_GPS_WEEK_S = 3 * 86_400 + 43_200 + 18
 BLOCK = 512
-"""Samples that a KiwiSDR stamps at once."""
+"""Number of samples in each timestamped KiwiSDR block."""
 
 TOWNS = {"Torino": (45.044, 7.672), "Genova": (44.395, 8.956), "Milano": (45.478, 9.123)}
 VILLAGES = {"Giaveno": (45.03, 7.27), "Montanaro": (45.234, 7.857), "Coazze": (45.048, 7.238), "Giovi": (44.561, 8.956)}
@@ -32,17 +32,17 @@ Waveform = Callable[[np.ndarray], np.ndarray]
 
 
 def noise_like(seed, width_hz=8000.0, centre_hz=0.0, tones=200) -> Waveform:
-    """Tones of random frequency and phase, with the power 1."""
+    """Return a noise-like waveform of unit power, made of tones with random frequencies and phases."""
     rng = np.random.default_rng(seed)
     frequencies_hz, phases = centre_hz + width_hz * rng.uniform(-0.5, 0.5, tones), rng.uniform(0, 1, tones)
     return lambda time_s: (
-        sum(np.exp(2j * np.pi * (one * time_s + phase)) for one, phase in zip(frequencies_hz, phases, strict=True))
+        sum(np.exp(2j * np.pi * (hz * time_s + phase)) for hz, phase in zip(frequencies_hz, phases, strict=True))
         / math.sqrt(tones)
     )
 
 
 def narrow_fm(seed, deviation_hz=2500.0) -> Waveform:
-    """Frequency modulation by tones in the band of speech."""
+    """Return a narrowband FM waveform, modulated by random tones in the speech band."""
     rng = np.random.default_rng(seed)
     tones = list(zip(rng.uniform(300, 3000, 30), rng.uniform(0, 2 * np.pi, 30), strict=True))
     each_hz = deviation_hz / math.sqrt(len(tones))
@@ -53,14 +53,14 @@ def narrow_fm(seed, deviation_hz=2500.0) -> Waveform:
 
 @dataclass(frozen=True)
 class Station:
-    """A receiver, and how it records.
+    """A simulated receiver and the imperfections of its recording.
 
     Attributes:
-        tuning_hz: how much higher than the others it is tuned, as its file states.
-        mistuning_hz: the same, unknown to it.
-        late_ns: by how much its stamps are late.
-        lost: the samples, or a KiwiSDR's blocks, that it drops.
-        gain: of the signal, but not of the noise.
+        tuning_hz: offset from the common centre frequency, which is recorded in the metadata.
+        mistuning_hz: additional frequency error, which is not recorded in the metadata.
+        late_ns: error added to the receiver's timestamps.
+        lost: indices of dropped samples or, for a KiwiSDR, of dropped blocks.
+        gain: gain applied to the signal but not to the noise.
     """
 
     name: str
@@ -76,7 +76,7 @@ class Station:
     has_gnss: bool = True
 
     def hear(self, transmitters, time_s, reflected_at_m=0.0):
-        """Its 16-bit samples at seconds after noon, 30 dB above its noise."""
+        """Return this receiver's 16-bit IQ samples at the times `time_s` (seconds after noon), with 30 dB SNR."""
         rng = np.random.default_rng(list(self.name.encode()))
         heard = 0.03 / math.sqrt(2) * rng.normal(size=(len(time_s), 2)).view(complex)[:, 0]
         for place, waveform in transmitters.items():
@@ -86,58 +86,62 @@ class Station:
         return np.rint(5000 * heard.view(float)).astype("<i2")
 
 
-def _path_m(one, other, reflected_at_m):
-    ground_m = Geodesic.WGS84.Inverse(*one, *other)["s12"]
+def _path_m(start, end, reflected_at_m):
+    ground_m = Geodesic.WGS84.Inverse(*start, *end)["s12"]
     if not reflected_at_m:
         return ground_m
-    # Twice the side from the ground to the layer above the middle of the way.
+    # Twice the distance from the ground to the reflection point above the midpoint, by the law of cosines.
     angle, layer_m = ground_m / 2 / EARTH_RADIUS_M, EARTH_RADIUS_M + reflected_at_m
     return 2 * math.sqrt(EARTH_RADIUS_M**2 + layer_m**2 - 2 * EARTH_RADIUS_M * layer_m * math.cos(angle))
 
 
-def _stations(places, **each):
-    """A station at each place; a list gives each its own value."""
+def _stations(places, **options):
+    """Create a receiver at each position. An option given as a list has one value per receiver."""
     return [
-        Station(name, place, **{key: value[index] if isinstance(value, list) else value for key, value in each.items()})
+        Station(
+            name, place, **{key: value[index] if isinstance(value, list) else value for key, value in options.items()}
+        )
         for index, (name, place) in enumerate(places.items())
     ]
 
 
 def _write_sigmf(folder, transmitters, stations, *, placed=False):
-    for one in stations:
-        numbers = np.delete(np.arange(round(one.duration_s * one.rate)), one.lost)
-        one.hear(transmitters, one.start_s + numbers / one.rate).tofile(folder / f"{one.name}.sigmf-data")
-        info = {"core:datatype": "ci16_le", "core:sample_rate": one.rate, "core:version": "1.2.0"}
+    for station in stations:
+        numbers = np.delete(np.arange(round(station.duration_s * station.rate)), station.lost)
+        station.hear(transmitters, station.start_s + numbers / station.rate).tofile(
+            folder / f"{station.name}.sigmf-data"
+        )
+        info = {"core:datatype": "ci16_le", "core:sample_rate": station.rate, "core:version": "1.2.0"}
         if placed:
-            info["core:geolocation"] = {"type": "Point", "coordinates": one.place[::-1]}
-        time = format_datetime_ns(NOON_NS + round(one.start_s * 1e9) + one.late_ns)
-        tuned = {"core:frequency": 145.5e6 + one.tuning_hz}
+            info["core:geolocation"] = {"type": "Point", "coordinates": station.place[::-1]}
+        time = format_datetime_ns(NOON_NS + round(station.start_s * 1e9) + station.late_ns)
+        tuned = {"core:frequency": 145.5e6 + station.tuning_hz}
         captures = [tuned | {"core:sample_start": 0, "core:global_index": 0, "core:datetime": time}]
-        if one.lost:
-            captures.append(tuned | {"core:sample_start": one.lost.start, "core:global_index": one.lost.stop})
-        (folder / f"{one.name}.sigmf-meta").write_text(json.dumps({"global": info, "captures": captures}))
+        if station.lost:
+            captures.append(tuned | {"core:sample_start": station.lost.start, "core:global_index": station.lost.stop})
+        (folder / f"{station.name}.sigmf-meta").write_text(json.dumps({"global": info, "captures": captures}))
     _write_table(folder, stations)
 
 
 def _write_kiwis(folder, transmitters, stations, files=(range(24),), frequency_hz=77_500, reflected_at_m=0.0):
-    """Each receiver writes a file of each range of blocks."""
-    for index, one in enumerate(stations):
+    """Write KiwiSDR WAV files, one for each receiver and each range of blocks in `files`."""
+    for index, station in enumerate(stations):
         rate = 12_001.1 + index / 10
-        time_s = one.start_s + np.arange(files[-1].stop * BLOCK) / rate
-        blocks = one.hear(transmitters, time_s, reflected_at_m).reshape(-1, 2 * BLOCK)
+        time_s = station.start_s + np.arange(files[-1].stop * BLOCK) / rate
+        blocks = station.hear(transmitters, time_s, reflected_at_m).reshape(-1, 2 * BLOCK)
         for second, numbers in enumerate(files):
             chunks = []
-            for number in (number for number in numbers if number not in one.lost):
+            for number in (number for number in numbers if number not in station.lost):
                 stamp = divmod(NOON_OF_GPS_WEEK_S * 10**9 + round(time_s[number * BLOCK] * 1e9), 10**9)
-                chunks.append(chunk(b"kiwi", struct.pack("<BBII", 1 if one.has_gnss else 255, 0, *stamp)))
+                chunks.append(chunk(b"kiwi", struct.pack("<BBII", 1 if station.has_gnss else 255, 0, *stamp)))
                 chunks.append(chunk(b"data", blocks[number].tobytes()))
-            name = f"20260304T12000{second}Z_{frequency_hz}_{one.name}_iq.wav"
+            name = f"20260304T12000{second}Z_{frequency_hz}_{station.name}_iq.wav"
             (folder / name).write_bytes(riff(fmt(rate=12_001), *chunks))
     _write_table(folder, stations)
 
 
 def _write_table(folder, stations):
-    rows = [f"{one.name},{one.place[0]},{one.place[1]},{one.late_ns}" for one in stations]
+    rows = [f"{station.name},{station.place[0]},{station.place[1]},{station.late_ns}" for station in stations]
     (folder / "receivers.csv").write_text("\n".join(["name,latitude,longitude,time_error_ns", *rows, ""]))
 
 
@@ -183,7 +187,7 @@ _KIWI = {
 
 
 def write_scene(name: str, folder: Path) -> list[tuple[float, float]]:
-    """Write the recordings and tables of a scene; returns latitude and longitude of its transmitters."""
+    """Write a scene's recordings and receiver tables, and return each transmitter's (latitude, longitude)."""
     if name in _KIWI:
         transmitters, stations, options = _KIWI[name]
         _write_kiwis(folder, transmitters, stations, **options)

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 
 
 def check_jsonschema(*arguments: str) -> None:
-    """Run check-jsonschema in this process. Fails with its report if a file is not valid."""
+    """Run check-jsonschema in this process, and fail with its report if a file is invalid."""
     from check_jsonschema import main  # noqa: PLC0415 - takes seconds, so not while tests are collected
 
     checked = CliRunner().invoke(main, arguments)
@@ -14,10 +14,10 @@ def check_jsonschema(*arguments: str) -> None:
 
 
 def validate_manifest(manifest: dict[str, Any]) -> None:
-    """Validate a resource of Kubernetes 1.31 strictly, so that unknown fields fail as well.
+    """Validate a resource against the Kubernetes 1.31 schemas, rejecting unknown fields.
 
     Raises:
-        ValidationError: of kubernetes_validate.
+        ValidationError: kubernetes_validate found the resource invalid.
     """
     from kubernetes_validate import validate  # noqa: PLC0415 - takes seconds, so not while tests are collected
 

@@ -1,4 +1,4 @@
-"""Choose the kernels within a test."""
+"""Helpers that select the DSP kernel implementation within a test."""
 
 import os
 from contextlib import contextmanager
@@ -14,7 +14,7 @@ BUILDS = ["portable", "avx2"]
 
 
 def library_of(build):
-    """The compiled module. Skips the test if this machine cannot have it."""
+    """Import one build of the C kernels, or skip the test if it is unavailable on this machine."""
     if os.environ.get(kernels.VARIABLE) != "compiled" and not find_spec(f"{kernels.__name__}._portable"):
         pytest.skip("the C kernels are not built: install a C compiler and Python's headers")
     if build == "avx2" and not library_of("portable").cpu_has_avx2():
@@ -24,7 +24,7 @@ def library_of(build):
 
 @contextmanager
 def using(name, library=None):
-    """Within the block, this process uses `numpy`, one of the builds, or a stand-in for a library."""
+    """Temporarily select the DSP kernels `name`, which is "numpy" or a C build. `library` can mock that build."""
     chosen = kernels.Kernels(name, None if name == "numpy" else library or library_of(name))
     with mock.patch.object(kernels, "chosen_kernels", return_value=chosen):
         yield

@@ -1,6 +1,7 @@
-"""Simulated KiwiSDRs on loopback. They replay WAV files, or a generated transmitter at DCF77's place.
+"""Simulated KiwiSDR servers on the loopback interface.
 
-As the real server does, one sends no samples until it has a login, a rate, a gain and a frequency.
+They replay WAV files or a synthetic signal from the position of the DCF77 transmitter. Like a real KiwiSDR, a server
+sends no samples until the client has authenticated and set the rate, gain and frequency.
 """
 
 import asyncio
@@ -33,28 +34,31 @@ BLOCK = 512
 WEEK_S = 604_800
 
 Blocks = list[tuple[bytes, bytes]]
-"""Stamps and little-endian samples."""
+"""KiwiSDR data blocks, as (encoded timestamp, little-endian samples) pairs."""
 
 
 def stamp(week_s: float, age_s: int = 1) -> bytes:
-    """The ten bytes of a block's time."""
+    """Encode a GPS time of week as KiwiSDR's 10-byte block timestamp."""
     return struct.pack("<BxII", age_s, *divmod(round(week_s % WEEK_S * 1e9), 10**9))
 
 
 def generated(place: tuple[float, float], seconds: float, start_s: float = 370_000.0, late_blocks: int = 0) -> Blocks:
-    """What a receiver hears of noise from DCF77's place. Its first two stamps are stale, as real ones are."""
+    """Simulate the blocks that a receiver at `place` records from a noise source at DCF77's position.
+
+    The first two timestamps are stale, as they are on a real KiwiSDR.
+    """
     count = round(seconds * RATE / BLOCK) * BLOCK
     frequency_hz = fft.fftfreq(count, 1 / RATE)
     sent = np.random.default_rng(0).normal(size=(count, 2)) @ [1, 1j] * (np.abs(frequency_hz) < 2000)
     heard = fft.ifft(sent * np.exp(-2j * np.pi * frequency_hz * travel_time_s((*DCF77, 0), (*place, 0))))
     noise = np.random.default_rng(round(abs(place[0]) * 1e6)).normal(0, 100, (count, 2))
     samples = (3000 * (heard / heard.std()).view(float).reshape(-1, 2) + noise).astype("<i2").reshape(-1, 2 * BLOCK)
-    blocks = [(stamp(start_s + index * BLOCK / RATE), one.tobytes()) for index, one in enumerate(samples)][late_blocks:]
+    blocks = [(stamp(start_s + index * BLOCK / RATE), row.tobytes()) for index, row in enumerate(samples)][late_blocks:]
     return [(bytes(10), blocks[0][1]), (stamp(start_s - 900), blocks[1][1]), *blocks[2:]]
 
 
 def recorded(path: Path) -> Blocks:
-    """The blocks of a KiwiSDR's WAV file."""
+    """Read the timestamped blocks of a KiwiSDR WAV file."""
     content, at, chunks = path.read_bytes(), 12, {b"fmt ": [], b"kiwi": [], b"data": []}
     while at < len(content):
         name, size = struct.unpack_from("<4sI", content, at)
@@ -64,21 +68,21 @@ def recorded(path: Path) -> Blocks:
 
 
 def sound(sequence: int, block: tuple[bytes, bytes], flags: int = 8) -> bytes:
-    """The frame of a block."""
+    """Encode a block as a KiwiSDR `SND` WebSocket message."""
     samples = np.frombuffer(block[1], "<i2").astype(">i2").tobytes()
     return b"SND" + struct.pack("<BI", flags, sequence) + struct.pack(">H", 600) + block[0] + samples
 
 
 @dataclass
 class Kiwi:
-    """How a simulated receiver behaves, and what it was asked.
+    """A simulated KiwiSDR server with configurable behaviour, which records the requests it receives.
 
     Attributes:
-        status: lines of its status page beyond the usual ones; None = it has no such page.
-        greeting: messages after the login, instead of `badp=0`.
-        then: after its blocks it is "silent", or it does "close"; bytes are a last frame.
-        moved_to: the address to which it redirects the WebSocket.
-        pause_s: between blocks.
+        status: extra fields for the status page, or None to make that page return 404.
+        greeting: messages sent after authentication, in place of `badp=0`.
+        then: what to do after the last block: stay "silent", "close" the connection, or send the given bytes.
+        moved_to: address to which WebSocket requests are redirected.
+        pause_s: delay between blocks, in seconds.
     """
 
     name: str
@@ -96,13 +100,13 @@ class Kiwi:
     listeners: int = 0
 
     def page(self) -> str:
-        """Its status page."""
+        """Return the text of the `/status` page."""
         usual = {"status": "active", "offline": "no", "users": 1, "users_max": 4, "fixes_min": 29, "tdoa_ch": 4}
         lines = usual | {"gps": self.place, "tdoa_id": self.name} | (self.status or {})
         return "".join(f"{name}={value}\n" for name, value in lines.items())
 
     def messages(self) -> list[bytes]:
-        """What it sends after the login."""
+        """Return the messages that the server sends after authentication."""
         settings = quote(json.dumps({"rx_gps": quote(str(self.place)), "rx_name": self.name}))
         texts = [
             "center_freq=15000000 bandwidth=30000000 adc_clk_nom=66666600",
@@ -151,20 +155,20 @@ class Kiwi:
 
 
 def network(seconds: float, count: int = 3, start_s: float = 370_000.0) -> list[Kiwi]:
-    """Receivers that hear the generated transmitter, and begin at different times."""
+    """Create simulated KiwiSDRs that receive the same synthetic transmitter and start at different times."""
     places = list(PLACES.items())[:count]
     return [Kiwi(name, at, generated(at, seconds, start_s, 3 * index)) for index, (name, at) in enumerate(places)]
 
 
 def replaying(folder: Path) -> list[Kiwi]:
-    """The three receivers of the real recording of DCF77."""
+    """Create simulated KiwiSDRs that replay the real DCF77 recordings in `folder`."""
     files = {path.name.split("_")[2]: path for path in sorted(folder.glob("*.wav"))}
     return [Kiwi(name, PLACES[name], recorded(path), rate_hz=12_001.1) for name, path in files.items()]
 
 
 @contextmanager
 def serving(kiwis: Sequence[Kiwi]) -> Iterator[list[str]]:
-    """Run the receivers on free ports, and give the options that name them."""
+    """Run the simulated receivers on free ports, and yield the `--kiwi` options that point to them."""
     loop, servers = asyncio.new_event_loop(), AsyncExitStack()
     thread = threading.Thread(target=loop.run_forever)
 

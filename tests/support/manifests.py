@@ -20,7 +20,7 @@ Manifest = dict[str, Any]
 
 @cache
 def rendered(directory: Path) -> tuple[Manifest, ...]:
-    """Every resource of a kustomization, rendered by kubectl; skips the test if kubectl is missing."""
+    """Render a kustomization with kubectl and return its resources. Skip the test if kubectl is unavailable."""
     if _kustomize_version() < _OLDEST_KUSTOMIZE:
         pytest.skip(f"rendering needs kubectl with kustomize {_OLDEST_KUSTOMIZE} or later")
     done = subprocess.run(["kubectl", "kustomize", str(directory)], check=False, capture_output=True, text=True)
@@ -29,19 +29,19 @@ def rendered(directory: Path) -> tuple[Manifest, ...]:
 
 
 def overlay(name: str) -> tuple[Manifest, ...]:
-    """Every resource of an overlay."""
+    """Render the named overlay and return its resources."""
     return rendered(KUBERNETES / "overlays" / name)
 
 
 def of_kind(manifests: tuple[Manifest, ...], kind: str, name: str | None = None) -> list[Manifest]:
-    """The resources of a kind, optionally with a certain name."""
+    """Return the resources of the given kind, optionally filtered by name."""
     return [m for m in manifests if m["kind"] == kind and name in (None, m["metadata"]["name"])]
 
 
 def only(manifests: tuple[Manifest, ...], kind: str, name: str) -> Manifest:
-    """The only resource with this kind and name."""
-    (found,) = of_kind(manifests, kind, name)
-    return found
+    """Return the single resource with the given kind and name."""
+    (resource,) = of_kind(manifests, kind, name)
+    return resource
 
 
 def amount(quantity: str) -> int:
@@ -141,5 +141,8 @@ OPERATED: dict[tuple[str, str], dict[str, Any]] = {
         **_CLUSTER,
     ),
 }
-"""Schema of each `spec`, with only the fields used here. Taken from the custom resource definitions in
-config/crd/bases of kedacore/keda, rabbitmq/cluster-operator and rabbitmq/messaging-topology-operator."""
+"""JSON Schemas for the `spec` of each custom resource kind, limited to the fields that this project uses.
+
+They are taken from the custom resource definitions in config/crd/bases of kedacore/keda, rabbitmq/cluster-operator and
+rabbitmq/messaging-topology-operator.
+"""

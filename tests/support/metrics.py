@@ -29,7 +29,7 @@ UPSTREAM = [
 
 
 def get(worker: ServiceProcess, path: str) -> tuple[int, str]:
-    """Get status and body of a page."""
+    """Request one of the worker's HTTP endpoints, and return the status and body."""
     where = urlsplit(worker.http_url)
     connection = http.client.HTTPConnection(where.hostname or "", where.port, timeout=10)
     try:
@@ -41,15 +41,15 @@ def get(worker: ServiceProcess, path: str) -> tuple[int, str]:
 
 
 def page(worker: ServiceProcess, path: str) -> Any:
-    """Get a JSON page."""
+    """Request one of the worker's HTTP endpoints, and return the parsed JSON."""
     return json.loads(get(worker, path)[1])
 
 
 def value(worker: ServiceProcess, name: str, /, **labels: str) -> float:
-    """Sum the samples with this name and these labels."""
-    found = 0.0
+    """Scrape the worker's metrics and sum the samples with the given name and labels."""
+    total = 0.0
     for family in text_string_to_metric_families(get(worker, "/metrics")[1]):
         for sample in family.samples:
             if sample.name == name and labels.items() <= sample.labels.items():
-                found += sample.value
-    return found
+                total += sample.value
+    return total

@@ -1,4 +1,4 @@
-"""A real MLflow server, installed like in deploy/Dockerfile."""
+"""Helpers that run a real MLflow server, installed the same way as in deploy/Dockerfile."""
 
 import hashlib
 import os
@@ -18,25 +18,25 @@ READY_TIMEOUT_S = 300.0
 
 
 def mlflow_environment() -> Path:
-    """The virtual environment that deploy/Dockerfile makes for MLflow; kept, as it takes minutes."""
+    """Return a virtual environment with the locked MLflow server. It is cached, as installing takes minutes."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "heimdall"
-    made = cache / f"mlflow-{hashlib.sha256(LOCK.read_bytes()).hexdigest()[:12]}"
-    if not (made / "bin/mlflow").exists():
+    venv = cache / f"mlflow-{hashlib.sha256(LOCK.read_bytes()).hexdigest()[:12]}"
+    if not (venv / "bin/mlflow").exists():
         install = ["--no-compile", "--no-deps", "--require-hashes", "-r", str(LOCK)]  # Most modules are never used.
         subprocess.run(
-            ["sh", str(ROOT / "deploy/local/venv.sh"), str(made), *install], check=True, cwd=ROOT, timeout=1800
+            ["sh", str(ROOT / "deploy/local/venv.sh"), str(venv), *install], check=True, cwd=ROOT, timeout=1800
         )
-    return made
+    return venv
 
 
 @contextmanager
 def mlflow_server(folder: Path, artifacts: str, env: Mapping[str, str]) -> Iterator[str]:
-    """Start a server and yield its URL. Its database and log, `mlflow.log`, are in the folder.
+    """Start an MLflow server and yield its URL.
 
     Args:
-        folder: existing directory.
-        artifacts: where the server keeps the files of models.
-        env: environment variables of the server, in addition to this process's.
+        folder: existing directory for the database and for `mlflow.log`.
+        artifacts: URI at which the server stores model files.
+        env: extra environment variables for the server.
     """
     program = str(mlflow_environment() / "bin/mlflow")
     settings = {**os.environ, "MLFLOW_SERVER_ENABLE_JOB_EXECUTION": "false", **env}

@@ -19,11 +19,11 @@ LATITUDE, LONGITUDE = 45.0, 7.6
 DEGREES_PER_DB = 1e-3
 SIGMA_DEG = 0.01
 POISON_ABOVE_DB = 40.0
-"""A mean log-mel above this makes the poisonable model fail: samples about 100 times full scale."""
+"""Mean log-mel level above which the test model fails. It corresponds to about 100 times full scale."""
 
 
 def contract(**changes: Any) -> dict[str, Any]:
-    """The contract of `graph`: up to four receivers, any position, absolute degrees."""
+    """Return the test model's contract, which accepts up to four receivers and outputs WGS84 degrees."""
     document: dict[str, Any] = {
         "version": "1",
         "sample_rate": SAMPLE_RATE,
@@ -67,14 +67,14 @@ def write_model(
     golden_error: float = 0.0,
     **changes: Any,
 ) -> Path:
-    """Write a model whose position is (latitude + mean log-mel * 1e-3, LONGITUDE + the same).
+    """Write a test model whose position is (`latitude`, `LONGITUDE`) plus 0.001° per dB of mean log-mel level.
 
     Args:
         path: the file to write.
-        latitude: base latitude; distinguishes the results of versions.
-        poison_above_db: mean log-mel above which the run fails.
-        golden_error: error of the golden vector, degrees.
-        changes: replace fields of the contract.
+        latitude: base latitude. Vary it to tell model versions apart by their results.
+        poison_above_db: mean log-mel level above which inference fails.
+        golden_error: deliberate error in the golden vector, in degrees.
+        changes: replacements for fields of the contract.
     """
     document = contract(**changes)
     document["golden"] = [_golden(document, latitude + golden_error)]
@@ -86,7 +86,7 @@ def write_model(
 
 
 def graph(latitude: float, poison_above_db: float) -> onnx.ModelProto:
-    """Build the graph: the mean of the spectrogram, and a lookup that fails if the mean is too high."""
+    """Build an ONNX graph that derives a position from the spectrogram's mean, and fails if that is too high."""
     nodes = [
         helper.make_node("ReduceMean", ["mel"], ["mean"], axes=[1, 2, 3], keepdims=0),
         helper.make_node("Greater", ["mean", "limit"], ["loud"]),
@@ -148,7 +148,7 @@ def tone(seed: int = 0, *, n: int = 1024, channels: int = 1, amplitude: float = 
 
 
 def metadata(channels: int = 1, datatype: str = "cf32_le", **changes: Any) -> dict[str, Any]:
-    """SigMF metadata of `tone`."""
+    """Return SigMF metadata for the samples that `tone` generates."""
     receivers = [
         {"id": f"rx{i}", "geolocation": {"type": "Point", "coordinates": [7.5 + 0.1 * i, 45.0 + 0.05 * i]}}
         for i in range(channels)

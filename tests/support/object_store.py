@@ -1,4 +1,4 @@
-"""A server with the S3 API on its own port."""
+"""A local S3-compatible server for tests, based on moto."""
 
 import os
 import sys
@@ -20,13 +20,13 @@ READY_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class ObjectStore:
-    """A running S3 server, and how boto3 reaches it."""
+    """Connection details of a running S3 server."""
 
     url: str
 
     @property
     def env(self) -> dict[str, str]:
-        """Environment variables for clients."""
+        """The environment variables that point an S3 client at this server."""
         return LOGIN | {"AWS_ENDPOINT_URL_S3": self.url}
 
     @property
@@ -42,7 +42,7 @@ class ObjectStore:
 
 @contextmanager
 def object_store(folder: Path) -> Iterator[ObjectStore]:
-    """Start a server and wait until it is ready; its log is in the folder."""
+    """Start an S3 server that logs to `folder`, and yield it once it is ready."""
     with PortLease.take() as lease:
         argv = [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(lease.port)]
         process = OwnedProcess("S3", argv, {**os.environ, **LOGIN}, folder / "s3.log")

@@ -1,4 +1,4 @@
-"""Small recordings of a tone, with the oddities that real writers leave in their files."""
+"""Small test recordings with the format quirks found in files from real SDR software."""
 
 import hashlib
 import json
@@ -13,7 +13,7 @@ WRONG_HASH = "0" * 128
 
 
 def write_odd_recordings(folder: Path) -> Path:
-    """Fill a folder, and return it."""
+    """Write all the test recordings and receiver files into `folder`, and return it."""
     _recordings(folder / "sigmf")
     _collections(folder / "coll")
     _folders(folder)
@@ -23,7 +23,7 @@ def write_odd_recordings(folder: Path) -> Path:
 
 
 def _tone(count, scale=1.0):
-    """I and Q at half of `scale`."""
+    """Return interleaved I and Q samples of a tone with amplitude `scale / 2`."""
     return (scale / 2 * np.exp(2j * np.pi * TONE_HZ / RATE * np.arange(count))).view(float)
 
 
@@ -32,7 +32,7 @@ def _point(*coordinates, **more):
 
 
 def _sigmf(stem, captures=(FIRST,), count=4096, annotations=(), **core):
-    """Write a recording; returns its metadata file."""
+    """Write a SigMF recording and return the path of its metadata file."""
     info = {"datatype": "cf32_le", "sample_rate": RATE, "version": "1.2.0"} | core
     document = {"global": {f"core:{key}": value for key, value in info.items()}, "captures": captures}
     data = stem.parent / core["dataset"] if "dataset" in core else stem.with_suffix(".sigmf-data")
@@ -66,7 +66,7 @@ def _recordings(folder):
 
 
 def _collections(folder):
-    """Streams of a second: b begins a tenth later than a, and c has two captures."""
+    """Write SigMF collections of 1 s streams. Stream `b` starts 0.1 s after `a`, and `c` has two captures."""
     half = {"core:sample_start": RATE // 2, "core:datetime": "2024-01-01T00:00:00.5Z"}
     streams = {
         "a": [FIRST],

@@ -13,12 +13,12 @@ OWN_SERVERS: Final = "needs servers with a configuration of its own: neither giv
 
 
 def given_by_url() -> bool:
-    """Whether tests use a server that was not started for them."""
+    """Return whether the environment points the tests at an external broker or Redis."""
     return bool(os.environ.get(broker.URL_VARIABLE) or os.environ.get(store.URL_VARIABLE))
 
 
 def may_configure() -> bool:
-    """Whether the servers started by a test use the test's configuration."""
+    """Return whether tests can start servers with a custom configuration."""
     installed = rabbit_node.scripts() is not None and shutil.which(store.program()) is not None
     return not given_by_url() and choose("a server", installed=installed) is not Source.CONTAINERS
 

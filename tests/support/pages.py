@@ -1,4 +1,4 @@
-"""Run the code blocks of a page as its reader would. A comment `<!-- run: name -->` marks each of them."""
+"""Helpers that run the documentation's code blocks, each marked with a `<!-- run: name -->` comment."""
 
 import os
 import re
@@ -23,7 +23,7 @@ _PATIENCE_S = 300.0
 
 
 class Block(NamedTuple):
-    """A block of code; an endless one runs until Ctrl-C."""
+    """A runnable code block from the documentation. If `endless` is true, it runs until Ctrl-C."""
 
     name: str
     endless: bool
@@ -32,13 +32,13 @@ class Block(NamedTuple):
 
 
 def blocks(*pages: str) -> list[Block]:
-    """The marked blocks of pages, which are given by their paths in the project."""
-    found = [block for page in pages for block in _BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))]
-    return [Block(name, bool(endless), language, text) for name, endless, language, text in found]
+    """Return the runnable code blocks of documentation files, given by paths relative to the repository root."""
+    matches = [block for page in pages for block in _BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))]
+    return [Block(name, bool(endless), language, text) for name, endless, language, text in matches]
 
 
 class Terminal:
-    """A terminal with the virtual environment and the variables that `make run` prints, and a link to the examples."""
+    """A simulated user's terminal, with `heimdall` on PATH, the server URLs set and `examples/` available."""
 
     def __init__(self, station: Station, folder: Path) -> None:
         self.folder = folder
@@ -55,11 +55,12 @@ class Terminal:
         }
 
     def run(self, block: Block, served: Callable[[str], bool] = bool) -> tuple[int, str]:
-        """Run a block. Returns its exit code and output.
+        """Run a code block and return its exit code and output.
 
         Args:
-            block: to run.
-            served: called with the output of an endless block until it returns True; Ctrl-C follows.
+            block: the code block to run.
+            served: for a block that runs until Ctrl-C, a function that is polled with the output so far. The block is
+                interrupted once it returns True.
         """
         text = f"exec {block.text}" if block.endless and block.language == "sh" else block.text  # For Ctrl-C.
         log = self.folder / f"{block.name}.log"
@@ -78,7 +79,7 @@ class Terminal:
             process.wait()
 
     def shows_a_fix(self, output: str) -> bool:
-        """Whether a follower has printed a position; if not, the example recording is located."""
+        """Return whether `output` contains a position. If it does not, submit the example recording to produce one."""
         if "lat" in output:
             return True
         scene = ["heimdall", "locate", "examples/scene.sigmf-meta"]

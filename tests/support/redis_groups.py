@@ -1,6 +1,6 @@
-"""Redis under Sentinel and as a Cluster, from the files in deploy/redis and as docs/scaling.md says.
+"""Helpers that run Redis Sentinel and Redis Cluster from deploy/redis, as described in docs/scaling.md.
 
-Paths, hosts and ports are replaced, and replicas get their first copy without the usual delay.
+Paths, hosts and ports are replaced, and the usual delay before a replica's initial sync is disabled.
 """
 
 import os
@@ -27,7 +27,7 @@ HOST = "127.0.0.1"
 
 
 class Node:
-    """A running server, with a client that is logged in as the administrator."""
+    """A running Redis server or Sentinel, with a client authenticated as the administrator."""
 
     def __init__(self, process: OwnedProcess, port: int, admin: redis.Redis) -> None:
         self.process = process
@@ -36,22 +36,22 @@ class Node:
         self.admin: Any = admin
 
     def info(self) -> dict[str, Any]:
-        """Its `INFO`; empty if it does not answer."""
+        """Return the server's `INFO` output, or an empty dict if it does not respond."""
         with suppress(redis.RedisError):
             return dict(self.admin.info())
         return {}
 
     def is_primary(self) -> bool:
-        """Whether it answers, as a primary."""
+        """Return whether the server is responding and is a primary."""
         return self.info().get("role") == "master"
 
     def is_in_step(self) -> bool:
-        """Whether it is a replica that has its primary's data."""
+        """Return whether the server is a replica that is synchronised with its primary."""
         return self.info().get("master_link_status") == "up"
 
 
 class Group:
-    """The servers of one deployment. They are stopped by `exits`."""
+    """The servers of one Sentinel or Cluster deployment. They stop when the `exits` stack closes."""
 
     def __init__(self, exits: ExitStack, *, tls: bool) -> None:
         self.nodes: list[Node] = []
@@ -63,7 +63,7 @@ class Group:
             (self._folder / file.name).write_text(self._relocated(file.read_text("utf-8")), "utf-8")
 
     def url(self, user: str) -> str:
-        """The URL with one of the shipped users."""
+        """Return the deployment's URL with the credentials of a user from deploy/redis."""
         hosts = ",".join(node.address for node in self.sentinels or self.nodes)
         scheme, query = ("rediss", [f"ssl_ca_certs={self._ca}"]) if self._ca else ("redis", [])
         if self.sentinels:
@@ -72,7 +72,7 @@ class Group:
         return "?".join([f"{scheme}+cluster://{user}:{user}@{hosts}", *query])
 
     def primaries(self) -> list[Node]:
-        """The nodes that answer as primaries."""
+        """Return the responding nodes that are currently primaries."""
         return [node for node in self.nodes if node.is_primary()]
 
     def add_node(self, *lines: str) -> Node:
@@ -82,7 +82,7 @@ class Group:
         return self.nodes[-1]
 
     def add_cluster_node(self) -> Node:
-        """Start a node for a cluster, which has not joined yet."""
+        """Start a cluster-enabled node without joining it to the cluster."""
         return self.add_node("include /etc/redis/cluster.conf", f"cluster-port {self._port()}")
 
     def add_sentinel(self) -> None:
@@ -101,7 +101,7 @@ class Group:
         assert done.returncode == 0, done.stdout[-2000:] + done.stderr
 
     def wait_for_cluster(self) -> None:
-        """Wait until every node serves, and knows all others."""
+        """Wait until every node reports a healthy cluster and knows all the other nodes."""
 
         def is_formed(node: Node) -> bool:
             state = node.admin.execute_command("CLUSTER INFO")
@@ -124,8 +124,8 @@ class Group:
         process = OwnedProcess("Redis", argv, {"PATH": os.defpath}, home / "redis.log")
         self._exits.callback(process.stop, 0)
         process.start()
-        place = f"heimdall:heimdall@{HOST}:{port}"
-        url = f"rediss://{place}?ssl_ca_certs={self._ca}" if self._ca else f"redis://{place}"
+        netloc = f"heimdall:heimdall@{HOST}:{port}"
+        url = f"rediss://{netloc}?ssl_ca_certs={self._ca}" if self._ca else f"redis://{netloc}"
         node = Node(process, port, self._exits.enter_context(redis.Redis.from_url(url, socket_timeout=5, protocol=2)))
         process.wait_ready(lambda: bool(node.info()), store.START_TIMEOUT_S, "an answer to INFO")
         return node
@@ -133,7 +133,7 @@ class Group:
 
 @contextmanager
 def redis_sentinel(*, replicas: int = 2, sentinels: int = 3, tls: bool = False) -> Iterator[Group]:
-    """Run a primary, which is the first node, with replicas and Sentinels."""
+    """Run a Redis primary with replicas and Sentinels. The primary is the group's first node."""
     with ExitStack() as exits:
         group = Group(exits, tls=tls)
         primary = group.add_node()
@@ -153,7 +153,7 @@ def redis_sentinel(*, replicas: int = 2, sentinels: int = 3, tls: bool = False) 
 
 @contextmanager
 def redis_cluster(*, replicas: int = 1, tls: bool = False) -> Iterator[Group]:
-    """Run three primaries, each with so many replicas."""
+    """Run a Redis Cluster of three primaries, each with the given number of replicas."""
     with ExitStack() as exits:
         group = Group(exits, tls=tls)
         addresses = [group.add_cluster_node().address for _ in range(3 * (1 + replicas))]
@@ -175,7 +175,7 @@ def _program() -> Path:
 
 
 def _write_certificates(folder: Path) -> Path:
-    """Write the files that tls.conf names, and return that of the certificate authority."""
+    """Write the certificate and key files that tls.conf refers to, and return the CA certificate's path."""
     folder.mkdir()
     authority = trustme.CA()
     certificate = authority.issue_cert(HOST)

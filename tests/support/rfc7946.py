@@ -1,4 +1,4 @@
-"""Independent checks of the worker's output against RFC 7946, and of its number of decimals."""
+"""Independent checks that GeoJSON output follows RFC 7946 and has limited coordinate precision."""
 
 import math
 from collections.abc import Iterator
@@ -63,7 +63,7 @@ def _assert_feature(feature: dict[str, Any]) -> None:
 
 
 def assert_exterior_ring(ring: list[Position]) -> None:
-    """Assert closure (3.1.6), right-hand rule (3.1.6) and no crossing of ±180° (3.1.9)."""
+    """Assert that a ring is closed, counter-clockwise and does not cross ±180° (RFC 7946, 3.1.6 and 3.1.9)."""
     assert ring[0] == ring[-1], "not closed"
     assert ring[-2] != ring[-1], "closed twice"
     assert len({tuple(position) for position in ring}) >= 3, "fewer than four positions"
@@ -74,7 +74,7 @@ def assert_exterior_ring(ring: list[Position]) -> None:
 
 
 def signed_area(ring: list[Position]) -> float:
-    """Shoelace area in square degrees, positive if counter-clockwise."""
+    """Return a ring's area in square degrees by the shoelace formula, positive if counter-clockwise."""
     x0, y0 = ring[0]
     return sum((x1 - x0) * (y2 - y0) - (x2 - x0) * (y1 - y0) for (x1, y1), (x2, y2) in pairwise(ring)) / 2
 
@@ -101,7 +101,7 @@ def _inside(bbox: list[float], position: Position) -> bool:
 
 
 def _assert_tight(bbox: list[float], polygons: list[Any]) -> None:
-    """Assert the bounding box of section 5: it fits all pieces, with west > east only for shapes across ±180°."""
+    """Assert that `bbox` tightly encloses the polygons, with west > east only across ±180° (RFC 7946, 5)."""
     rings = [polygon[0] for polygon in polygons]
     spans = [(min(p[0] for p in ring), max(p[0] for p in ring)) for ring in rings]
     if len(spans) == 1 or (-180.0, 180.0) in spans:
@@ -124,7 +124,7 @@ def _assert_decimals(features: list[dict[str, Any]]) -> None:
 
 
 def decimals(number: float) -> int:
-    """Number of decimals in the shortest representation of this float."""
+    """Return the number of decimal places in the shortest representation of a float."""
     exponent = Decimal(repr(number)).as_tuple().exponent
     assert isinstance(exponent, int)
     return max(0, -exponent)

@@ -1,4 +1,4 @@
-"""An in-memory registry and workers that follow it, for thousands of roll-outs in seconds."""
+"""An in-memory model registry and simulated workers, fast enough to test thousands of rollouts in seconds."""
 
 import itertools
 from contextlib import contextmanager, suppress
@@ -28,15 +28,16 @@ _METRICS = Metrics()  # Shared, because creating it takes longer than everything
 
 
 class Killed(BaseException):
-    """The process that writes to the registry was killed."""
+    """Raised to simulate killing the process that writes to the registry."""
 
 
 @dataclass
 class MlflowInMemory:
-    """The methods of MLflow's client that `Rollouts` uses. After `writes_left` more writes it raises `Killed`.
+    """An in-memory fake of the MLflow client methods that `Rollouts` uses.
 
     Attributes:
-        between: the registry's state before each write.
+        writes_left: if set, the number of writes that succeed before `Killed` is raised.
+        between: snapshots of the registry taken before each write.
     """
 
     aliases: dict[str, str] = field(default_factory=dict)
@@ -103,24 +104,24 @@ class MlflowInMemory:
 
 @dataclass(frozen=True, eq=False)
 class Loaded:
-    """A version with the attributes that a swapper uses."""
+    """A fake loaded model version, with only the attributes that `Swapper` uses."""
 
     record: VersionRecord
     missing_providers: tuple[str, ...] = ()
 
     @property
     def digest(self) -> str | None:
-        """The verified digest."""
+        """The model file's digest."""
         return self.record.digest
 
     @property
     def label(self) -> str:
-        """The name in metrics."""
+        """The version's label in metrics."""
         return self.record.version
 
 
 class _Disk:
-    """A worker's disk, which keeps no files and is lost with the worker."""
+    """A fake model cache that remembers the last rollout in memory and stores no files."""
 
     def __init__(self) -> None:
         self.known: Rollout[VersionRecord] | None = None
@@ -133,10 +134,10 @@ class _Disk:
         self.known = rollout
 
     def confirm(self) -> None:
-        """Nothing is dated here."""
+        """Do nothing, because this fake keeps no timestamps."""
 
     def confirmed_within(self, _age_s: float) -> bool:
-        """Nothing is dated here."""
+        """Return False, because this fake keeps no timestamps."""
         return False
 
     def last_known(self) -> Rollout[VersionRecord]:
@@ -146,7 +147,10 @@ class _Disk:
 
 
 class Worker:
-    """A swapper that follows the registry. `moods` makes it refuse the next loads of valid versions."""
+    """A simulated worker that follows the registry with a real `Swapper`.
+
+    Set `moods` to the number of upcoming model loads that should fail although the version is valid.
+    """
 
     def __init__(self, name: str, site: "Site") -> None:
         self.name, self.site, self.moods = name, site, 0
@@ -167,23 +171,23 @@ class Worker:
 
     @property
     def serving(self) -> dict[str, str]:
-        """Map each part to its version."""
+        """The version that this worker serves in each role (production, canary or shadow)."""
         current = self.models.current
         return {part: version.label for part, version in current.parts.items()} if current else {}
 
     async def follow(self) -> None:
-        """Poll the registry, as the worker does by itself."""
+        """Poll the registry once, as a real worker does periodically."""
         with suppress(HeimdallError):
             await self.swapper.sync()
         self.note()
 
     def note(self) -> None:
-        """Record what the worker serves."""
+        """Add this worker's current production version to the set of versions that have been served."""
         if "production" in self.serving:
             self.site.served.add(self.serving["production"])
 
     async def obey(self, command: str, fields: dict[str, str]) -> CommandReply:
-        """Carry out a command, and reply."""
+        """Execute a control command and return the reply."""
         ok, detail = True, "done"
         try:
             if command == "prove":
@@ -207,7 +211,7 @@ class Worker:
 
 
 class Site:
-    """A registry, workers, and the interface to reach them (like `heimdall.amqp.control.Fleet`).
+    """A simulated deployment of a registry and workers, which also stands in for `heimdall.amqp.control.Fleet`.
 
     Attributes:
         bad: versions that no worker can load.
@@ -224,7 +228,7 @@ class Site:
         self._names = itertools.count()
 
     def rollouts(self) -> Rollouts:
-        """The registry interface of `heimdall ctl`."""
+        """Return the registry client that `heimdall ctl` uses, backed by the in-memory registry."""
         registry = Rollouts("memory:", NAME)
         registry._made = self.mlflow
         return registry
@@ -238,13 +242,13 @@ class Site:
         return version
 
     async def start(self) -> Worker:
-        """Start a worker on a new machine."""
+        """Start a simulated worker with no saved state."""
         self.workers.append(Worker(f"w{next(self._names)}", self))
         await self.workers[-1].follow()
         return self.workers[-1]
 
     async def newcomer(self, registry: MlflowInMemory) -> dict[str, str]:
-        """The versions that a worker on a new machine would serve with this registry; does not change the site."""
+        """Return the versions that a newly started worker would serve from `registry`, without side effects."""
         now, served = self.mlflow, set(self.served)
         self.mlflow = registry
         try:
@@ -255,11 +259,11 @@ class Site:
             self.mlflow, self.served = now, served
 
     async def roll_call(self, _: str) -> Replies:
-        """See `Fleet.roll_call`."""
+        """Ping all workers and return their replies, like `Fleet.roll_call`."""
         return await self._answers("ping", {})
 
     async def ask(self, command: str, _: str, **fields: str) -> Any:
-        """See `Fleet.ask`."""
+        """Send a command to all workers and return a handle for their replies, like `Fleet.ask`."""
         answers = await self._answers(command, fields)
 
         async def until(*_: Any) -> Replies:

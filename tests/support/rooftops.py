@@ -1,4 +1,4 @@
-"""Short recordings of five receivers in local metres, as one SigMF file for each receiver and time."""
+"""Short simulated SigMF recordings from five receivers whose positions are given in local x/y metres."""
 
 import json
 import math
@@ -19,7 +19,10 @@ _SPEED_M_S = 299_702_547
 
 
 def samples(second, name, place=PLACE_M, length=6000, paths=((1, 0),)):
-    """A signal 30 kHz wide, with noise. It comes by `paths`, each a gain and a further delay in seconds."""
+    """Simulate receiver `name` recording a 30 kHz wide signal in noise.
+
+    `paths` lists the multipath components as (gain, extra delay in seconds).
+    """
     hertz = np.fft.fftfreq(length, 1 / RATE)
     sent = np.random.default_rng(round(second)).normal(size=(length, 2)) @ [1, 1j] * (abs(hertz) < 15e3)
     flight_s = math.dist(place, SITES_M[name]) / _SPEED_M_S
@@ -29,7 +32,7 @@ def samples(second, name, place=PLACE_M, length=6000, paths=((1, 0),)):
 
 
 def write(stem, second, iq, frequency_hz=145e6):
-    """Write samples (N,) or (R, N) that begin so long after noon, and return the name of the file."""
+    """Write IQ of shape (N,) or (R, N) as SigMF, starting `second` seconds after noon. Return the file name."""
     iq = np.atleast_2d(iq)
     iq.T.astype("<c8").tofile(f"{stem}.sigmf-data")
     start = format_datetime_ns(NOON_NS + round(second * 1e9) + 1)
@@ -44,7 +47,10 @@ def write(stem, second, iq, frequency_hz=145e6):
 
 
 def record(second, names=SITES_M, paths=None, **signal):
-    """Write a file for each receiver into the working directory. `paths` gives those of some receivers."""
+    """Write one recording per receiver into the working directory, and return the file names.
+
+    `paths` optionally maps receiver names to their multipath components.
+    """
     return [
         write(f"at{second}-{name}", second, samples(second, name, paths=(paths or {}).get(name, [(1, 0)]), **signal))
         for name in names
@@ -52,16 +58,16 @@ def record(second, names=SITES_M, paths=None, **signal):
 
 
 def run(*line):
-    """Run a command."""
+    """Run a `heimdall` command in this process."""
     return CliRunner().invoke(app, list(map(str, line)), catch_exceptions=False)
 
 
 def locate(*line, table="rx.csv"):
-    """The answers of `locate`, and the whole run."""
+    """Run `heimdall locate --local`, and return its parsed JSON lines and the `CliRunner` result."""
     ran = run("locate", "--local", "--json", "--time-sigma", "50ns", "--receivers", table, *line)
     return list(map(json.loads, ran.stdout.splitlines())), ran
 
 
 def ids(fix, member="receivers_used"):
-    """The receivers that a fix lists."""
+    """Return the ids of the receivers listed in the field `member` of a fix."""
     return {receiver["id"] for receiver in fix[member]}

@@ -1,4 +1,4 @@
-"""Time stamps of UWB tags in a room of 4 by 6 m, as a table with sequence numbers."""
+"""Simulated arrival times from UWB tags in a room of 4 m by 6 m."""
 
 import math
 from decimal import Decimal
@@ -10,7 +10,7 @@ PLACES = {"a": (0, 0), "b": (4, 0), "c": (4, 6), "d": (0, 6), "e": (2, 0), "f": 
 ANCHORS = "name,x_m,y_m,z_m\n" + "".join(f"{name},{x},{y},1\n" for name, (x, y) in PLACES.items())
 HEADER = "transmission,source,receiver,arrival_ns"
 FREE = dict(zip(PLACES, [(0, 1), (3e9, -2), (7e9, 0.5), (1.2e10, 3), (5e6, -1), (1.5e10, 0)], strict=True))
-"""Offset in nanoseconds and drift in ppm of clocks that run by themselves."""
+"""The offset (ns) and drift (ppm) of each anchor's free-running clock."""
 
 
 class Heard(NamedTuple):
@@ -24,7 +24,10 @@ class Heard(NamedTuple):
 
 
 def blinks(tags, count, lost=0.0, interval_s=0.1):
-    """The receptions in the order of time, with noise of 0.1 ns. Each tag counts from 0."""
+    """Simulate the tags' blinks and return their receptions in time order, with 0.1 ns of timing noise.
+
+    Each tag's sequence numbers start at 0.
+    """
     rng = np.random.default_rng(1)
     return [
         Heard(number, tag, anchor, sent_ns, math.dist(place, at) / 0.2997 + rng.normal(0, 0.1))
@@ -36,18 +39,22 @@ def blinks(tags, count, lost=0.0, interval_s=0.1):
     ]
 
 
-def stamp_ns(one, clocks=None):
-    """By its anchor's clock, to a picosecond."""
-    offset_ns, drift_ppm = clocks[one.anchor] if clocks else (0, 0)
-    return one.sent_ns + int(offset_ns) + Decimal(f"{one.flight_ns + one.sent_ns * drift_ppm * 1e-6:.3f}")
+def stamp_ns(reception, clocks=None):
+    """Return a reception's timestamp on its anchor's clock, in nanoseconds with picosecond precision."""
+    offset_ns, drift_ppm = clocks[reception.anchor] if clocks else (0, 0)
+    return (
+        reception.sent_ns
+        + int(offset_ns)
+        + Decimal(f"{reception.flight_ns + reception.sent_ns * drift_ppm * 1e-6:.3f}")
+    )
 
 
 def table(heard, clocks=None, wrap=256, written=str, header=HEADER):
-    """Their table; sequence numbers wrap."""
-    rows = (f"{one.number % wrap},{one.tag},{one.anchor},{written(stamp_ns(one, clocks))}\n" for one in heard)
+    """Format receptions as a CSV table, with sequence numbers taken modulo `wrap`."""
+    rows = (f"{blink.number % wrap},{blink.tag},{blink.anchor},{written(stamp_ns(blink, clocks))}\n" for blink in heard)
     return f"{header}\n{''.join(rows)}"
 
 
 def error_m(result, place):
-    """Of a result's JSON."""
+    """Return the distance in metres between a JSON result's local position and `place`."""
     return math.dist((result["local_position"]["x_m"], result["local_position"]["y_m"]), place)

@@ -1,4 +1,4 @@
-"""The worker's steps from message to answer, without threads, store or broker."""
+"""Helpers that run the worker's processing steps synchronously, without threads, Redis or a broker."""
 
 from heimdall.locating.runs import Run
 from heimdall.wire.result import LocalizationResult
@@ -12,17 +12,17 @@ STALE_AFTER_S = 10.0
 
 
 def delivered(message, session=None):
-    """The delivery of a message."""
+    """Parse an AMQP message into a `Delivery`."""
     return read_delivery(session, message, 10_000_000)
 
 
 def admitted(version, *messages, caching=False):
-    """An admitted or a refused job per message."""
+    """Run the admission checks and return an `AdmittedJob` or a `RefusedJob` for each message."""
     return [admit(delivered(message), Rollout(version), AdmissionRules(caching)) for message in messages]
 
 
 def filled_runs(jobs, max_batch_size=8):
-    """The runs of the admitted ones among the jobs, with their features."""
+    """Group the admitted jobs into model runs and compute each run's input features."""
     groups = plan([job for job in jobs if isinstance(job, AdmittedJob)], (), ComputeLimits(max_batch_size))
     runs = [Run.allocate(planned.version.model, planned.samples) for group in groups for planned in group.runs]
     for run in runs:
@@ -31,27 +31,27 @@ def filled_runs(jobs, max_batch_size=8):
 
 
 def computed(jobs):
-    """The admitted ones among the jobs, with their fixes."""
+    """Run the model on the admitted jobs and return them with their fixes."""
     outputs = {}
     for run in filled_runs(jobs):
         outputs |= run.errors
         if run.decoded:
-            sound = run.without_errors()
-            outputs.update(zip(sound.samples, sound.compute(), strict=True))
+            valid = run.without_errors()
+            outputs.update(zip(valid.samples, valid.compute(), strict=True))
     return read_outputs([job for job in jobs if isinstance(job, AdmittedJob)], outputs)
 
 
 def answers_to(jobs):
-    """The answer to each job."""
+    """Return the answer to each job, which is an error for a rejected job."""
     results = iter(encode_answers(computed(jobs), STALE_AFTER_S))
     return [next(results) if isinstance(job, AdmittedJob) else error_answer(job, job.error) for job in jobs]
 
 
 def located(version, *messages):
-    """The answer to each message."""
+    """Process messages from admission to encoding, and return the answer to each."""
     return answers_to(admitted(version, *messages))
 
 
 def result_of(version, message):
-    """The validated result of a job with one sample."""
+    """Process one non-batch job and return its `LocalizationResult`."""
     return LocalizationResult.model_validate_json(located(version, message)[0].outcome.body)

@@ -1,4 +1,4 @@
-"""A broker and a Redis with the configuration of deploy/: least-privilege users, and TLS in addition to plain ports.
+"""Helpers that run RabbitMQ and Redis as configured in deploy/, with least-privilege users and optional TLS.
 
 The configuration is read from the deployed files and docker-compose.yml; only paths and ports are replaced.
 """
@@ -26,13 +26,13 @@ HOST = "localhost"
 
 @dataclass(frozen=True)
 class Secured:
-    """Both servers and their URLs.
+    """A RabbitMQ broker and a Redis server, each listening on both a plaintext and a TLS port.
 
     Attributes:
-        broker: its `url` is the plain one, with a user that does not exist here.
-        store: its `url` is the plain one, with the administrator's login.
-        ca: certificate of the authority that signed the servers' certificate.
-        other_ca: certificate of an unrelated authority.
+        broker: the broker. Its `url` is plaintext and names a user that does not exist on this server.
+        store: the Redis server. Its `url` is plaintext and has the administrator's credentials.
+        ca: certificate of the CA that signed the servers' certificate.
+        other_ca: certificate of an unrelated CA.
     """
 
     broker: BrokerServer
@@ -45,25 +45,25 @@ class Secured:
     other_ca: Path
 
     def amqp(self, user: str) -> str:
-        """Plain URL; in the definitions for laptops the password is the user name."""
+        """Return the broker's plaintext URL for `user`, whose development password equals the user name."""
         return f"amqp://{user}:{user}@127.0.0.1:{self.amqp_port}/"
 
     def amqps(self, user: str, *, host: str = HOST, port: int | None = None, ca: Path | None = None) -> str:
-        """TLS URL."""
+        """Return the broker's TLS URL for `user`."""
         return f"amqps://{user}:{user}@{host}:{port or self.amqps_port}/?cafile={ca or self.ca}"
 
     def redis(self, user: str) -> str:
-        """Plain URL."""
+        """Return Redis's plaintext URL for `user`."""
         return f"redis://{user}:{user}@127.0.0.1:{self.redis_port}/0"
 
     def rediss(self, user: str, *, host: str = HOST, port: int | None = None, ca: Path | None = None) -> str:
-        """TLS URL."""
+        """Return Redis's TLS URL for `user`."""
         return f"rediss://{user}:{user}@{host}:{port or self.rediss_port}/0?ssl_ca_certs={ca or self.ca}"
 
 
 @pytest.fixture(scope="session")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    """Start both servers once, with the users of deploy/."""
+    """Start RabbitMQ and Redis once per test session, with the users defined in deploy/."""
     if not may_configure():
         pytest.skip(OWN_SERVERS)
     with secured_servers(tmp_path_factory.mktemp("tls"), {}) as servers:
@@ -72,7 +72,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
 
 @contextmanager
 def secured_servers(directory: Path, redis_settings: Mapping[str, str]) -> Iterator[Secured]:
-    """Run both servers, with their certificates in a directory, and further settings for Redis."""
+    """Run RabbitMQ and Redis with TLS certificates generated in `directory`, and with extra Redis settings."""
     files = _certificates(directory)
     with (
         PortLease.take() as amqps,
@@ -86,7 +86,7 @@ def secured_servers(directory: Path, redis_settings: Mapping[str, str]) -> Itera
 
 @contextmanager
 def shipped_redis(more: Mapping[str, str] | None = None) -> Iterator[RedisServer]:
-    """Run Redis with the command of docker-compose.yml and further settings. Its URL is the administrator's."""
+    """Run Redis as docker-compose.yml does, plus the settings in `more`. Its URL has admin credentials."""
     if not may_configure():
         pytest.skip(OWN_SERVERS)
     _, *words = SERVICES["redis"]["command"]
@@ -100,7 +100,7 @@ def shipped_redis(more: Mapping[str, str] | None = None) -> Iterator[RedisServer
 
 
 def with_login(url: str, user: str | None) -> str:
-    """The URL with one of the shipped logins in place of its own, or with none."""
+    """Replace a URL's credentials with `user:user`, or remove them if `user` is None."""
     scheme, _, rest = url.partition("//")
     return f"{scheme}//{f'{user}:{user}@' if user else ''}{rest.rpartition('@')[2]}"
 
@@ -136,8 +136,8 @@ def _rabbitmq(files: dict[str, Path], port: int) -> AbstractContextManager[Broke
     settings = settings_of(DEPLOY / "rabbitmq/rabbitmq.conf", "=") | settings_of(DEPLOY / "rabbitmq/tls.conf", "=")
     for listener in ("listeners.tcp", "listeners.ssl.default"):
         del settings[listener]
-    own = {"listeners.ssl.1": f"127.0.0.1:{port}", "load_definitions": str(DEFINITIONS)}
-    return rabbitmq(management=True, config=_with_certificates(settings, files) | own)
+    overrides = {"listeners.ssl.1": f"127.0.0.1:{port}", "load_definitions": str(DEFINITIONS)}
+    return rabbitmq(management=True, config=_with_certificates(settings, files) | overrides)
 
 
 def _with_certificates(settings: dict[str, str], files: dict[str, Path]) -> dict[str, str]:

@@ -22,39 +22,39 @@ NOBODY = f"127.0.0.1:{_closed.getsockname()[1]}"
 
 
 def without_servers():
-    """An environment in which no server answers."""
+    """Return a test environment whose broker, Redis and registry are all unreachable."""
     return Station(f"amqp://{NOBODY}/", f"redis://{NOBODY}/0", f"http://{NOBODY}")
 
 
 @dataclass
 class RunningService:
-    """A service, as an operator sees it: its pages, its log and its exit code."""
+    """Handle to an in-process worker service, with access to its HTTP endpoints, log and exit code."""
 
     service: Service
     exit_code: asyncio.Task
     log: list
 
     def logged(self, event):
-        """The lines of an event."""
+        """Return the log records with the given event name."""
         return [line for line in self.log if line["event"] == event]
 
     async def get(self, path):
-        """A page: parsed if it is JSON."""
+        """Request one of the service's HTTP endpoints and return the body, parsed if it is JSON."""
         url = f"http://127.0.0.1:{self.logged('http.listening')[0]['port']}{path}"
         async with aiohttp.ClientSession() as http, http.get(url) as answer:
             return await (answer.json() if answer.content_type == "application/json" else answer.text())
 
     async def problems(self, check="ready"):
-        """What a health check reports, as one text; empty if all is well."""
+        """Return the problems that a health check reports as one string, which is empty if there are none."""
         return "; ".join((await self.get(f"/health/{check}"))["problems"])
 
     async def until_reported(self, text, check="ready"):
-        """Wait until a health check reports this; with an empty text, until it reports nothing."""
+        """Wait until a health check reports a problem containing `text` or, if `text` is empty, no problem."""
 
         async def reported():
             assert not self.exit_code.done()
-            found = await self.problems(check)
-            return text in found if text else not found
+            problems = await self.problems(check)
+            return text in problems if text else not problems
 
         try:
             await until(reported, f"/health/{check} to report {text!r}")
@@ -63,27 +63,31 @@ class RunningService:
             raise
 
     async def metric(self, name):
-        """The sum of a metric's series."""
+        """Return the sum of a metric over all its label values."""
         families = text_string_to_metric_families(await self.get("/metrics"))
         return sum(sample.value for family in families for sample in family.samples if sample.name == name)
 
 
 @asynccontextmanager
 async def running_service(station, *, ready=True, **settings):
-    """Run a service in a station until the block ends. It captures the process's log, so run one at a time."""
-    given = {name.removeprefix(ENV_PREFIX).lower(): value for name, value in station._kept_state().items()}
-    given |= {"amqp_url": station.amqp_url, "redis_url": station.redis_url, "mlflow_tracking_uri": station.tracking_uri}
-    given |= {"http_port": 0, "control_users": "guest", "reload_jitter_s": 0}
+    """Run a worker service in this process. Only one can run at a time, because it captures the global log."""
+    defaults = {name.removeprefix(ENV_PREFIX).lower(): value for name, value in station._kept_state().items()}
+    defaults |= {
+        "amqp_url": station.amqp_url,
+        "redis_url": station.redis_url,
+        "mlflow_tracking_uri": station.tracking_uri,
+    }
+    defaults |= {"http_port": 0, "control_users": "guest", "reload_jitter_s": 0}
     threshold = gc.get_threshold()
     with capture_logs() as log:
-        service = Service(Settings(**given | settings))
-        it = RunningService(service, asyncio.create_task(service.run()), log)
+        service = Service(Settings(**defaults | settings))
+        running = RunningService(service, asyncio.create_task(service.run()), log)
         try:
-            await until(lambda: it.logged("http.listening") or it.exit_code.done())
+            await until(lambda: running.logged("http.listening") or running.exit_code.done())
             if ready:
-                await it.until_reported("")
-            yield it
+                await running.until_reported("")
+            yield running
         finally:
             service.stop()
             gc.set_threshold(*threshold)
-            await it.exit_code
+            await running.exit_code

@@ -1,7 +1,7 @@
-"""Brokers that all pytest processes of a run share, because a boot takes five seconds of CPU time.
+"""RabbitMQ brokers shared by all pytest processes, because starting one takes five seconds of CPU time.
 
-The process that pytest was started as owns them, and starts each when a test first asks for it. The processes of
-xdist ask through a Unix socket. Tests are kept apart by vhosts.
+The main pytest process owns the brokers and starts each on first use. The xdist workers request them through a Unix
+socket. Each test is isolated in its own virtual host.
 """
 
 import json
@@ -19,7 +19,7 @@ _ADDRESS = pytest.StashKey[str]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Offer the brokers, or learn where they are offered."""
+    """Start listening for broker requests in the main process, or read the listener's address in an xdist worker."""
     if hasattr(config, "workerinput"):
         config.stash[_ADDRESS] = config.workerinput["brokers"]
     else:
@@ -30,12 +30,15 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node) -> None:
-    """Tell a process of xdist where to ask."""
+    """Pass an xdist worker the address of the socket through which it can request brokers."""
     node.workerinput["brokers"] = node.config.stash[_ADDRESS]
 
 
 def shared_broker(config: pytest.Config, settings: Mapping[str, str]) -> BrokerServer:
-    """The run's broker with these lines of rabbitmq.conf. It has the HTTP API, and no test can stop it."""
+    """Return the shared broker that has the given rabbitmq.conf settings.
+
+    The broker has the management API enabled, and tests cannot stop it.
+    """
     with Client(config.stash[_ADDRESS]) as owner:
         owner.send(dict(settings))
         answer = owner.recv()

@@ -11,7 +11,7 @@ from heimdall.solver import BUILTIN
 
 @pytest.fixture(scope="session", autouse=True)
 def shared_solver():
-    """Load the shipped file once for each set of options. Copies of it, and other models, are loaded as usual."""
+    """Cache the built-in model's ONNX session for each set of options. All other model files load as usual."""
     load, loaded = session._load, {}
 
     def load_once(path, settings, providers):

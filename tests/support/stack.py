@@ -30,26 +30,26 @@ _database_numbers = itertools.count()
 
 @pytest.fixture(scope="session")
 def broker(pytestconfig: pytest.Config) -> BrokerServer:
-    """The broker of the whole run, with its HTTP API. Users that a test adds need names of their own."""
+    """Return the broker that all tests share. A test that adds a user must give it a unique name."""
     return shared_broker(pytestconfig, {})
 
 
 @pytest.fixture(scope="session")
 def strict_broker(pytestconfig: pytest.Config) -> BrokerServer:
-    """The same with RabbitMQ's smallest frames (8 KiB), and messages of at most 64 KiB."""
+    """Return a shared broker limited to 8 KiB frames (RabbitMQ's minimum) and 64 KiB messages."""
     return shared_broker(pytestconfig, {"frame_max": "8192", "max_message_size": "65536"})
 
 
 @pytest.fixture(scope="session")
 def redis_server() -> Iterator[RedisServer]:
-    """One Redis for the whole run."""
+    """Start the Redis server that all tests in this process share."""
     with redis() as server:
         yield server
 
 
 @pytest.fixture
 def start_redis() -> Iterator[Callable[..., RedisServer]]:
-    """Start further servers, such as `start_redis(maxmemory="64mb")`, whose configuration the test may change."""
+    """Yield a function that starts a private Redis server, as in `start_redis(maxmemory="64mb")`."""
     if not may_configure():
         pytest.skip(OWN_SERVERS)
     with ExitStack() as running:
@@ -64,7 +64,7 @@ def start_redis() -> Iterator[Callable[..., RedisServer]]:
 
 @contextmanager
 def fresh_vhost(broker: BrokerServer) -> Iterator[str]:
-    """URL of a new vhost with all permissions for the broker's user; deleted afterwards."""
+    """Create a temporary virtual host in which the broker's user has all permissions, and yield its URL."""
     name = f"test-{uuid4().hex[:12]}"
     user = urlsplit(broker.url).username or "guest"
     management(broker, "PUT", f"/vhosts/{name}")
@@ -75,7 +75,7 @@ def fresh_vhost(broker: BrokerServer) -> Iterator[str]:
 
 @contextmanager
 def fresh_database(redis_server: RedisServer) -> Iterator[str]:
-    """URL of a Redis database for one test, empty before and after."""
+    """Yield the URL of a Redis database that is flushed before and after use."""
     number = next(_database_numbers) % redis_server.databases
     url = urlunsplit(urlsplit(redis_server.url)._replace(path=f"/{number}"))
     _flush(url)
@@ -85,42 +85,42 @@ def fresh_database(redis_server: RedisServer) -> Iterator[str]:
 
 @pytest.fixture
 def amqp_url(broker: BrokerServer) -> Iterator[str]:
-    """URL of the broker with a vhost for the test."""
+    """Yield the URL of a new virtual host on the shared broker."""
     with fresh_vhost(broker) as url:
         yield url
 
 
 @pytest.fixture
 def strict_amqp_url(strict_broker: BrokerServer) -> Iterator[str]:
-    """URL of the strict broker with a vhost for the test."""
+    """Yield the URL of a new virtual host on the broker with small frame and message limits."""
     with fresh_vhost(strict_broker) as url:
         yield url
 
 
 @pytest.fixture
 def redis_url(redis_server: RedisServer) -> Iterator[str]:
-    """URL of the server with a database for the test."""
+    """Yield the URL of an empty Redis database."""
     with fresh_database(redis_server) as url:
         yield url
 
 
 @pytest.fixture
 def vhost(amqp_url: str) -> str:
-    """Name of the test's vhost."""
+    """Return the name of the test's virtual host."""
     return urlsplit(amqp_url).path.removeprefix("/")
 
 
 def management(broker: BrokerServer, method: str, path: str, body: object = None) -> Any:
-    """Call the broker's HTTP API and return the decoded response, None if it is empty.
+    """Call the broker's management API and return the decoded response, or None if it is empty.
 
     Args:
-        broker: A broker with management.
+        broker: a broker with the management plugin enabled.
         method: GET, PUT, POST or DELETE.
-        path: What follows `/api`, percent-encoded: `/queues/my-vhost/heimdall.inference`.
-        body: Sent as JSON unless None.
+        path: the percent-encoded path after `/api`, such as `/queues/my-vhost/heimdall.inference`.
+        body: the request body, which is sent as JSON.
 
     Raises:
-        RuntimeError: The API does not answer, or refuses.
+        RuntimeError: the API is unreachable or returns an error status.
     """
     where = urlsplit(broker.management_url)
     login = base64.b64encode(f"{where.username}:{where.password}".encode()).decode()

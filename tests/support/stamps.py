@@ -1,4 +1,4 @@
-"""Time stamps of a small LoRaWAN network, as rows of a table and as the events of network servers."""
+"""Simulated arrival times in a small LoRaWAN network, as CSV tables and as network server events."""
 
 import json
 
@@ -18,14 +18,17 @@ _M_PER_NS = 0.2997
 
 
 def stamps(start_ns=NOON_NS, place=DEVICE):
-    """Gateway → its exact stamp."""
+    """Return the noise-free arrival time at each gateway of a transmission from `place`."""
     return {
         name: start_ns + round(Geodesic.WGS84.Inverse(*place, *at)["s12"] / _M_PER_NS) for name, at in PLACES.items()
     }
 
 
 def uplinks(count, sigma_ns, heard_by=(5,), seed=0):
-    """Noisy stamps of devices among the gateways, ten seconds apart. Their number of gateways cycles."""
+    """Yield noisy arrival times for uplinks sent ten seconds apart from random positions.
+
+    The number of gateways that receive each uplink cycles through `heard_by`.
+    """
     rng = np.random.default_rng(seed)
     for index in range(count):
         exact = stamps(NOON_NS + index * 10**10, rng.normal((52, 5), 0.04))
@@ -34,15 +37,17 @@ def uplinks(count, sigma_ns, heard_by=(5,), seed=0):
 
 
 def table(transmissions, written=str, header=HEADER):
-    """A table of these stamps; the transmissions are named t0, t1 and so on."""
+    """Format arrival times as a CSV table in which the transmissions are named t0, t1 and so on."""
     rows = (
-        f"t{index},{name},{written(stamp)}\n" for index, one in enumerate(transmissions) for name, stamp in one.items()
+        f"t{index},{name},{written(stamp)}\n"
+        for index, arrivals in enumerate(transmissions)
+        for name, stamp in arrivals.items()
     )
     return f"{header}\n{''.join(rows)}"
 
 
 def chirpstack(heard):
-    """An uplink event of ChirpStack 4."""
+    """Build a ChirpStack 4 uplink event from arrival times keyed by gateway."""
     receptions = [
         {
             "gatewayId": name,
@@ -56,7 +61,7 @@ def chirpstack(heard):
 
 
 def things_stack(heard):
-    """An uplink message of The Things Stack."""
+    """Build an uplink message of The Things Stack from arrival times keyed by gateway."""
     receptions = [
         {"gateway_ids": {"gateway_id": name}, "fine_timestamp": str(stamp % 10**9), "location": _location(name)}
         for name, stamp in heard.items()
@@ -69,8 +74,8 @@ def things_stack(heard):
 
 
 def lines(*events):
-    """One line of JSON for each event."""
-    return "".join(f"{json.dumps(one)}\n" for one in events)
+    """Format events as JSON Lines."""
+    return "".join(f"{json.dumps(event)}\n" for event in events)
 
 
 def _location(name):

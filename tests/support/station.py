@@ -1,4 +1,4 @@
-"""A worker on real servers, and a publisher that receives all of its output."""
+"""Helpers that run workers on real servers, publish jobs, and collect replies, events and dead letters."""
 
 import asyncio
 import json
@@ -23,14 +23,14 @@ from worker.stack import ServiceProcess
 
 PATIENCE_S = 120.0
 STATE = "state"
-"""Directory beside a registry's file with what a worker keeps after it has served its first version."""
+"""Name of the directory next to the registry database that holds a prepared worker state."""
 AS_IN_SERVICE = {"COVERAGE_PROCESS_CONFIG": "", "HEIMDALL_LOG_LEVEL": "INFO"}
-"""Coverage and debug logging are off, because each would take longer than the job itself."""
+"""Worker settings that disable coverage and debug logging, either of which takes longer than a job."""
 
 
 @dataclass
 class Station:
-    """URLs of a test's environment, and the workers started in it."""
+    """A test environment, consisting of broker, Redis and registry URLs and the workers started with them."""
 
     amqp_url: str
     redis_url: str
@@ -56,7 +56,7 @@ class Station:
         return self.workers[-1]
 
     def patient_worker(self, *, argv: Sequence[str] | None = None, **settings: str) -> ServiceProcess:
-        """Start a worker with a very long time limit for its low-priority look at the registry, for busy machines."""
+        """Start a worker with very long timeouts, since its low-priority registry query is slow on a busy machine."""
         settings |= {"HEIMDALL_REGISTRY_TIMEOUT_S": str(PATIENCE_S * 10)}
         worker = self.unready_worker(argv=argv, **settings)
         self._running.callback(worker.close)
@@ -77,21 +77,24 @@ class Station:
         return ServiceProcess(argv or self.argv, env | self._kept_state() | self.settings | settings)
 
     def _kept_state(self) -> dict[str, str]:
-        """A copy of the state beside the registry, if there is one: the worker need not prove that version again."""
+        """Copy the prepared worker state, if any, and return the environment variable that points to the copy.
+
+        With this state, a worker can skip validating the first model version.
+        """
         kept = Path(self.tracking_uri.removeprefix("sqlite:///")).with_name(STATE)
         if not kept.is_dir():
             return {}
-        own = tempfile.mkdtemp(dir=kept.parent)
-        shutil.copytree(kept, own, dirs_exist_ok=True)
-        return {"HEIMDALL_STATE_DIR": own}
+        state_dir = tempfile.mkdtemp(dir=kept.parent)
+        shutil.copytree(kept, state_dir, dirs_exist_ok=True)
+        return {"HEIMDALL_STATE_DIR": state_dir}
 
 
 @contextmanager
 def station(amqp_url: str, redis_url: str, tracking_uri: str) -> Iterator[Station]:
-    """An environment on these servers, without a worker yet."""
-    it = Station(amqp_url, redis_url, tracking_uri)
-    with it._running:
-        yield it
+    """Yield a test environment for the given servers, and stop its workers on exit."""
+    environment = Station(amqp_url, redis_url, tracking_uri)
+    with environment._running:
+        yield environment
 
 
 @dataclass(frozen=True)
@@ -111,7 +114,7 @@ class Answer:
 
     @property
     def code(self) -> str | None:
-        """Code of an error, None for a result."""
+        """The error code, or None if this is a successful result."""
         return self.json.get("code")
 
 
@@ -137,7 +140,7 @@ class Publisher:
         headers: dict[str, Any] | None = None,
         properties: dict[str, Any] | None = None,
     ) -> str:
-        """Publish a job, confirmed and routed, and return its unique correlation id."""
+        """Publish a job, wait for the broker's confirmation, and return the job's unique correlation id."""
         correlation_id = uuid4().hex
         wire = dict(headers or {})
         if content_type == "application/octet-stream" and "sigmf" not in wire:
@@ -163,7 +166,7 @@ class Publisher:
         return await self.reply(await self.publish(body, **job))
 
     async def until(self, condition: Any, patience: float = PATIENCE_S) -> None:
-        """Wait until a condition is true; checked whenever a message arrives."""
+        """Wait until a condition is true, re-checking it whenever a message arrives."""
         async with asyncio.timeout(patience):
             while not condition():
                 self._news.clear()
@@ -181,7 +184,7 @@ class Publisher:
         await dead.consume(self._on_dead, no_ack=True)
 
     async def queue_counts(self, name: str = "heimdall.inference") -> int:
-        """Number of ready messages in a queue."""
+        """Return the number of ready messages in a queue."""
         queue = await self.channel.declare_queue(name, passive=True)
         return queue.declaration_result.message_count or 0
 
@@ -200,12 +203,12 @@ class Publisher:
 
 @asynccontextmanager
 async def publisher(amqp_url: str) -> AsyncIterator[Publisher]:
-    """A publisher with its own connection. A worker must have declared the topology before."""
+    """Yield a publisher on a new connection. A worker must already have declared the queues and exchanges."""
     connection = await aio_pika.connect(amqp_url)
     async with connection:
-        it = Publisher(connection, await connection.channel(on_return_raises=True))
-        await it.listen()
-        yield it
+        jobs = Publisher(connection, await connection.channel(on_return_raises=True))
+        await jobs.listen()
+        yield jobs
 
 
 async def command(jobs: Publisher, **fields: str) -> dict[str, object]:

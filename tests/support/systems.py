@@ -1,4 +1,4 @@
-"""What tests need to know of the operating system."""
+"""Helpers for tests that depend on the operating system."""
 
 import sys
 from pathlib import Path
@@ -9,7 +9,7 @@ LINUX_ONLY = pytest.mark.skipif(sys.platform != "linux", reason="this needs a fi
 
 
 def not_found():
-    """Return the system's words for a file that does not exist."""
+    """Return the operating system's error message for a missing file."""
     with pytest.raises(FileNotFoundError) as caught:
         Path(__file__).with_suffix(".missing").stat()
     return caught.value.strerror

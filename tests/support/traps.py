@@ -58,7 +58,7 @@ _PIECES = (
 
 @dataclass
 class Traps:
-    """Queues that must stay empty.
+    """Decoy queues that catch messages a worker should never have sent.
 
     Attributes:
         by_exchange: the queue bound to each exchange.
@@ -70,7 +70,7 @@ class Traps:
     named: tuple[str, ...] = OTHERS_QUEUES
 
     async def filled(self) -> dict[str, int]:
-        """Non-empty queues by exchange or name, with their number of messages; includes jobs and dead letters."""
+        """Return the message count of each non-empty decoy or Heimdall queue, keyed by exchange or queue name."""
         watched = {**self.by_exchange, **{name: name for name in (*self.named, *OUR_QUEUES)}}
         counts = {}
         for what, queue in watched.items():
@@ -79,7 +79,10 @@ class Traps:
         return {what: count for what, count in counts.items() if count}
 
     async def remove(self) -> None:
-        """Delete them now. After the connection's end it takes a while, in which the broker may refuse jobs."""
+        """Delete the decoy queues now.
+
+        Automatic deletion after the connection closes is slow, and the broker may reject jobs in the meantime.
+        """
         for queue in (*self.by_exchange.values(), *self.named):
             await self.channel.queue_delete(queue, timeout=PATIENCE_S)
 
@@ -103,20 +106,20 @@ async def set_traps(channel: aio_pika.abc.AbstractChannel, broker: BrokerServer,
 
 
 def control_queues(broker: BrokerServer, station: Station) -> list[str]:
-    """Names of the workers' control queues."""
+    """Return the names of the workers' control queues."""
     vhost = urlsplit(station.amqp_url).path
     bindings = management(broker, "GET", f"/exchanges{vhost}/{quote('heimdall.control')}/bindings/source")
     return sorted({binding["destination"] for binding in bindings if binding["destination"].startswith("amq.gen-")})
 
 
 def hostile_addresses(rng: Random, count: int) -> list[str]:
-    """Reply addresses that are not allowed: real names, similar names, and combinations of their parts."""
-    found: list[str] = []
-    while len(found) < count:
+    """Generate forbidden reply addresses from real queue names, lookalikes and random fragments."""
+    addresses: list[str] = []
+    while len(addresses) < count:
         address = _address(rng)
         if 0 < len(address.encode()) <= 255 and not _rightful(address):
-            found.append(address)
-    return found
+            addresses.append(address)
+    return addresses
 
 
 def _address(rng: Random) -> str:
@@ -127,22 +130,22 @@ def _address(rng: Random) -> str:
         case 2:
             return "".join(rng.choice(_PIECES) for _ in range(rng.randrange(1, 7)))
         case 3:
-            place = rng.randrange(len(known) + 1)
-            return known[:place] + rng.choice(_PIECES) + known[place:]
+            index = rng.randrange(len(known) + 1)
+            return known[:index] + rng.choice(_PIECES) + known[index:]
         case _:
             return rng.choice((known.upper(), known + " ", " " + known, known + "\n", f"amq.gen-{known} ", f"/{known}"))
 
 
 def _rightful(address: str) -> bool:
-    """Whether docs/wire.md allows the user `guest` this address, implemented independently of the worker."""
+    """Return whether docs/wire.md lets the user `guest` use this reply address, without using the worker's code."""
     for prefix in ("amq.gen-", "amq.rabbitmq.reply-to"):
         rest = address.removeprefix(prefix)
         if rest != address and all("!" <= character <= "~" for character in rest):
             return True
-    own = address.removeprefix("heimdall.reply.guest.")
-    return own not in ("", address) and "." not in own
+    suffix = address.removeprefix("heimdall.reply.guest.")
+    return suffix not in ("", address) and "." not in suffix
 
 
 def properties_of(rng: Random, address: str) -> dict[str, Any]:
-    """Properties of a request, half of them with a validated user."""
+    """Return message properties with the given reply address and, half of the time, a `user_id`."""
     return {"reply_to": address} | ({"user_id": "guest"} if rng.random() < 0.5 else {})

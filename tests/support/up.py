@@ -1,4 +1,4 @@
-"""`heimdall up` as a child process, and the environment of its user's second terminal."""
+"""Helpers that run `heimdall up` in a subprocess and let other commands find it."""
 
 import os
 import sys
@@ -12,7 +12,7 @@ _PATIENCE_S = 600.0
 
 
 def terminal(folder: Path) -> dict[str, str]:
-    """The environment of a user whose `up` keeps its data below `folder`. It names no URL."""
+    """Return environment variables that make commands use the `heimdall up` whose data is under `folder`."""
     return {
         **os.environ,
         "HEIMDALL_UP_DIR": str(folder / "up"),
@@ -22,7 +22,7 @@ def terminal(folder: Path) -> dict[str, str]:
 
 @contextmanager
 def heimdall_up(folder: Path, *options: str) -> Iterator[OwnedProcess]:
-    """Run `heimdall up` during the block, which begins when commands in `terminal(folder)` find it."""
+    """Start `heimdall up`, yield its process once it is ready, and stop it on exit."""
     log = folder / "up.log"
     log.unlink(missing_ok=True)
     process = OwnedProcess("heimdall up", ["heimdall", "up", *options], terminal(folder), log)

@@ -1,4 +1,6 @@
-"""Models like those of the upstream project, with inputs as in its training: one-second recordings at either level.
+"""Test models that mimic the upstream project's models and their training inputs.
+
+The inputs are one-second recordings, scaled either to full scale or to square roots of watts.
 
 Signal metrics are means over five chunks of 200 ms, with 1e-12 added inside the ratios. Receivers without a signal are
 masked and left out of the centroid. Graphs have the names and the fixed receiver axis of upstream's exporters. The
@@ -64,12 +66,16 @@ def recording(
         noise = (rng.normal(size=samples) + 1j * rng.normal(size=samples)) * 10 ** (noise_db / 20) / np.sqrt(2)
         fading = 1 + _FADING * np.sin(2 * np.pi * (0.7 * time + rng.uniform()))
         carrier = fading * np.exp(2j * np.pi * (rng.choice(_OFFSETS_HZ) * time + rng.uniform()))
-        rows.append(noise + (row not in silent) * carrier * 10 ** (rng.uniform(low, high) / 20))
+        amplitude = 10 ** (rng.uniform(low, high) / 20)
+        rows.append(noise if row in silent else noise + carrier * amplitude)
     return Scene(np.array(rows, dtype=np.complex64), tuple(places))
 
 
 def figures(iq: NDArray[np.complex64]) -> tuple[float, float, float, float]:
-    """SNR in dB, peak density in dBm/Hz, offset in Hz and power in dBm: means over the chunks, full scale at 1 W."""
+    """Return the SNR (dB), peak power density (dBm/Hz), frequency offset (Hz) and power (dBm) of a recording.
+
+    Each value is averaged over 200 ms chunks, and full scale is taken to be 1 W.
+    """
     size = round(CHUNK_S * RATE)
     chunks = [iq[start : start + size].astype(np.complex128) for start in range(0, len(iq) - size + 1, size)]
     return tuple(np.mean([_of_chunk(chunk) for chunk in chunks[:CHUNKS]], axis=0).tolist())
@@ -88,22 +94,22 @@ def _of_chunk(chunk: NDArray[np.complex128]) -> tuple[float, float, float, float
 
 
 def hearing(heard: Scene) -> NDArray[np.bool_]:
-    """Whether each receiver has a signal."""
+    """Return a mask of the receivers whose SNR exceeds the detection threshold."""
     return np.array([figures(iq)[0] > SIGNAL_ABOVE_DB for iq in heard.iq])
 
 
 def centroid(heard: Scene) -> tuple[float, float]:
-    """Mean position of the receivers with a signal."""
+    """Return the mean position of the receivers that detect a signal."""
     places = [(p.latitude, p.longitude) for p, has in zip(heard.places, hearing(heard), strict=True) if has]
     latitude, longitude = np.mean(places, axis=0)
     return float(latitude), float(longitude)
 
 
 class Upstream(Family):
-    """A model for recordings of at least one chunk."""
+    """A test model of the upstream project's kind, which needs at least 200 ms of samples."""
 
     def document(self) -> dict[str, Any]:
-        """The contract with golden vectors: two receivers at one level; four at the other, one without a signal."""
+        """Return the contract with a golden vector for each amplitude scale, one including a silent receiver."""
         first, second = LEVELS
         scenes = [
             recording(101, NETWORK[1:3], first, seconds=0.25),
@@ -120,7 +126,11 @@ _NORMALISED = {"snr_db": (-20, 80), "psd_dbm_hz": (-140, 120), "freq_offset_hz":
 
 
 def triangulation_model() -> Family:
-    """Six columns, True = masked out; standardised metres from the centroid of the receivers with a signal."""
+    """Build a test version of the upstream TriangulationModel.
+
+    The model takes six features per receiver and a mask in which True excludes a receiver. It outputs a standardised
+    offset in metres from the centroid of the receivers that detect a signal.
+    """
     columns: list[dict[str, Any]] = [
         {"name": name, "offset": offset, "scale": scale, "clip": [0, 1]}
         for name, (offset, scale) in _NORMALISED.items()
@@ -187,7 +197,11 @@ _HEIMDALL_BIAS = np.array([0.02, -0.03, -9.0, -8.5], np.float32)
 
 
 def heimdall_net() -> Family:
-    """Five inputs, True = has a signal; degrees from the centroid of these receivers."""
+    """Build a test version of the upstream HeimdallNet.
+
+    The model has five inputs, including a mask in which True marks a receiver that detects a signal. It outputs an
+    offset in degrees from the centroid of those receivers.
+    """
     places = [{"name": "delta_lat"}, {"name": "delta_lon"}, {"name": "alt", "clip": [0, 0]}]
     rssi = {"name": "rssi_dbm", "bandwidth_hz": CHANNEL_HZ, "offset": 1.5}
     columns = [{"name": "snr_db"}, rssi, {"name": "freq_offset_hz"}, *places]

@@ -1,4 +1,4 @@
-"""Wait for a condition. The time limit only ends a test that would hang: it is no measure of speed."""
+"""Helpers that poll for a condition. Their timeouts only stop hanging tests and are not performance checks."""
 
 import asyncio
 import inspect
@@ -12,20 +12,22 @@ _LONGEST_POLL_S = 0.25
 
 
 def wait_until(condition: Callable[[], Any], what: str = "", *, timeout: float = PATIENCE_S) -> Any:
-    """Call `condition` until it returns something true, and return that."""
+    """Poll `condition` until it returns a true value, and return that value."""
     began = time.monotonic()
-    while not (found := condition()):
+    while not (result := condition()):
         time.sleep(_pause(began, timeout, what or repr(condition)))
-    return found
+    return result
 
 
 async def until(condition: Callable[[], Any], what: str = "", *, timeout: float = PATIENCE_S) -> Any:
-    """The same while other tasks run. The condition may be a coroutine function."""
+    """Poll `condition` asynchronously and return its first true value. It may be a coroutine function."""
     began = time.monotonic()
     while True:
-        found = condition()
-        if found := await found if inspect.iscoroutine(found) else found:
-            return found
+        result = condition()
+        if inspect.iscoroutine(result):
+            result = await result
+        if result:
+            return result
         await asyncio.sleep(_pause(began, timeout, what or repr(condition)))
 
 

@@ -1,4 +1,7 @@
-"""One scene as recordings and as stamps, from six receivers of which one has a wandering clock and one a wrong one."""
+"""A simulated transmission, as both IQ recordings and arrival times, for testing clock corrections.
+
+Of the six receivers, "birch" has a wandering clock and "oak" has an uncorrected clock offset.
+"""
 
 import json
 from pathlib import Path
@@ -13,33 +16,37 @@ SITES_M |= {"oak": (5e3, 12e3)}
 TRUTH_M = (3e3, 4e3)
 RATE, FREQUENCY_HZ, LENGTH_S, BURST_S = 100_000, 433e6, 0.8, (0.02, 0.18)
 KNOTS_S, WANDER_NS = (0, 0.2, 0.4, 0.6, 0.8, 9), (0, 500, 3000, 2000, 0, 0)
-"""Of birch: 3 µs between the burst and the recording's middle, which would move the fix by hundreds of metres."""
+"""The clock error of the receiver "birch" over time, as the knots of a piecewise linear curve.
+
+The error changes by about 3 µs between the burst and the middle of the recording, so using the wrong time would move
+the fix by hundreds of metres.
+"""
 DOUBT = "left out oak"
 _LATE_NS = {"oak": 6000}
 _M_PER_NS = 0.2997
 
 
 def degrees(at_m):
-    """A place east and north of 45° N 7.6° E."""
+    """Convert metres east and north of 45° N 7.6° E to latitude and longitude."""
     line = Geodesic.WGS84.Direct(45, 7.6, np.degrees(np.arctan2(*at_m)), np.hypot(*at_m))
     return line["lat2"], line["lon2"]
 
 
 def late_ns(name, time_s):
-    """Flight and clock error."""
-    wander_ns = np.interp(time_s, KNOTS_S, WANDER_NS) * (name == "birch")
+    """Return a receiver's propagation delay plus its clock error at `time_s`, in nanoseconds."""
+    wander_ns = np.interp(time_s, KNOTS_S, _wander_ns(name))
     return np.hypot(*np.subtract(SITES_M[name], TRUTH_M)) / _M_PER_NS + wander_ns + _LATE_NS.get(name, 0)
 
 
 def write(folder: Path, *, in_metres: bool):
-    """Write `iq/` with a SigMF recording for each receiver and their table, `stamps.csv` and `uplinks.json`."""
+    """Write the scene as SigMF recordings with a receiver table in `iq/`, as `stamps.csv` and as `uplinks.json`."""
     (folder / "iq").mkdir(parents=True)
     clock = "format offset_ns drift_ppm epoch from until times_s wander_ns sigma_ns".replace(" ", ",clock_")
     lines = [f"id,{'x_m,y_m' if in_metres else 'latitude,longitude'},time_sigma_ns,clock_{clock}"]
     for name, at_m in SITES_M.items():
-        lists = (KNOTS_S, np.multiply(WANDER_NS, name == "birch"), [10] * len(KNOTS_S))
+        lists = (KNOTS_S, _wander_ns(name), [10] * len(KNOTS_S))
         place = ",".join(map(str, at_m if in_metres else degrees(at_m)))
-        cells = ",".join(" ".join(map(str, one)) for one in lists)
+        cells = ",".join(" ".join(map(str, values)) for values in lists)
         lines.append(f"{name},{place},40,2,0,0,{NOON},{NOON},2026-01-01T12:00:09Z,{cells}")
         _record(folder / "iq" / name)
     (folder / "iq/receivers.csv").write_text("\n".join(lines) + "\n")
@@ -50,8 +57,16 @@ def write(folder: Path, *, in_metres: bool):
     (folder / "uplinks.json").write_text(json.dumps({"time": NOON, "deviceInfo": {"devEui": "van"}, "rxInfo": heard}))
 
 
+def _wander_ns(name):
+    """Return a receiver's clock error at each of `KNOTS_S`, in nanoseconds."""
+    return WANDER_NS if name == "birch" else [0] * len(KNOTS_S)
+
+
 def _record(path):
-    """The signal is a sum of tones, so it is known at any time and shares no resampler with the product."""
+    """Write one receiver's SigMF recording.
+
+    The signal is a sum of tones that can be evaluated at any time, so it does not depend on Heimdall's resampler.
+    """
     tones = np.random.default_rng(0)
     hertz, phases = tones.uniform(-0.3, 0.3, 300) * RATE, tones.uniform(0, 2 * np.pi, 300)
     time_s = np.arange(round(LENGTH_S * RATE)) / RATE

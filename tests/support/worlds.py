@@ -1,4 +1,4 @@
-"""Fixtures: one worker per test module on real servers, and separate environments for tests that break something."""
+"""Fixtures that provide workers on real servers, either shared by a module or private to one test."""
 
 import fcntl
 import shutil
@@ -22,9 +22,9 @@ from worker.stack import BrokerServer, RedisServer
 
 @pytest.fixture(scope="session")
 def registry_file(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> Path:
-    """A registry with version 1 in production, and beside it `state`, which a worker keeps after it has served that.
+    """Return a registry database with version 1 in production, next to a prepared worker state directory.
 
-    Both are created once for all test processes, because creating the tables and proving the model takes seconds.
+    Both are created once for all test processes, because creating the tables and validating the model takes seconds.
     """
     base = tmp_path_factory.getbasetemp()
     directory = (base if worker_id == "master" else base.parent) / "registry"
@@ -42,40 +42,40 @@ def registry_file(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> P
 def shared_station(
     broker: BrokerServer, redis_server: RedisServer, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Station]:
-    """An environment with one ready worker, shared by the tests of a module."""
+    """Yield a test environment with one ready worker, shared by the tests of a module."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("station"))
     with (
         fresh_vhost(broker) as amqp_url,
         fresh_database(redis_server) as redis_url,
-        station(amqp_url, redis_url, uri) as it,
+        station(amqp_url, redis_url, uri) as environment,
     ):
-        it.worker()
-        yield it
+        environment.worker()
+        yield environment
 
 
 @pytest.fixture
 async def jobs(shared_station: Station) -> AsyncIterator[Publisher]:
-    """A publisher for the shared worker."""
-    async with publisher(shared_station.amqp_url) as it:
-        yield it
+    """Yield a publisher that sends jobs to the shared worker."""
+    async with publisher(shared_station.amqp_url) as client:
+        yield client
 
 
 @pytest.fixture
 def own_station(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) -> Iterator[Station]:
-    """An environment for one test, with a model but no worker yet."""
-    with station(amqp_url, redis_url, copied_registry(registry_file, tmp_path)) as it:
-        yield it
+    """Yield a private test environment with a registered model but no worker."""
+    with station(amqp_url, redis_url, copied_registry(registry_file, tmp_path)) as environment:
+        yield environment
 
 
 def copied_registry(registry_file: Path, directory: Path) -> str:
-    """Tracking URI of a copy that a test may change."""
-    shutil.copy2(registry_file, directory)  # With its times, by which the state knows it.
+    """Copy the registry and the prepared worker state into `directory`, and return the copy's tracking URI."""
+    shutil.copy2(registry_file, directory)  # Keep the timestamps, which the saved state uses as a fingerprint.
     shutil.copytree(registry_file.with_name(STATE), directory / STATE)
     return f"sqlite:///{directory}/{registry_file.name}"
 
 
 def _keep_state(tracking_uri: str, directory: Path) -> Path:
-    """Fill a state directory with the registry's view and the proven version in production."""
+    """Fill a worker state directory with a registry snapshot and the validated production model."""
     settings = Settings(mlflow_tracking_uri=tracking_uri, state_dir=directory)
     registry = build_registry(settings, keep_view=True)
     record = plan_rollout(registry.view()).primary

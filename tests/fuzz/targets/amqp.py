@@ -1,7 +1,7 @@
-"""Properties and headers of a job, as the broker delivers them: decoded, validated, and copied to a dead letter.
+"""Fuzz target for decoding, validating and dead-lettering a job's AMQP properties and headers.
 
-Input: the property flags and values of a content header frame; the harness adds the frame around them, like a broker.
-A frame that aiormq cannot split into properties never comes from a broker: it ends the connection.
+An input holds the property flags and values of a content header, which the harness wraps in a frame. A real broker
+never sends a frame that aiormq cannot split into properties, so such a frame may close the connection.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ BASIC: Final = 60
 CHANNEL: Final = 1
 _LOOP: Final = asyncio.new_event_loop()
 _MAX_HEADER_BYTES: Final = 131_064
-"""With longer headers, the broker would close the connection when they are published."""
+"""Maximum size of encoded headers. Publishing larger headers makes the broker close the connection."""
 _SESSION: Final = cast("AmqpSession", object())
 _BODIES: Final = (b"{}", b"")
 _READ: Final = (b"session_id", b"capture_time", b"deadline_ms", b"confidence", b"cache_enabled", b"continue_on_error")
@@ -50,7 +50,7 @@ _ADDRESSES: Final = (
 
 
 def run(data: bytes) -> str:
-    """Read the delivery; a refused job can be answered and dead-lettered, whatever its headers."""
+    """Parse a delivery, and check that a rejected job can still be answered and dead-lettered."""
     try:
         message = delivered(data)
     except InvalidFrameError:
@@ -63,10 +63,10 @@ def run(data: bytes) -> str:
 
 
 def delivered(data: bytes) -> Message:
-    """Build the message of a delivery with these properties, which arrived in two parts.
+    """Wrap encoded properties in delivery frames, feed them to the parser in two chunks, and return the message.
 
     Raises:
-        aiormq.exceptions.InvalidFrameError: it cannot be read at all.
+        aiormq.exceptions.InvalidFrameError: the frame cannot be parsed.
     """
     body = _BODIES[len(data) % len(_BODIES)]
     stream = frames(struct.pack(">HxxQ", BASIC, len(body)) + data, body, redelivered=len(data) % 3 == 1)
@@ -82,7 +82,7 @@ def delivered(data: bytes) -> Message:
 
 
 def frames(header: bytes, body: bytes, *, redelivered: bool) -> bytes:
-    """Encode a delivery."""
+    """Encode the method, header and body frames of one delivery."""
     deliver = pamqp.commands.Basic.Deliver("consumer", 1, redelivered, "heimdall.iq", "localize")
     content = (
         struct.pack(">BHI", kind, CHANNEL, len(payload)) + payload + b"\xce"
@@ -126,7 +126,7 @@ def make(rng: Random) -> bytes:
 
 
 def headers(rng: Random) -> list[tuple[bytes, bytes]]:
-    """Choose some headers of a valid job."""
+    """Return a random selection of valid job headers."""
     sound = [
         (b"session_id", wire.long_text(b"s-1")),
         (b"capture_time", wire.long_text(b"2026-01-01T00:00:00.123456789Z")),
@@ -148,7 +148,7 @@ def _claim(rng: Random) -> list[tuple[bytes, bytes]]:
 
 def properties(rng: Random, headers: list[tuple[bytes, bytes]]) -> dict[str, bytes]:
     """Build properties of a valid job with these headers."""
-    made = {
+    encoded = {
         "content_type": wire.short_text(rng.choice((b"application/json", b"application/octet-stream"))),
         "headers": wire.table(headers),
         "correlation_id": wire.short_text(b"c-1"),
@@ -157,8 +157,8 @@ def properties(rng: Random, headers: list[tuple[bytes, bytes]]) -> dict[str, byt
         "user_id": wire.short_text(b"alice"),
     }
     if rng.random() < 0.5:
-        made |= {"delivery_mode": b"\x02", "priority": b"\x00", "timestamp": struct.pack(">Q", 1_700_000_000)}
-    return made
+        encoded |= {"delivery_mode": b"\x02", "priority": b"\x00", "timestamp": struct.pack(">Q", 1_700_000_000)}
+    return encoded
 
 
 def _odd_properties(rng: Random) -> dict[str, bytes]:

@@ -1,4 +1,4 @@
-"""Control commands: only operators can change a worker, and every command has exactly one reply.
+"""Fuzz target that checks that only operators can control a worker, and that each command gets one reply.
 
 Input: one byte that selects the sender (from `SENDERS`) and the routing key, then the body of the command.
 """
@@ -34,7 +34,7 @@ _NAMES: Final = ("ping", "info", "reload", "pause", "resume", "drain")
 
 @dataclass
 class _Message:
-    """The attributes of a message that control reads."""
+    """A stand-in for an incoming message, with only the attributes that the command handler reads."""
 
     body: bytes
     user_id: str | None
@@ -44,8 +44,8 @@ class _Message:
 
 
 @dataclass
-class _Desk:
-    """Records actions and replies without waiting."""
+class _FakeWorker:
+    """A fake of the worker's operations and AMQP session, which records actions and replies."""
 
     done: list[str] = field(default_factory=list)
     published: list[Publication] = field(default_factory=list)
@@ -54,7 +54,7 @@ class _Desk:
         return "serving"
 
     def rollbacks(self) -> list[object]:
-        """No version has been rolled back."""
+        """Report that no version has been rolled back."""
         return []
 
     async def reload(self, expect: str | None) -> str:
@@ -90,26 +90,26 @@ _METRICS: Final = Metrics()
 
 
 def run(data: bytes) -> str:
-    """Pass the command to the worker; only an operator's valid command has an effect, once, and the reply matches."""
+    """Handle one control command, and check that it takes effect only if it is valid and from an operator."""
     choice = data[0] if data else 0
     user, key = SENDERS[choice % len(SENDERS)], _KEYS[choice // len(SENDERS) % len(_KEYS)]
-    desk = _Desk()
-    control = Control("w-1", (OPERATOR,), cast("Operations", desk), Models(lambda _: None), _METRICS, Performance())
+    fake = _FakeWorker()
+    control = Control("w-1", (OPERATOR,), cast("Operations", fake), Models(lambda _: None), _METRICS, Performance())
     message = cast("AbstractIncomingMessage", _Message(data[1:], user, key))
-    _finish(control._handle(cast("AmqpSession", desk), message))
-    assert len(desk.published) == 1
-    reply = CommandReply.model_validate_json(desk.published[0].body)
+    _finish(control._handle(cast("AmqpSession", fake), message))
+    assert len(fake.published) == 1
+    reply = CommandReply.model_validate_json(fake.published[0].body)
     if not reply.ok:
-        assert desk.done == []
+        assert fake.done == []
         return REFUSED
     assert user == OPERATOR
-    assert desk.done == ([] if reply.command in {"ping", "info"} else [reply.command])
+    assert fake.done == ([] if reply.command in {"ping", "info"} else [reply.command])
     return TAKEN
 
 
 @cache
 def _loop(_process: int) -> asyncio.AbstractEventLoop:
-    """The event loop of this process; one from before a fork cannot be used."""
+    """Return an event loop cached per process id, because a loop cannot be reused after a fork."""
     return asyncio.new_event_loop()
 
 
@@ -127,7 +127,7 @@ def _document(rng: Random) -> dict[str, Any]:
 
 
 def valid(rng: Random) -> bytes:
-    """Generate a command of the operator."""
+    """Generate a valid command sent by the authorised operator."""
     return bytes([0]) + json.dumps(_document(rng)).encode()
 
 

@@ -1,4 +1,4 @@
-"""Model contracts: parsing, and everything computed from one without a graph."""
+"""Fuzz target for parsing model contracts and deriving their feature plans and admission rules."""
 
 import json
 from dataclasses import dataclass
@@ -20,12 +20,15 @@ from tests.fuzz.target import REFUSED, TAKEN, Target
 
 _NOWHERE: Final = Path("/nonexistent/model.onnx")
 _MAX_FILTERS: Final = 300_000
-"""Larger filterbanks are only built in the child process that proves a version under limits on time and memory."""
+"""Size of the largest mel filterbank that the fuzzer builds.
+
+A worker first builds a filterbank in the model validation subprocess, which has time and memory limits.
+"""
 
 
 @dataclass
 class _Graph:
-    """Replaces a session; only the file's metadata are needed."""
+    """A stand-in for an ONNX session that provides only the model's metadata."""
 
     metadata: dict[str, str]
 

@@ -1,6 +1,7 @@
-"""Recording files: any content is either read as IQ that can be published, or refused with a CaptureError.
+"""Fuzz target for the recording file readers, which must return publishable IQ data or raise `CaptureError`.
 
-An input is the number of a file in a folder, and its content; the other files in the folder are valid.
+The first byte of an input selects a file name, and the rest is that file's content. All other files in the folder are
+valid.
 """
 
 import io
@@ -115,26 +116,26 @@ def _kiwi(rng: Random) -> bytes:
 
 
 def _archive(rng: Random) -> bytes:
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as file:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as file:
         for name, content in (("a/x.sigmf-meta", _text(_sigmf)(rng)), ("a/x.sigmf-data", _SAMPLES.tobytes())):
             member = tarfile.TarInfo(name)
             member.size = len(content)
             file.addfile(member, io.BytesIO(content))
-    return made.getvalue()
+    return buffer.getvalue()
 
 
 def _npy(rng: Random) -> bytes:
-    made = io.BytesIO()
-    np.save(made, rng.choice((_SAMPLES, np.stack([_SAMPLES] * 2).astype(np.complex128))))
-    return made.getvalue()
+    buffer = io.BytesIO()
+    np.save(buffer, rng.choice((_SAMPLES, np.stack([_SAMPLES] * 2).astype(np.complex128))))
+    return buffer.getvalue()
 
 
 def _npz(rng: Random) -> bytes:
-    made = io.BytesIO()
+    buffer = io.BytesIO()
     save = rng.choice((np.savez, np.savez_compressed))
-    save(made, iq=_SAMPLES, fs=np.array(_RATE))
-    return made.getvalue()
+    save(buffer, iq=_SAMPLES, fs=np.array(_RATE))
+    return buffer.getvalue()
 
 
 def _portapack(rng: Random) -> bytes:
@@ -161,16 +162,16 @@ _FILES: Final[dict[str, Callable[[Random], bytes]]] = {
     "x.npz": _npz,
     "rx.csv": _table,
 }
-"""The fuzzed files, and the generator of valid content for each."""
+"""The name of each fuzzed file, mapped to a generator of valid content."""
 _NAMES: Final = tuple(_FILES)
 _READ_INSTEAD: Final = {"P.TXT": "P.C16"}
 
 
 @cache
 def _folder() -> Path:
-    """This process's folder of valid files."""
-    place = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
-    folder = Path(tempfile.mkdtemp(prefix="heimdall-fuzz-", dir=place))
+    """Create, once per process, a temporary folder with the valid files that fuzzed files may refer to."""
+    parent = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
+    folder = Path(tempfile.mkdtemp(prefix="heimdall-fuzz-", dir=parent))
     Finalize(None, rmtree, (folder,), {"ignore_errors": True}, exitpriority=0)  # Children run no atexit.
     (folder / "sub").mkdir()
     for name in ("x.sigmf-data", "sub/x.bin"):
@@ -234,13 +235,13 @@ def _valid(rng: Random) -> bytes:
 def _make(rng: Random) -> bytes:
     index = rng.randrange(len(_NAMES))
     name = _NAMES[index]
-    sound = rng.random() < 0.1
-    if name in _JSON and not sound:
+    keep_valid = rng.random() < 0.1
+    if name in _JSON and not keep_valid:
         document = _JSON[name](rng)
         text = as_json(rng, spoil_json(rng, document))
         return bytes([index]) + (spoil_bytes(rng, text) if rng.random() < 0.1 else text)
     content = _FILES[name](rng)
-    return bytes([index]) + (content if sound else spoil_bytes(rng, content))
+    return bytes([index]) + (content if keep_valid else spoil_bytes(rng, content))
 
 
 TARGET: Final = Target("files", _valid, _make, _run)

@@ -1,7 +1,7 @@
-"""IQ bodies of every datatype and number of channels.
+"""Fuzz target for decoding IQ data of every datatype and channel count.
 
-Input: one byte for the datatype, one for the number of channels, then the dataset. A dataset does not state its length:
-truncated after a whole sample of all channels it is a shorter valid recording, anywhere else it is an error.
+An input is one byte for the datatype, one byte for the channel count, and then the data. IQ data has no length field,
+so truncating it at a sample boundary gives a shorter valid recording. Truncating it anywhere else is an error.
 """
 
 import struct
@@ -37,7 +37,7 @@ def valid(rng: Random) -> bytes:
 
 
 def make(rng: Random) -> bytes:
-    """Generate valid data, with some unusual numbers or bytes, or noise."""
+    """Generate an input that is valid, has corrupted bytes, contains an extreme float, or is entirely random."""
     match rng.randrange(5):
         case 0:
             return rng.randbytes(rng.randrange(200))
@@ -50,7 +50,7 @@ def make(rng: Random) -> bytes:
 
 
 def run(data: bytes) -> str:
-    """Decode; the result must have the right shape and be finite, and integers must stay within full scale."""
+    """Decode IQ data and check that it has the right shape, is finite and, for integers, is within full scale."""
     if len(data) < _HEADER:
         return REFUSED
     datatype, channels = DATATYPES[data[0] % len(DATATYPES)], data[1] % MAX_CHANNELS + 1
@@ -74,11 +74,11 @@ def _with_odd_number(rng: Random, data: bytes) -> bytes:
     if datatype.kind != "f":
         return data
     size = datatype.component_bytes
-    place = _HEADER + size * rng.randrange((len(data) - _HEADER) // size)
+    offset = _HEADER + size * rng.randrange((len(data) - _HEADER) // size)
     odd = rng.choice(_ODD_FLOATS)
     if size == 4 and abs(odd) > 3.4e38:
         odd = float("inf")
-    return data[:place] + _packed(datatype, [odd]) + data[place + size :]
+    return data[:offset] + _packed(datatype, [odd]) + data[offset + size :]
 
 
 def _packed(datatype: Datatype, values: list[float]) -> bytes:

@@ -1,4 +1,4 @@
-"""What a KiwiSDR sends: its status page and its frames become a WAV file that can be read, or a reason to leave."""
+"""Fuzz target for the KiwiSDR client, which must either write a WAV file or raise `ReceiverLost`."""
 
 from contextlib import suppress
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Dead letters, as `heimdall dead` reads, shows and replays them. Anyone may have put them into the queue.
+"""Fuzz target for how `heimdall dead` parses, displays and replays untrusted dead letters.
 
 Input: the property flags and values of a content header frame, as in `tests.fuzz.targets.amqp`.
 """
@@ -41,11 +41,11 @@ _DEATH: Final = (b"reason", b"queue", b"time", b"exchange", b"routing-keys", b"c
 _UNSHOWABLE: Final = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _WIDTH: Final = 200
 _SHOWN_EACH: Final = 50
-"""Only one in so many letters is drawn, because that takes twenty times as long as everything else."""
+"""One in this many dead letters is rendered, because rendering takes 20 times as long as the rest."""
 
 
 def run(data: bytes) -> str:
-    """Read a letter, show it, and build its replay; letters that can only be dropped are refused."""
+    """Parse and display a dead letter and build its replay. Return `REFUSED` if it cannot be replayed."""
     try:
         message = amqp.delivered(data)
     except InvalidFrameError:
@@ -73,15 +73,15 @@ def _check_shown(letter: Letter) -> None:
 
 
 def valid(rng: Random) -> bytes:
-    """Generate a letter of the worker or the broker."""
-    stated = [(name, wire.long_text(b"2026-01-01T00:00:00Z")) for name in _HEADER_NAMES if rng.random() < 0.8]
+    """Generate a valid dead letter, as written by either a worker or the broker."""
+    from_worker = [(name, wire.long_text(b"2026-01-01T00:00:00Z")) for name in _HEADER_NAMES if rng.random() < 0.8]
     death = [(name, wire.long_text(b"expired")) for name in _DEATH]
-    own = stated if rng.random() < 0.7 else [(b"x-death", wire.array([b"F" + wire.table(death)]))]
-    return wire.content(amqp.properties(rng, [*own, *amqp.headers(rng)]))
+    diagnostics = from_worker if rng.random() < 0.7 else [(b"x-death", wire.array([b"F" + wire.table(death)]))]
+    return wire.content(amqp.properties(rng, [*diagnostics, *amqp.headers(rng)]))
 
 
 def make(rng: Random) -> bytes:
-    """Generate valid, forged or mutated letters, or properties of any job."""
+    """Generate a valid, forged or mutated dead letter, or the properties of an ordinary job."""
     match rng.randrange(6):
         case 0:
             return valid(rng)

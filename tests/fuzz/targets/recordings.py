@@ -1,4 +1,4 @@
-"""Jobs as text: SigMF metadata with a body, and JSON bodies; read, described, admitted to a model, and decoded."""
+"""Fuzz targets for parsing SigMF and JSON jobs, checking them against a model contract and decoding them."""
 
 import json
 from collections.abc import Callable
@@ -21,7 +21,7 @@ from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target
 
 BODY_BYTES: Final = 2 * 3 * 4 * 5 * 7 * 16
-"""Length of every SigMF job's body: whole samples for most datatypes and numbers of channels."""
+"""Body length of every SigMF job, chosen to hold whole samples for most datatypes and channel counts."""
 _BODY: Final = bytes(range(1, 64)) * (BODY_BYTES // 63 + 1)
 _MAX_PROBLEM_BYTES: Final = 16_384
 _ADMISSIONS: Final = [Admission(ModelContract.model_validate(make())) for make in (recording_contract, slots_contract)]
@@ -34,14 +34,14 @@ _TIMES: Final = (
 
 
 def check_refusal(error: JobError) -> None:
-    """Check that the error of a job fits a message, and is valid problem details."""
+    """Check that a job error serialises to a valid problem details document of limited size."""
     sent = orjson.dumps(error.problem("job-1"))
     assert len(sent) <= _MAX_PROBLEM_BYTES, f"{len(sent)} bytes of problem details"
     Problem.model_validate_json(sent)
 
 
 def check_recording(recording: JobDataset) -> None:
-    """Check that an accepted recording has samples, can be described and decoded, and fits a model or is refused."""
+    """Check that a parsed recording is consistent, and that admission and decoding raise only `JobError`."""
     assert 1 <= len(recording.ranges) <= MAX_SAMPLES_PER_JOB
     assert 1 <= recording.channels <= MAX_CHANNELS
     assert len(recording.receivers) in {0, recording.channels}

@@ -1,4 +1,4 @@
-"""Streams of time stamps: each transmission becomes a job that a worker reads, or an error with its cause."""
+"""Fuzz target for arrival time streams, in which each transmission must give a valid job or a `CaptureError`."""
 
 from random import Random
 from typing import Any, Final
@@ -20,7 +20,9 @@ _WRAPPING: Final = Given(receivers=stamps.GATEWAYS, counter_period="1s")
 
 def _event(rng: Random) -> Any:
     heard = stamps.stamps(stamps.NOON_NS + rng.randrange(10**9))
-    arrivals = [one.model_dump(exclude_none=True) | {"arrival_ns": heard[one.id]} for one in stamps.GATEWAYS]
+    arrivals = [
+        gateway.model_dump(exclude_none=True) | {"arrival_ns": heard[gateway.id]} for gateway in stamps.GATEWAYS
+    ]
     return rng.choice((stamps.chirpstack(heard), stamps.things_stack(heard), {"receivers": arrivals}))
 
 
@@ -41,14 +43,16 @@ def _make(rng: Random) -> bytes:
     kind = rng.random()
     if kind < 0.4:
         return as_json(rng, spoil_json(rng, _event(rng)))
-    return _table(rng, rng.choice((0.02, 0.5))) if kind < 0.7 else spoil_bytes(rng, _valid(rng))
+    if kind < 0.7:
+        return _table(rng, rng.choice((0.02, 0.5)))
+    return spoil_bytes(rng, _valid(rng))
 
 
 def _run(data: bytes) -> str:
     pieces = (Piece(data[start : start + _PIECE]) for start in range(0, len(data), _PIECE))
     given = _WRAPPING if data.startswith(b"t") and len(data) % 2 else _GIVEN
     try:
-        jobs = [one.job for batch in ArrivalsStream(pieces, given).batches() for one in batch]
+        jobs = [transmission.job for batch in ArrivalsStream(pieces, given).batches() for transmission in batch]
     except CaptureError:
         return REFUSED
     for job in jobs:

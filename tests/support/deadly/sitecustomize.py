@@ -1,4 +1,4 @@
-"""Makes the child process that proves a model misbehave like faulty native code when it loads a marked model.
+"""Make the model validation subprocess crash or hang when it loads a specially marked model.
 
 Python imports this module at startup if its folder is on PYTHONPATH.
 """

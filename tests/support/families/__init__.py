@@ -1,7 +1,7 @@
-"""Models of every family that contracts must be able to describe, with independently computed fixes.
+"""Test models for each model architecture (family) that contracts must support, with reference fixes.
 
-Each family has a graph with the names, shapes, types and dynamic axes of the real model, known weights, a contract, and
-the same arithmetic in plain float64 numpy. Nothing here calls the worker: the formulas define what it must answer.
+Each family has a contract and an ONNX graph with known weights and the real model's input and output signature. It also
+has a float64 NumPy implementation that is independent of the worker and defines the expected fixes.
 """
 
 from functools import cache
@@ -39,7 +39,7 @@ FAMILIES = (*SET_FAMILIES, "slot_net")
 
 @cache
 def family(name: str) -> Family:
-    """Build a family by its name."""
+    """Build the model family with the given name."""
     return {
         "localization_net": localization_net,
         "triangulation_model": triangulation_model,

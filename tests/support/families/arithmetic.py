@@ -1,4 +1,4 @@
-"""What several families share: arithmetic in plain numpy and as nodes of a graph, and parts of the contract."""
+"""Helpers shared by the test model families: reference maths, an ONNX graph builder and contract fragments."""
 
 from typing import Any
 
@@ -11,7 +11,10 @@ from tests.support.families.base import AREA, OPSET, RATE, RECEIVER_AXES, Array,
 
 
 def metres_per_degree(latitude: float) -> tuple[float, float]:
-    """Metres per degree of latitude and longitude on WGS84: π/180 times the radii of curvature M and N·cos φ."""
+    """Return the metres per degree of latitude and of longitude on the WGS84 ellipsoid.
+
+    These are π/180 times the radii of curvature M and N·cos φ.
+    """
     semi_major, eccentricity_squared = 6_378_137.0, 0.00669437999014
     w = np.sqrt(1 - eccentricity_squared * np.sin(np.radians(latitude)) ** 2)
     meridian = semi_major * (1 - eccentricity_squared) / w**3
@@ -20,7 +23,7 @@ def metres_per_degree(latitude: float) -> tuple[float, float]:
 
 
 def centroid(heard: Scene) -> tuple[float, float]:
-    """Mean latitude and mean longitude."""
+    """Return the mean latitude and longitude of a scene's receivers."""
     return (
         float(np.mean([place.latitude for place in heard.places])),
         float(np.mean([place.longitude for place in heard.places])),
@@ -28,9 +31,9 @@ def centroid(heard: Scene) -> tuple[float, float]:
 
 
 def figures(iq: NDArray[np.complexfloating[Any, Any]], full_scale_dbm: float | None) -> tuple[float, float, float]:
-    """SNR in dB, peak power density in dBm/Hz and frequency offset in Hz of one receiver.
+    """Return one receiver's SNR (dB), peak power density (dBm/Hz) and frequency offset (Hz).
 
-    Without a level at the antenna, full scale is 1 W.
+    If `full_scale_dbm` is None, full scale is taken to be 1 W.
     """
     wide = iq.astype(np.complex128)
     power = np.abs(np.fft.fft(wide)) ** 2 / len(wide)
@@ -41,12 +44,12 @@ def figures(iq: NDArray[np.complexfloating[Any, Any]], full_scale_dbm: float | N
 
 
 def mel_of_hertz(hertz: Array) -> Array:
-    """Mel scale of HTK."""
+    """Convert frequencies in hertz to the HTK mel scale."""
     return 2595 * np.log10(1 + hertz / 700)
 
 
 def triangles(corners: Array, bins: Array) -> Array:
-    """Triangular filters with peak 1 between three neighbouring corners each: (filters, bins)."""
+    """Build a filterbank of shape (filters, bins), with a unit-peak triangle over each three adjacent corners."""
     filters = np.zeros((len(corners) - 2, len(bins)))
     for k, (low, peak, high) in enumerate(zip(corners, corners[1:], corners[2:], strict=False)):
         rising, falling = (bins - low) / (peak - low), (high - bins) / (high - peak)
@@ -55,19 +58,19 @@ def triangles(corners: Array, bins: Array) -> Array:
 
 
 def frames_of(signal: NDArray[Any], n_fft: int, hop: int) -> NDArray[Any]:
-    """Frames without centring, with a periodic Hann window: (frames, n_fft)."""
+    """Split a signal into uncentred frames with a periodic Hann window. The result has shape (frames, n_fft)."""
     window = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(n_fft) / n_fft)
     starts = range(0, len(signal) - n_fft + 1, hop)
     return np.array([signal[start : start + n_fft] * window for start in starts])
 
 
 def weights(seed: int, *shape: int, scale: float = 1.0) -> NDArray[np.float32]:
-    """Constant weights, shared by the graph and the formula."""
+    """Return reproducible random weights, for use by both a graph and its reference implementation."""
     return (np.random.default_rng(seed).normal(size=shape) * scale).astype(np.float32)
 
 
 class Net:
-    """Nodes and constants of a graph; each operation returns the name of its result."""
+    """A small ONNX graph builder whose methods add nodes and return the name of the output tensor."""
 
     def __init__(self) -> None:
         self._nodes: list[onnx.NodeProto] = []
@@ -80,7 +83,7 @@ class Net:
         return name
 
     def op(self, kind: str, *inputs: str, **attributes: Any) -> str:
-        """Add a node with one output, named `into`."""
+        """Add a node with one output and return the output's name, which the keyword `into` can set."""
         name = attributes.pop("into", f"t{len(self._nodes)}")
         self._nodes.append(helper.make_node(kind, list(inputs), [name], **attributes))
         return name
@@ -102,7 +105,7 @@ class Net:
         return self.op("Add", self.op("MatMul", tensor, self.constant(matrix)), self.constant(bias), **into)
 
     def model(self, name: str, inputs: dict[str, tuple[int, list[Any]]], outputs: dict[str, int]) -> onnx.ModelProto:
-        """Build the whole graph."""
+        """Assemble the nodes and constants into an ONNX model."""
         graph = helper.make_graph(
             self._nodes,
             name,
@@ -114,15 +117,15 @@ class Net:
 
 
 def masked_mean(net: Net, rows: str, weight: str) -> str:
-    """Σ weight·row / Σ weight over the receivers: (batch, columns)."""
+    """Add nodes that compute the weighted mean over the receiver axis, giving shape (batch, columns)."""
     return net.op("Div", net.total(net.op("Mul", rows, weight), 1), net.total(weight, 1))
 
 
 def mask_input(true_means: str) -> dict[str, Any]:
-    """The mask of the receivers, an input."""
+    """Return the contract entry for a receiver mask input."""
     return {"feature": "receiver_mask", "dtype": "bool", "axes": RECEIVER_AXES, "true_means": true_means}
 
 
 def contract_of(**parts: Any) -> dict[str, Any]:
-    """A contract with these parts."""
+    """Return a model contract made of common defaults and the given fields."""
     return {"version": "1", "sample_rate": RATE, "min_samples": 512, "area": AREA, "level": "dbfs", **parts}

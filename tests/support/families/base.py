@@ -1,4 +1,4 @@
-"""A model with its contract and the formula of its fixes, and the recordings that it is asked for."""
+"""Data types for test models with reference implementations, and a generator of their input recordings."""
 
 import base64
 import json
@@ -21,7 +21,7 @@ PLANE = (111_000.0, 78_000.0)
 """Metres per degree of latitude and longitude on the plane that the triangulation model was trained on."""
 PRESENT_FROM_DB = 10.0
 MOST = 10
-"""Maximum number of receivers of most models."""
+"""The maximum number of receivers that most of the test models accept."""
 
 Array = NDArray[np.float64]
 Raw = dict[str, Array]
@@ -31,7 +31,7 @@ COLUMN_AXES = ["batch", "receiver", "column"]
 
 @dataclass(frozen=True)
 class Place:
-    """A receiver: degrees, metres, and the power of a full-scale tone."""
+    """A receiver, with its position in degrees, altitude in metres and full-scale power in dBm."""
 
     name: str
     latitude: float
@@ -55,18 +55,18 @@ EVERYBODY = NETWORK + FIELD
 
 @dataclass(frozen=True)
 class Scene:
-    """Recordings of several receivers at the same time.
+    """Simultaneous recordings from several receivers.
 
     Attributes:
-        iq: complex64 (receivers, samples).
-        places: one per row.
+        iq: complex64 samples of shape (receivers, samples).
+        places: the receiver that recorded each row of `iq`.
     """
 
     iq: NDArray[np.complex64]
     places: tuple[Place, ...]
 
     def of(self, rows: Sequence[int]) -> "Scene":
-        """Select receivers."""
+        """Return a scene with only the receivers at the given row indices."""
         return Scene(self.iq[list(rows)], tuple(self.places[row] for row in rows))
 
     def body(self) -> bytes:
@@ -74,7 +74,7 @@ class Scene:
         return self.iq.T.astype("<c8").tobytes()
 
     def sigmf(self) -> dict[str, Any]:
-        """SigMF metadata of the recording."""
+        """Return the SigMF metadata of the recording."""
         receivers = [
             {
                 "id": place.name,
@@ -95,7 +95,7 @@ class Scene:
 
 
 def scene(seed: int, places: Sequence[Place], samples: int = SAMPLES) -> Scene:
-    """Generate a fading, modulated carrier near the centre with a random level per receiver; sometimes only noise."""
+    """Generate a fading, modulated carrier at a random level for each receiver. Some receivers get only noise."""
     rng = np.random.default_rng(seed)
     time = np.arange(samples)
     rows = []
@@ -104,14 +104,15 @@ def scene(seed: int, places: Sequence[Place], samples: int = SAMPLES) -> Scene:
         fading = 0.2 + np.sin(np.pi * (time / samples + rng.uniform(-0.4, 0.4))) ** 2
         envelope = fading * (1 + 0.5 * np.cos(2 * np.pi * rng.uniform(0.01, 0.05) * time))
         noise = (rng.normal(size=samples) + 1j * rng.normal(size=samples)) * 0.1
-        carrier = envelope * np.exp(2j * np.pi * (offset * time + rng.uniform())) * (rng.uniform() < 0.8)
-        rows.append((carrier + noise) * 10 ** (rng.uniform(-60, -10) / 20))
+        carrier = envelope * np.exp(2j * np.pi * (offset * time + rng.uniform()))
+        signal = carrier + noise if rng.uniform() < 0.8 else noise
+        rows.append(signal * 10 ** (rng.uniform(-60, -10) / 20))
     return Scene(np.array(rows, dtype=np.complex64), tuple(places))
 
 
 @dataclass(frozen=True)
 class Expected:
-    """A fix: degrees, and the covariance of its error, east and north, in square metres."""
+    """An expected fix, with its position in degrees and its east/north error covariance in square metres."""
 
     latitude: float
     longitude: float
@@ -120,16 +121,16 @@ class Expected:
 
 @dataclass(frozen=True)
 class Family:
-    """A model, and the formula of its fixes.
+    """A test model together with a NumPy reference implementation.
 
     Attributes:
-        contract: the contract, without golden vectors.
-        graph: the model.
-        capacity: maximum number of receivers; None if each receiver has a slot.
-        raw: computes the graph's outputs for a scene within the capacity.
-        read: computes the fix from these outputs.
+        contract: the model contract, without golden vectors.
+        graph: the ONNX model.
+        capacity: maximum number of receivers, or None if each receiver has a fixed slot.
+        raw: function that computes the graph's outputs for a scene of at most `capacity` receivers.
+        read: function that converts those outputs to a fix.
         tolerance: absolute tolerance of the golden vectors.
-        in_dbm: whether levels refer to the antenna.
+        in_dbm: whether levels are in dBm at the antenna rather than relative to full scale.
     """
 
     name: str
@@ -142,19 +143,19 @@ class Family:
     in_dbm: bool = False
 
     def kept(self, heard: Scene) -> list[int]:
-        """Rows of the receivers used: the strongest ones, in their original order."""
+        """Return the row indices of the strongest `capacity` receivers, in their original order."""
         level = np.mean(np.abs(heard.iq.astype(np.complex128)) ** 2, axis=1)
         if self.in_dbm:
             level = level * [10 ** (place.full_scale_dbm / 10) for place in heard.places]
         return sorted(np.argsort(-level)[: self.capacity].tolist())
 
     def expected(self, heard: Scene) -> Expected:
-        """The fix that the worker must compute."""
+        """Compute the fix that a worker should return for a scene."""
         taken = heard.of(self.kept(heard))
         return self.read(self.raw(taken), taken)
 
     def golden(self, heard: Scene) -> dict[str, Any]:
-        """A golden vector with IQ."""
+        """Build a golden vector from a scene's IQ data and the reference outputs."""
         return {
             "sigmf": heard.sigmf(),
             "body": base64.b64encode(heard.body()).decode(),
@@ -164,17 +165,17 @@ class Family:
         }
 
     def with_contract(self, **changes: Any) -> "Family":
-        """The same model with another contract."""
+        """Return a copy of this model with some contract fields replaced."""
         return replace(self, contract=self.contract | changes)
 
     def document(self) -> dict[str, Any]:
-        """The contract with two golden vectors: one with two receivers, one with the maximum number."""
+        """Return the contract with golden vectors for two receivers and for the maximum number of receivers."""
         many = self.capacity or len(NETWORK)
         scenes = [scene(101, NETWORK[1:3], 5000), scene(102, EVERYBODY[:many], 2100)]
         return self.contract | {"golden": [self.golden(heard) for heard in scenes]}
 
     def write(self, path: Path) -> Path:
-        """Write the model with its contract inside."""
+        """Save the ONNX model with the contract embedded in its metadata."""
         model = onnx.ModelProto()
         model.CopyFrom(self.graph)
         helper.set_model_props(model, {METADATA_KEY: json.dumps(self.document())})

@@ -1,4 +1,8 @@
-"""HeimdallNet: samples, figures, places and identities of any receivers; degrees about their centroid."""
+"""A test model with the interface of HeimdallNet.
+
+Its inputs are each receiver's IQ samples, signal statistics, position and id. Its output is an offset in degrees from
+the centroid of the receivers.
+"""
 
 from collections.abc import Sequence
 
@@ -29,10 +33,14 @@ _STRANGER = 9
 
 
 def heimdall_net(table: dict[str, int] | None = None) -> Family:
-    """Five inputs, True = active; one logarithm of the total squared error in degrees² for each axis.
+    """Build the HeimdallNet test model.
+
+    The model has five inputs, including a mask in which True marks an active receiver. For each axis, its uncertainty
+    output is the logarithm of the total squared error in degrees².
 
     Args:
-        table: number of each receiver by name; None = number them in order, as in the real model's training.
+        table: mapping from receiver name to numeric id. If None, receivers are numbered in order, as when the real
+            model was trained.
     """
     place_columns = [{"name": "delta_lat"}, {"name": "delta_lon"}, {"name": "alt", "clip": [0, 0]}]
     columns = [{"name": "snr_db"}, {"name": "psd_dbm_hz"}, {"name": "freq_offset_hz"}, *place_columns]
@@ -98,7 +106,7 @@ def _heimdall_graph() -> onnx.ModelProto:
 
 
 def _heard(net: Net) -> tuple[str, str]:
-    """Mean power and phase rate of each receiver: two columns (batch, receivers, 1)."""
+    """Add nodes that compute each receiver's mean power and phase rate, both of shape (batch, receivers, 1)."""
     i, q = net.part("iq_data", 2, 0, 1), net.part("iq_data", 2, 1, 2)
     last = np.iinfo(np.int64).max
     power = net.op("Add", net.op("Mul", i, i), net.op("Mul", q, q))

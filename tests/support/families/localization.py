@@ -1,4 +1,4 @@
-"""LocalizationNet: mel spectrograms of the envelopes of three receivers; degrees."""
+"""A test model with the interface of LocalizationNet, which maps three mel spectrograms to a position."""
 
 from typing import Any
 
@@ -25,7 +25,11 @@ _LOCATION_BIAS = np.array([45.0, 7.9, -4.4, -4.0], np.float32)
 
 
 def localization_net() -> Family:
-    """Three channels, possibly repeated; latitude, longitude and their sigmas in degrees."""
+    """Build the LocalizationNet test model.
+
+    The model takes three channels, repeating receivers if there are fewer. It outputs latitude, longitude and their
+    sigmas in degrees.
+    """
     inputs: dict[str, Any] = {
         "mel_spectrogram": {
             "feature": "log_mel",
@@ -81,7 +85,7 @@ def _localization(heard: Scene) -> Raw:
 
 
 def envelope_mel(iq: NDArray[np.complex64]) -> Array:
-    """Decibels over |x|, z-scored over all frames, then cropped or padded to 32 frames about the centre.
+    """Compute the z-scored log-mel spectrogram of the envelope, centre-cropped or padded to 32 frames.
 
     Frames are centred on every 512th sample, with zeros beyond the ends.
     """
@@ -99,7 +103,7 @@ def envelope_mel(iq: NDArray[np.complex64]) -> Array:
 
 
 def _centred(available: int, wanted: int) -> list[int]:
-    """Indices of the frames to use: the middle ones, or all of them with mirrored ones at both ends."""
+    """Return the frame indices that centre-crop or reflect-pad `available` frames to `wanted` frames."""
     first = (available - wanted) // 2 if available >= wanted else -((wanted - available) // 2)
     period = 2 * (available - 1) or 1
     mirrored = [(first + k) % period for k in range(wanted)]

@@ -1,4 +1,4 @@
-"""A network of fixed receivers, each with its slot; kilometres about a fixed place."""
+"""A test model with one input slot per fixed receiver, which outputs kilometres from a fixed origin."""
 
 import numpy as np
 import onnx
@@ -18,7 +18,10 @@ _LEVEL_MEAN, _LEVEL_STD = -60.0, 20.0
 
 
 def slot_net() -> Family:
-    """Seven receivers, missing ones masked; a Cholesky factor in kilometres, recalibrated, and a confidence."""
+    """Build the test model for seven fixed receivers, in which absent receivers are masked.
+
+    Besides the position, it outputs a confidence and a Cholesky factor in kilometres, which the contract rescales.
+    """
     inputs = {
         "spectrogram": {
             "feature": "log_mel",
@@ -88,7 +91,7 @@ def _slotted(heard: Scene) -> Raw:
 
 
 def band_levels(iq: NDArray[np.complex64]) -> Array:
-    """Decibels in 32 equal bands from -fs/2 to +fs/2, standardised; the last frame is repeated as padding."""
+    """Compute standardised dB levels in 32 equal bands from -fs/2 to +fs/2, padding with the last frame."""
     frames = frames_of(iq.astype(np.complex128), 256, 128)
     power = np.fft.fftshift(np.abs(np.fft.fft(frames)) ** 2, axes=1) / 256
     corners = np.linspace(-RATE / 2, RATE / 2, _BANDS + 2)

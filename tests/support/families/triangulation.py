@@ -1,4 +1,8 @@
-"""TriangulationModel: figures of any receivers, padding masked; standardised metres about their centroid."""
+"""A test model with the interface of TriangulationModel.
+
+Its input is a masked table of per-receiver features. Its output is a standardised offset in metres from the centroid of
+the receivers.
+"""
 
 from typing import Any
 
@@ -16,7 +20,11 @@ _BIAS = np.array([0.05, -0.1, -3.5], np.float32)
 
 
 def triangulation_model() -> Family:
-    """Six columns per receiver, True = masked out; one logarithm of the total variance."""
+    """Build the TriangulationModel test model.
+
+    The model takes six features per receiver and a mask in which True marks padding. Its uncertainty output is the
+    logarithm of the total variance.
+    """
     columns: list[dict[str, Any]] = [
         {"name": "snr_db", "offset": -20, "scale": 80, "clip": [0, 1]},
         {"name": "psd_dbm_hz", "offset": -100, "scale": 30, "clip": [0, 1]},
@@ -48,7 +56,7 @@ def triangulation_model() -> Family:
 
 
 def triangulation_graph(factors: NDArray[np.float32], axes: list[str | int]) -> onnx.ModelProto:
-    """A model with linear factors (6, 3), and inputs whose first axes have these sizes or names."""
+    """Build the graph from a (6, 3) weight matrix. `axes` gives the batch and receiver dimensions."""
     net = Net()
     present = net.column(net.op("Cast", net.op("Not", "signal_mask"), to=TensorProto.FLOAT))
     mean = masked_mean(net, "receiver_features", present)
@@ -71,14 +79,14 @@ def _triangulation(heard: Scene) -> Raw:
 
 
 def triangulated(rows: Array, factors: NDArray[np.float32]) -> Raw:
-    """What the graph computes from the columns of the receivers (receivers, 6), in float64."""
+    """Compute the graph's outputs in float64 from features of shape (receivers, 6)."""
     answer = rows.mean(axis=0) @ factors.astype(float) + _BIAS
     pull = rows[:, 0] @ rows[:, 3:5] / rows[:, 0].sum()
     return {"position": pull + answer[:2], "log_variance": answer[2:]}
 
 
 def triangulation_columns(heard: Scene) -> Array:
-    """Input columns of the triangulation model: (receivers, 6)."""
+    """Compute the triangulation model's input features, of shape (receivers, 6)."""
     origin = centroid(heard)
     rows = []
     for iq, place in zip(heard.iq, heard.places, strict=True):

@@ -118,7 +118,7 @@ def test_the_demo_needs_no_server(run, folder):
 
 
 def test_user_modules_named_like_heimdall_packages_do_not_clash(run, folder):
-    """A user's own `client.py`, `schemas.py` and `worker.py` work alongside the library and its commands."""
+    """User modules named `client`, `schemas` and `worker` work alongside the library and its commands."""
     for name in ("client", "schemas", "worker"):
         (folder / f"{name}.py").write_text(f"MINE = 'my {name}'\n")
     for file in ROOT.glob("examples/scene.sigmf-*"):

@@ -72,9 +72,9 @@ class Emission(BaseModel):
         return self.is_beside(other) and apart_s < self.duration_s * _TOGETHER and self.duration_s < _LONGEST_HOP_S
 
 
-def shared(first: tuple[float, float], second: tuple[float, float]) -> float:
+def shared(one: tuple[float, float], other: tuple[float, float]) -> float:
     """Return the overlap of two intervals as a fraction of the shorter one. It is negative if they are disjoint."""
-    return (min(first[1], second[1]) - max(first[0], second[0])) / min(first[1] - first[0], second[1] - second[0])
+    return (min(one[1], other[1]) - max(one[0], other[0])) / min(one[1] - one[0], other[1] - other[0])
 
 
 def share_of_hops(own: Sequence[Emission], others: Sequence[Emission]) -> float:

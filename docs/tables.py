@@ -59,7 +59,7 @@ programs, use `code`; the texts may change.
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 
 The job is kept as a [dead letter](dead-letters.md), except after {answered}. An error is `retriable` if the same
-input may succeed later, which applies to {retriable}.
+input may succeed later, which applies to these codes and reasons: {retriable}.
 """
 
 _REASONS_HEAD: Final = """\

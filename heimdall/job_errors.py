@@ -172,7 +172,7 @@ class ClaimRefused(JobError):
 
 
 class ClaimMissing(JobError):
-    """The dataset that the job's claim check refers to does not exist or may not be read."""
+    """The dataset that the job's claim check refers to does not exist, or the worker lacks permission to read it."""
 
     code = ErrorCode.CLAIM_MISSING
 

@@ -36,9 +36,15 @@ logger = logging.getLogger(__name__)
 LARGEST_TRIAL_BYTES: Final = 1024 * 1024
 """Maximum size of the trial job that discovers the model's sample rate. A larger first window is truncated."""
 ASK_AGAIN_S: Final = 60.0
-"""Seconds before another trial job is sent after one timed out. This saves waiting for every recording."""
+"""Seconds to wait after a timeout before asking the workers for the model's sample rate again.
+
+Without this pause, every recording would be delayed by the same timeout.
+"""
 TRIAL_SESSION: Final = "heimdall-publish-trial"
-"""The session id of truncated trial jobs, which keeps them out of the recording's own session."""
+"""The session id of the truncated jobs that are sent only to discover the model's sample rate.
+
+A separate id keeps their fixes out of the recording's own session.
+"""
 GROWING_WINDOW_S: Final = 1.0
 """Default window length for a recording that is still being written. Digital RF files usually have this length."""
 _SINGLE_JOB_ERRORS: Final = frozenset(

@@ -1,6 +1,6 @@
 """Buffer the latest result events at the broker, and consume them only while a subscriber needs them.
 
-Most events have no reader, and receiving one costs a third of publishing a job and receiving its reply.
+This saves work because most events are never read. Receiving an event costs a third as much as a job's round trip.
 """
 
 import asyncio

@@ -93,7 +93,7 @@ def check_job_id(job_id: str) -> str:
     """Check and return a job id.
 
     Raises:
-        CaptureError: it is not valid.
+        CaptureError: the id is not valid.
     """
     if JOB_ID.fullmatch(job_id) is None:
         raise CaptureError(f"job id {job_id!r}: it must be 1-128 of A-Z a-z 0-9 . _ -")

@@ -45,7 +45,7 @@ class Connection:
 
     @property
     def is_failing_over(self) -> bool:
-        """Whether the connection was lost recently. If so, a nack may mean a leader election, not a full queue."""
+        """Whether the connection was lost recently, so that a nack may be due to a leader election at the broker."""
         return time.monotonic() < self._lost_at + _ELECTION_S
 
     async def open(self) -> None:

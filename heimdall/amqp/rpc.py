@@ -23,7 +23,7 @@ _REFUSALS: Final = 5
 """Number of consecutive nacks after which the queue is considered full.
 
 One nack is not enough: RabbitMQ 4 also nacks a job that it has queued, if the job was routed to a second queue that is
-being deleted. The value keeps the pauses between the retries below a second.
+being deleted. With this few retries, the pauses between them stay below a second.
 """
 _MIN_CONFIRM_S: Final = 5.0
 """Minimum wait for a publisher confirm. A confirm timeout closes the channel, which other jobs share."""

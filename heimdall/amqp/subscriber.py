@@ -26,7 +26,7 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 Event = CompleteEvent | FailedEvent
-"""What `follow` yields: a fix, or a failure."""
+"""An event that reports either a successful fix or a failed job."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,17 +21,24 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_n
 from heimdall.wire.transmitter import Transmitter
 
 _OVERSAMPLING: Final = 1.5
-"""Ratio of output sample rate to bandwidth. The taper uses the outer quarter, leaving room for tuning errors."""
+"""Ratio of an extracted signal's sample rate to its bandwidth.
+
+The signal then fills two thirds of the output band. The filter's taper takes the outer quarter of that band, and the
+remainder leaves room for the receivers' tuning errors.
+"""
 _TAPER_SHARE: Final = 0.25
 _SLOWEST_HZ: Final = 8000.0
-"""Minimum output sample rate. Below it, a segment has too few samples for the frequency-offset search."""
+"""Minimum sample rate of an extracted signal.
+
+The frequency-offset search cuts the signal into short time segments. At a lower rate, these would have too few samples.
+"""
 _FEWEST: Final = 160
 """Minimum number of output samples. Short emissions are oversampled to reach it.
 
 The built-in model needs 128 samples plus the largest delay.
 """
 _GUARD: Final = 16
-"""Guard interval on each side of a time span, in output samples, in which the filter's transient decays."""
+"""Number of extra output samples on each side of an extracted signal, in which the filter's transient decays."""
 _LONG_FFT: Final = 1 << 17
 """FFT length above which each receiver gets its own thread. Such an FFT takes a millisecond or more."""
 
@@ -100,7 +107,7 @@ def _transform(iq: Samples) -> list[Samples]:
 
 
 def _band_in_time(spectra: list[Samples], middle: int, kept: int) -> Samples:
-    """Transform the `kept` bins around bin `middle` back to the time domain.
+    """Transform a band of the spectrum back to the time domain. The band has `kept` bins, centred on `middle`.
 
     The result has shape (receivers, kept). It is the complex conjugate of the samples, because it is computed with a
     forward FFT: conj(IDFT(X)) = DFT(conj X)/N.

@@ -20,12 +20,16 @@ _FAINT_DB: Final = 3.0
 A real transmitter that is this weak at such a frequency is therefore missed.
 """
 _WIDE_SHARE: Final = 0.25
-"""Fraction of the band above which a box is wide enough to have raised the estimated noise floor.
+"""Minimum width of a wideband detection, as a fraction of the recorded band.
 
-The value is a little below the floor estimator's own limit, because a box excludes its signal's spectral skirts.
+Such a wide signal may have raised the estimated noise floor. The floor estimator can ignore somewhat wider signals than
+this, but a detection is narrower than its signal, because it excludes the spectral skirts.
 """
 _PLATEAU: Final = 2.5
-"""Factor by which the noise floor must be raised to suggest a wideband signal rather than passband droop."""
+"""Minimum height of a plateau in the estimated noise floor that indicates a wideband signal, as a power ratio.
+
+A lower plateau may be just the shape of the receiver's passband.
+"""
 
 
 class Detection(NamedTuple):

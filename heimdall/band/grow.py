@@ -19,7 +19,10 @@ from heimdall.band.spectrogram import Levels
 
 
 class _Scale(NamedTuple):
-    """A smoothing scale for finding seeds: the mean power over `rows` by `_SEED_BINS` cells must exceed `level`."""
+    """The smoothing and the threshold with which to find seeds, the starting cells for region growing.
+
+    Power is averaged over `rows` time rows and `_SEED_BINS` frequency bins. At a seed, this average exceeds `level`.
+    """
 
     rows: int
     level: float
@@ -28,7 +31,10 @@ class _Scale(NamedTuple):
 _SCALES: Final = (_Scale(4, 2.2), _Scale(64, 1.35))
 """Smoothing scales: the first finds bursts, the second long weak signals. Both thresholds are far above noise."""
 _SEED_BINS: Final = 5
-"""Width of a seed in bins, which is about the width of the narrowest signal after windowing."""
+"""Number of frequency bins averaged to find a starting cell for region growing.
+
+This is about the width of the narrowest signal after windowing.
+"""
 _ROUNDS: Final = 8
 """Maximum number of iterations to grow a box. Most boxes converge in two, but a chirp's box keeps growing."""
 _FAINTEST: Final = 1.3
@@ -36,9 +42,13 @@ _FAINTEST: Final = 1.3
 _BAND_EDGE, _SPAN_EDGE = 1.5, 4.0
 """Powers, relative to the noise, that define the edges of a strong signal in frequency and in time."""
 _WEAK_EDGE: Final = 1 / 3
-"""Edge threshold for a weak signal, as a fraction of its peak power above the noise."""
+"""Power threshold at which a weak signal ends, as a fraction of the way from the noise to the signal's peak."""
 _BAND_DEPTH, _SPAN_DEPTH = 10**2.5, 10**1.5
-"""Dynamic range of a box: it ends 25 dB below its peak in frequency, and 15 dB below its seed in time."""
+"""Power ratios that limit the extent of a strong signal in the spectrogram.
+
+Its band ends where the power is 25 dB below the spectral peak. Its time span ends where the power is 15 dB below the
+power at the starting cell.
+"""
 _STEEP_BINS: Final = 8
 """Maximum width of a channel edge, in bins. Multipath changes a wide signal's spectrum more gradually."""
 _VALLEY, _DEEP_VALLEY = 3.0, 10.0
@@ -63,7 +73,10 @@ _SKIRT_RISE: Final = 2.0
 _STRONG: Final = 30.0
 """Power, relative to the noise, above which a signal's start and end are found without smoothing in time."""
 _LONG_ROWS, _DIP_ROWS = 48, 4
-"""A signal of at least `_LONG_ROWS` rows continues across gaps of `_DIP_ROWS` rows, left by clicks or fades."""
+"""Limits for bridging the short gaps that clicks or fades leave in a long signal.
+
+If a signal lasts at least `_LONG_ROWS` spectrogram rows, gaps of up to `_DIP_ROWS` rows do not end it.
+"""
 _DISTURBING: Final = 0.5
 """Interference-to-signal power ratio above which a spectrogram row is excluded from a box."""
 
@@ -152,7 +165,7 @@ def _edge(peak: float, level: float, depth: float) -> float:
 
 
 def _band(power: Levels, spectrum: Levels, top: int) -> slice:
-    """Return the range of bins around the spectral peak at bin `top` that belongs to one transmitter.
+    """Return the range of bins that one transmitter occupies, given that its spectral peak is at bin `top`.
 
     `spectrum` and the receivers' spectrograms, `power`, must cover the same time span.
     """

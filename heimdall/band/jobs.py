@@ -35,9 +35,15 @@ logger = logging.getLogger(__name__)
 _WEAKEST_DB: Final = -5.0
 """Default minimum SNR, which is about the detection limit for long signals at three receivers."""
 _EVIDENT_DB: Final = 6.0
-"""SNR above which a detection is clearly a signal, rather than a spur or ripple on a band-filling signal."""
+"""SNR above which a detection is clearly a signal.
+
+A weaker detection may be a spur, or a ripple in the spectrum of a signal that fills the whole band.
+"""
 _PIECE_SAMPLES: Final = 1 << 23
-"""Samples processed at a time, summed over receivers. They take 64 MiB, and about four copies exist at once."""
+"""Number of samples processed at a time, summed over receivers.
+
+These samples take 64 MiB, and about four copies of them exist at once.
+"""
 _MARGIN_ROWS: Final = 24
 """Spectrogram rows read beyond each end of a piece, so that a packet on the boundary is not cut in two."""
 _MOST_PER_PIECE: Final = 2000
@@ -45,7 +51,10 @@ _MOST_PER_PIECE: Final = 2000
 _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
 """Maximum samples per job, summed over receivers. The 5 % margin allows for rounding the sample rate up."""
 _JOBS_PER_BOX: Final = 2
-"""Maximum number of jobs per emission. Further samples are skipped, because clock errors dominate by then."""
+"""Maximum number of jobs per emission.
+
+The rest of a longer emission is skipped. More samples would hardly improve the fix, because clock errors dominate.
+"""
 _KEPT_OF_ID: Final = 112
 """Maximum length of a job id's prefix, which leaves room to append the emission's number."""
 
@@ -241,10 +250,15 @@ def _evenly(start: int, stop: int, most: int) -> Iterator[tuple[int, int]]:
 
 
 def _owned(rows: slice, own: slice, seen: int) -> slice | None:
-    """Return the rows of a detection that this piece of the recording is responsible for, or None.
+    """Return the spectrogram rows of a detection, or None if it belongs to another piece of the recording.
 
-    A detection belongs to the piece whose `own` rows contain its midpoint. If the detection reaches either end of the
-    `seen` rows that were analysed, it is cut at the piece's boundary.
+    Each piece is analysed with margins that overlap its neighbours. A detection belongs to the piece that contains its
+    midpoint. If it extends through a whole margin, it is cut at the piece's boundary.
+
+    Args:
+        rows: the rows of the detection.
+        own: the rows of this piece, without the margins.
+        seen: the number of rows analysed, including the margins.
     """
     if not own.start <= (rows.start + rows.stop) // 2 < own.stop:
         return None

@@ -22,34 +22,54 @@ from heimdall.wire.result import LocalizationResult
 Array = NDArray[np.float64]
 
 GATE: Final = -2 * math.log(1e-4)
-"""Association gate: the squared Mahalanobis distance that two fixes of one position exceed once in 10,000."""
+"""The association gate: the largest squared Mahalanobis distance at which two fixes match.
+
+Two fixes of the same position exceed this distance with a probability of 1 in 10,000.
+"""
 _LOOSE: Final = 4.0
-"""Factor that widens the association gate for fixes with unreliable ellipses, as if these were twice as large."""
+"""Factor that widens the association gate for fixes whose error ellipses are unreliable.
+
+The gate is a squared distance, so a factor of 4 is equivalent to doubling the ellipses' axes.
+"""
 _TIGHT: Final = 0.5
-"""Factor that narrows the association gate to 99 % when received powers suggest different transmitters."""
+"""Factor that narrows the association gate when the received powers suggest different transmitters.
+
+The narrower gate still accepts 99 % of the pairs of fixes that come from the same position.
+"""
 NEAR_M: Final = 500.0
 """Distance by which multipath can scatter the fixes of one wideband signal, despite their small ellipses."""
 _UNLIKE_DB: Final = 4.0
-"""Difference in the power ratios between receivers that suggests two emissions have different transmitters."""
+"""Threshold for telling two transmitters apart by their received powers.
+
+Each emission has a set of power ratios between the receivers. If these ratios differ by more than this threshold, two
+emissions probably come from different transmitters.
+"""
 _STEADY_S, _STEADY_COUNT = 0.25, 3
-"""Total duration, or number of emissions, needed to trust a group's power ratios despite fading."""
+"""Minimum total duration and minimum number of emissions for trusting a transmitter's power ratios.
+
+Fading disturbs the power ratios between receivers in a single short emission. Reaching either minimum is enough.
+"""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """Minimum amounts by which adjacent-channel splatter and IQ images are weaker than the original signal."""
 _USUAL_SPLATTER_DB: Final = 35.0
-"""Power difference above which an emission beside a stronger signal is suspected to be splatter.
+"""Margin by which an emission must be weaker than an adjacent signal to be suspected of being splatter.
 
-The suspicion holds wherever its fix lies, because splatter from several transmitters has the position of none.
+The emission's position does not matter. A mixture of splatter from several transmitters is not located at any of them.
 """
 _SLACK_S: Final = 0.005
 """Time margin when matching splatter to an emission. Key clicks lie one or two spectrogram rows outside it."""
 _REGULAR: Final = 0.6
-"""Fraction of emissions that must look like frequency hops for two groups to get the wider association gate."""
+"""Minimum fraction of emissions that must look like frequency hops for two groups to form a hopping sequence.
+
+The fixes of such groups may then lie further apart, and still be attributed to one transmitter.
+"""
 _COMPARED: Final = 16
 """Maximum number of a group's emissions to compare with another group, which bounds the run time."""
 _MOST_INDEPENDENT: Final = 0.8
-"""Largest fraction of a fix's variance that averaging may remove.
+"""Largest fraction of a fix's variance that averaging many fixes may remove.
 
-The remainder is assumed to be common to all fixes, because their scatter cannot reveal a smaller common error.
+At least the remaining 20 % is assumed to be an error that all fixes share. A shared error of this size cannot be ruled
+out from the scatter of the fixes.
 """
 _PRIOR_FREEDOM: Final = 4
 """Extra degrees of freedom that regularise the scatter estimate, which is unreliable for two or three fixes."""
@@ -243,7 +263,10 @@ def _distrust(sighting: Sighting) -> tuple[bool, float]:
 
 
 def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
-    """Drop splatter and IQ images that are located at their source, and mark other suspects as `overshadowed`."""
+    """Drop splatter and IQ images whose fixes match the position of the signal that caused them.
+
+    Emissions that look like splatter or images but are located elsewhere are kept, and marked as `overshadowed`.
+    """
     in_time = sorted(sightings, key=lambda sighting: sighting.emission.start_s)
     starts_s, ends_s = np.array([sighting.emission.span_s for sighting in in_time]).reshape(-1, 2).T
     longest_s = (ends_s - starts_s).max(initial=0) + _SLACK_S

@@ -21,29 +21,46 @@ from heimdall.band.spectrogram import Levels, snr_db
 HEARD: Final = 2.0
 """Power, relative to the noise, above which a receiver has more signal than noise."""
 _SIGNIFICANT: Final = 2.0
-"""Smallest significant excess power in one spectrogram cell: four standard deviations of the noise."""
+"""Smallest significant signal power in one spectrogram cell, relative to the mean noise power.
+
+The noise in a cell has a standard deviation of half its mean, so this equals four standard deviations.
+"""
 _CHANGE_PRODUCT: Final = 150
 """Time-bandwidth product averaged before and after a possible change in the power ratios.
 
 This measures a strong signal's ratios to about 0.3 dB.
 """
 CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
-"""Thresholds for a change in power ratios: 3 dB, and four times the usual variation from noise and fading."""
+"""Thresholds for detecting a change in the power ratios between receivers.
+
+A change must exceed 3 dB. It must also exceed four times the usual variation that noise and fading cause.
+"""
 _LASTING_ROWS: Final = 100
-"""Spectrogram rows that a step in power must last to count. They span 0.2 s or more, longer than a syllable."""
+"""Minimum duration of a significant step in power, in spectrogram rows.
+
+This is at least 0.2 s, so that the syllables of speech do not count as steps.
+"""
 _DASH_PRODUCT: Final = 150
-"""Time-bandwidth product up to which boxes are joined across pauses. A single Morse dash cannot be located."""
+"""Time-bandwidth product up to which a short burst is joined to its neighbour across a pause.
+
+Such a burst, for example a single Morse dash, is too short to be located by itself.
+"""
 _TOUCHING_ROWS: Final = 4
 """Largest gap, in spectrogram rows, that region growing leaves between the boxes of one signal."""
 _HULL, _ALIKE_DB = 2.0, 10.0
-"""Limits for joining two boxes: the factor by which their area may grow, and their difference in SNR."""
+"""Limits for joining two time-frequency boxes.
+
+The joined box may cover at most `_HULL` times their total area. Their SNRs may differ by at most `_ALIKE_DB`.
+"""
 
 
 def ratio_change_db(before: Levels, after: Levels, cells: float = math.inf, rising: int = 1) -> Levels:
     """Return how much the power ratios between receivers change from `before` to `after`.
 
-    The result is the gain that at least `rising` receivers reach, minus the smallest gain of any receiver. Both inputs
-    have shape (receivers, …), and are averages over `cells` spectrogram cells.
+    Each receiver's change in signal power is computed in decibels. The result is the largest change that at least
+    `rising` receivers reach, minus the smallest change. It is therefore 0 if all receivers change equally.
+
+    Both inputs have shape (receivers, …), and are averages over `cells` spectrogram cells.
     """
     least = max(HEARD - 1, _SIGNIFICANT / math.sqrt(cells))
     steps_db = 10 * np.log10(np.maximum(after - 1, least) / np.maximum(before - 1, least))

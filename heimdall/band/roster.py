@@ -24,12 +24,13 @@ _ROAD_M_S, _AIR_M_S = 50.0, 300.0
 """Maximum speeds assumed for a transmitter whose motion is unknown: a fast car's and an airliner's."""
 _AIRBORNE_M: Final = 1000.0
 _STARTING_M_S, _RESTED_S = 15.0, 60.0
-"""A transmitter that has been stationary for `_RESTED_S` is assumed to move off at `_STARTING_M_S` at most."""
+"""Speed limit for a transmitter that starts to move, and the time at rest after which that limit applies."""
 _FASTER: Final = 1.5
 """Factor by which a transmitter may exceed its last measured speed."""
 _UNSEEN_S, _UNSEEN_MOVING_S = 60.0, 300.0
-"""Durations of silence after which a transmitter's search radius stops growing, for unknown and known speed.
+"""Durations of silence after which the search radius around a transmitter's last position stops growing.
 
+`_UNSEEN_S` limits the distance covered at an assumed speed, and `_UNSEEN_MOVING_S` the distance at the measured speed.
 Without these limits, every station on a channel would eventually match.
 """
 _OVERLAP_S: Final = 0.05
@@ -49,7 +50,10 @@ An imprecise fix never replaces a precise one, and matches a transmitter only if
 _FORMER_PLACES: Final = 4
 """Number of previous positions kept per transmitter, enough to separate five stations that share a channel."""
 _BAND_WEIGHT: Final = 10.0
-"""Association cost of a complete mismatch in band. For comparison, a fix at the edge of the gate costs 18."""
+"""Cost of matching a detection to a known transmitter if their frequency bands differ completely.
+
+It is added to the squared Mahalanobis distance between their positions, which is at most 18 for a match.
+"""
 
 
 class _Sighting(NamedTuple):
@@ -133,10 +137,10 @@ class _Known:
         return self._distance(new, reach_m)[0] < GATE
 
     def leave_for(self, new: _Sighting) -> list["_Known"]:
-        """Record that the transmitter has jumped to a new position, and return any suspected other stations.
+        """Record a jump to a new position, and return any other stations that the jump reveals.
 
-        If it is back at an earlier position, the positions in between are probably other stations. A moving transmitter
-        seldom returns to exactly the same spot, whereas fixed stations that take turns always appear to.
+        If the transmitter seems to go from A to B and back to A, then B is probably another station on the same
+        channel. A moving transmitter seldom returns to exactly the same spot.
         """
         if new.time_s <= self.time_s or new.is_vague or self.is_vague or self.is_at(new, new.near_m):
             return []

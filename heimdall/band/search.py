@@ -101,7 +101,10 @@ class BandSearch:
 
 
 def _coherent_snr_db(fix: LocalizationResult) -> float:
-    """Estimate the SNR from the third highest coherence c. Two receivers with equal SNR s have c = s / (1 + s)."""
+    """Estimate the SNR in decibels from the third highest coherence among the receivers.
+
+    Two receivers with the same SNR s have the coherence c = s / (1 + s), so s = c / (1 - c).
+    """
     coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)[RECEIVERS_NEEDED - 1 :]
     coherence = min(max(coherences[0] if coherences else 0.0, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
     return round(10 * math.log10(coherence / (1 - coherence)), 1)

@@ -23,7 +23,11 @@ RECEIVERS_NEEDED: Final = 3
 """Minimum number of receivers needed to compute a position."""
 _FRAMES_PER_ROW: Final = 4
 _BIN_HZ: Final = 1000.0
-"""Target bin width. It resolves the gaps between 12.5 kHz channels, and its 2 ms rows resolve short packets."""
+"""Target width of a frequency bin.
+
+Such bins resolve the gaps between 12.5 kHz channels. Each spectrogram row then lasts 2 ms, which resolves short
+packets.
+"""
 _BINS: Final = (128, 4096)
 """Minimum and maximum number of frequency bins. The minimum suffices to tell the noise floor from signals."""
 _BLACKMAN_HARRIS: Final = (0.35875, -0.48829, 0.14128, -0.01168)
@@ -33,13 +37,18 @@ _DYNAMIC_RANGE: Final = 1e8
 _CACHED_SAMPLES: Final = 1 << 16
 """Number of samples transformed at a time, chosen to fit into the CPU cache."""
 _BLOCK_ROWS: Final = 16
-"""Number of rows averaged when estimating a bin's idle power. Noise then has a relative sigma of 1/8."""
+"""Number of spectrogram rows averaged to estimate a bin's power while its channel is idle.
+
+16 rows hold 64 frames, so the standard deviation of the averaged noise is 1/√64 = 1/8 of its mean.
+"""
 _QUIET_SHARE: Final = 0.1
 """Quantile over time that estimates a bin's noise power. A channel must be idle for this fraction of the time."""
 _QUIET_MARGIN: Final = 1.3
-"""Factor that lifts the `_QUIET_SHARE` quantile of noise just above its median.
+"""Factor applied to a low quantile of a bin's power over time, when estimating the bin's noise power.
 
-The smaller of the two is used, so idle channels get the median, which is the better estimate.
+The estimate is the scaled quantile or the median, whichever is smaller. In an idle channel, this factor lifts the
+quantile just above the median, so the more accurate median is used. In a busy channel, the median includes the signal,
+so the scaled quantile is used.
 """
 _NOISE_LIKE: Final = 1.5
 """Largest ratio of a bin's idle power to the noise floor at which the bin is assumed to contain only noise."""
@@ -51,7 +60,11 @@ A bump narrower than `_NARROW_SHARE` is a signal. A bump wider than `_WIDE_SHARE
 _LOBE_BINS: Final = 3
 """Half-width of the window's main lobe, in bins."""
 _LINE_UNREST: Final = 2.0
-"""Largest power variance of an unmodulated tone, relative to the variance from noise. AM at 20 dB has about 10."""
+"""Threshold that tells an unmodulated tone from a modulated signal by the variance of its power.
+
+The threshold is a multiple of the variance that noise alone would cause. For AM at an SNR of 20 dB, the multiple is
+about 10.
+"""
 _LINE_HEIGHT: Final = 4.0
 """Minimum power of a tone, relative to the noise floor. Below 3.4, noise-like signals would pass as tones."""
 _LINE_SWING: Final = 4.0
@@ -173,10 +186,10 @@ def _quiet_level(power: Levels) -> Levels:
 
 
 def _floor(quiet: Levels, share: float) -> Levels:
-    """Estimate the noise floor by removing peaks narrower than the fraction `share` of the band.
+    """Estimate the noise floor by removing spectral peaks that are narrower than the fraction `share` of the band.
 
-    A morphological opening preserves the slopes of the receiver's filter, which a sliding quantile would turn into
-    signals.
+    This uses a morphological opening, which follows the slopes of the receiver's filter. A sliding quantile would not,
+    and those slopes would then be detected as signals.
     """
     opened = ndimage.grey_opening(ndimage.median_filter(quiet, 3, mode="wrap"), int(share * len(quiet)), mode="wrap")
     above = quiet / opened  # The opening follows the troughs of the noise, and must be lifted to its mean.
@@ -186,8 +199,12 @@ def _floor(quiet: Levels, share: float) -> Levels:
 def _remove_lines(power: Levels, quiet: Levels) -> None:
     """Suppress spurs, DC and unmodulated carriers in place. They carry no timing, and would split signals.
 
-    A tone in noise of power 1 gives frames whose power has a mean M and the variance 2M - 1. Modulation adds to that,
-    even where the bins are too wide to show its sidebands. Medians of steps from row to row ignore fading and bursts.
+    Such tones are recognised by their steady power. With the noise power scaled to 1, a tone whose bin has the mean
+    power M has a variance of 2M - 1 from frame to frame. Modulation raises the variance, even if the bins are too wide
+    to show the sidebands.
+
+    The variance is estimated from the median squared difference between consecutive rows, so that fading and bursts do
+    not affect it.
     """
     peaks = np.flatnonzero((quiet == ndimage.maximum_filter1d(quiet, 3, mode="wrap")) & (quiet > _LINE_HEIGHT))
     if len(power) < _BLOCK_ROWS:

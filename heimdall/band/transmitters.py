@@ -36,7 +36,10 @@ _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
 The affected fixes must make up `_TELLING_WEIGHT` of the position's weight, or `_TELLING_TIME` of the active time.
 """
 _MIXED: Final = "another transmitter seems to be on at the same time and frequency, and the fix may be neither"
-"""Replacement text for the `two_transmitters` warning, whose usual text recommends the search just made."""
+"""Text of the `two_transmitters` warning in a search for all transmitters.
+
+The usual text would advise the user to run the search that has just been run.
+"""
 _FAINT_DB: Final = 6.0
 _FRAGMENT_PRODUCT: Final = 1000.0
 """Time-bandwidth product below which a faint emission may be a fragment of another signal's spectral skirts."""
@@ -203,8 +206,8 @@ def _position(group: Group, confidences: Sequence[float], drawn_as: FixIdentity 
 def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
     """Return the flags and warnings that apply to a transmitter as a whole.
 
-    A flag or warning applies if the best fix has it, or if the fixes that have it account for enough of the position's
-    weight or of the active time.
+    All flags and warnings of its best fix apply. Any other applies if the affected fixes carry enough weight in the
+    mean position, or cover enough of the time in which the transmitter is active.
     """
     weights = {sighting: 1 / np.trace(sighting.estimate.covariance_m2) for sighting in group.used}
     weight, duration_s = sum(weights.values()), sum(sighting.emission.duration_s for sighting in group.sightings)

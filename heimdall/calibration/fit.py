@@ -32,16 +32,17 @@ GNSS_AGE_S: Final = 3600.0
 FREE_AGE_S: Final = 30.0
 """Default validity of a free-running clock's calibration, in seconds before and after the references.
 
-In this time, a wander of `WANDER_PPB` moves the clock by a microsecond.
+A clock whose frequency wanders by `WANDER_PPB` accumulates an error of about a microsecond in this time.
 """
 MAX_DRIFT_PPM: Final = 100.0
 """The largest plausible clock drift, which is the tolerance of the cheapest crystals."""
 SIGMA_NS: Final = 100.0
 """Default standard deviation of a time of arrival. It corresponds to a multipath excess length of 30 m."""
 _SIGMA_SHARE: Final = 0.02
-"""Default timing sigma in networks smaller than 1.5 km, as a fraction of the signal's time to cross them.
+"""Default timing sigma in a small network, as a fraction of the signal's travel time across the network.
 
-In a room of 4 m, this corresponds to 8 cm.
+It applies to networks of less than 1.5 km, where it gives less than `SIGMA_NS`. In a room of 4 m, it corresponds to a
+range error of 8 cm.
 """
 WANDER_PPB: Final = 10.0
 """Assumed change in a clock's frequency over one second, used where the references cannot measure it.
@@ -51,24 +52,25 @@ The value corresponds to a crystal of 1 ppm/K whose temperature changes by 0.01 
 _RUN: Final = 5
 """Length of the median filter that distinguishes a clock jump from isolated outliers.
 
-If most of this many consecutive references disagree with the fit, the clock is at fault.
+If at least three of five consecutive reference transmissions disagree with the fit, the clock is at fault.
 """
 _NEAREST_S: Final = 0.01
-"""Seconds from a reference to the nearest point at which a GNSS clock's uncertainty is sampled.
+"""Finest time step, in seconds, with which the uncertainty of a GNSS-disciplined clock is tabulated.
 
-In this time, a drift of 1 ppm adds 10 ns.
+Within this step, a drift of 1 ppm adds an error of only 10 ns.
 """
 _SAMPLED_REFERENCES: Final = 200
-"""Maximum number of reference times at which the clock curves are sampled.
+"""Maximum number of reference transmissions around which a clock's wander and uncertainty are tabulated.
 
-The limit bounds the work. With more references than this, the uncertainty hardly dips at each one.
+The limit bounds the run time. The uncertainty is lowest at each transmission, but with this many it hardly rises
+between them.
 """
 _TIME_DECIMALS: Final = 6
 """Decimal places kept in a clock curve's times, in seconds. Over 1 µs, a 1 ppm error adds only 1 ps."""
 
 
 class _Sampled(NamedTuple):
-    """A clock's deviation from its linear fit, and the variance, sampled at `times_s` after the fit's epoch."""
+    """A clock's deviation from its linear fit and the variance of its error, at `times_s` after the fit's epoch."""
 
     times_s: Floats
     wander_ns: Floats
@@ -167,7 +169,7 @@ class _Fit:
         self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
 
     def unseen_ns2(self, sigma_ns: float) -> Floats:
-        """Return, for each receiver, how much `sigma_ns` squared exceeds the measured variance (at least 0)."""
+        """Return each receiver's specified timing variance minus its measured variance, or 0 if that is negative."""
         return np.maximum(sigma_ns**2 - self._variance_ns2, 0.0)
 
     def clock(
@@ -225,7 +227,7 @@ class _Fit:
         return rows[np.argsort(self._times_s[rows])]
 
     def _missed_ns(self, index: int) -> Floats:
-        """Return a receiver's absolute residual at each reference in a run of outliers, and 0 elsewhere."""
+        """Return a receiver's absolute residuals where several consecutive references are outliers, and 0 elsewhere."""
         rows = self._rows(index)
         outliers_ns = np.where(self._sigmas[rows] >= OUTLIER_SIGMAS, self._residuals_ns[rows], 0.0)
         return np.asarray(np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror")))

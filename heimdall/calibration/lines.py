@@ -20,11 +20,15 @@ _GNSS_WITHIN_NS: Final = 5000.0
 The value is above the delays of cables and wide filters, and far below the error of a clock set over a network.
 """
 _FILTER_DELAY_NS: Final = 1e6
-"""Largest offset allowed if the user declares the clocks GNSS-disciplined: the delay of 100 taps at 48 kS/s."""
-_SHOWN_DRIFT: Final = 1e-7
-"""The drift that the references must be able to detect before an offset of any size counts as a fixed delay.
+"""Largest offset allowed for a clock that the user has declared to be GNSS-disciplined.
 
-The value is a tenth of a TCXO's tolerance.
+Such an offset can come from the receiver's filter: one with 100 taps at 48 kS/s delays the signal by about 1 ms.
+"""
+_SHOWN_DRIFT: Final = 1e-7
+"""Sensitivity to clock drift that is needed before a large clock offset is accepted as a constant delay.
+
+The reference transmissions must be able to reveal a relative drift this small, which is a tenth of a TCXO's tolerance.
+Otherwise a free-running clock could pass as a GNSS-disciplined one.
 """
 _GNSS_PRIOR_NS: Final = 300.0
 """Prior standard deviation of a GNSS-disciplined clock's offset, equal to the delay of 60 m of cable.
@@ -41,22 +45,23 @@ The limit is generous because the errors of references are correlated. In `pytho
 clocks appear to move by up to 20 sigmas.
 """
 _MOST_UNSTEADY: Final = 3.5
-"""Cap on a GNSS clock's possible undetected drift, as a multiple of the value for the steadiest clock.
+"""Upper limit on the undetected drift assumed for a GNSS clock, relative to the steadiest clock's.
 
-The cap is high enough to affect only clocks with poorer measurements than the steadiest one.
+With few reference transmissions, a large drift cannot be ruled out. A clock is nevertheless assumed to be steady if it
+agrees with clocks that are known to be. The limit is high enough to affect only such poorly measured clocks.
 """
 _UNSEEN_DRIFT: Final = 1e-6
 """The drift assumed when the references are too close in time to measure it. This is a TCXO's tolerance."""
 _FITTING_ROUNDS: Final = 12
-"""Number of reweighting iterations that fit the lines, with one robust scale shared by all receivers.
+"""Number of reweighting iterations in the fit of offsets and drifts. All receivers share one robust sigma.
 
 Outliers lose their weight during these iterations. The number is generous, since iterations are cheap.
 """
 _SETTLING_ROUNDS: Final = 6
-"""Number of final iterations, which estimate each receiver's own scatter and the covariance.
+"""Number of final iterations, which estimate each receiver's own timing scatter and the covariance.
 
-The lines stay fixed in these iterations. Reweighting them by each receiver's scatter worsens `python -m
-bench.accuracy.aircraft`, because much of the scatter comes from errors in the reference positions.
+The offsets and drifts stay fixed in these iterations. Refitting them with a weight per receiver lowers the accuracy in
+`bench.accuracy.aircraft`, because much of the scatter comes from the reference transmitters' position errors.
 """
 _DEGREES: Final = 4
 """Degrees of freedom of the Student's t weights. Four is a common choice for robust fits."""
@@ -91,8 +96,8 @@ class Lines:
 def fit_lines(seen: Observations, free: Mask, apart_ns: Floats | float = 0.0) -> Lines:
     """Fit the clock offsets, and the drifts of free-running clocks, by iteratively reweighted least squares.
 
-    `apart_ns` widens the prior on each offset. Pass the result of `from_middle_ns` for an earlier fit. Otherwise, a
-    receiver with a long cable and few references would have them all treated as outliers.
+    `apart_ns` widens the prior on each offset. Pass the result of `from_middle_ns` for an earlier fit. Without it, a
+    receiver with a long cable and few measurements would have all its measurements treated as outliers.
     """
     count, rows = seen.receivers, np.arange(len(seen.receiver))
     prior = np.concatenate([~free / np.maximum(_GNSS_PRIOR_NS, apart_ns) ** 2, np.zeros(count)])

@@ -21,14 +21,16 @@ _UNEVEN_SIGMAS: Final = 8.0
 Noise does not reach this value even if its sigma is underestimated by half.
 """
 _ONE_CRYSTAL_PPM: Final = 0.3
-"""Largest difference between clock drift and tuning error that is consistent with a shared crystal.
+"""Largest difference between a receiver's clock drift and tuning error if one crystal causes both.
 
-The value is ten times the drift error in `bench.accuracy.clocks`, where one lost sample amounts to 5 ppm.
+A larger difference suggests lost samples. In `bench.accuracy.clocks`, the drift is measured to a tenth of this limit,
+whereas one lost sample changes it by 5 ppm.
 """
 _ODD_SHARE: Final = 1 / 3
-"""Fraction of receivers with mismatched drift and tuning error at which the lost-samples warning is suppressed.
+"""Fraction of affected receivers at which the warning about lost samples is suppressed.
 
-So common a mismatch suggests that the tuners have their own crystals. One receiver in four is still reported.
+The warning is given if a receiver's clock drift differs from its tuning error. If this happens at a third of the
+receivers or more, their tuners probably have separate crystals. One affected receiver in four is still reported.
 """
 _MOST_SCATTER: Final = 100.0
 """The scatter, as a multiple of the expected sigma, above which a calibration is rejected.
@@ -36,16 +38,19 @@ _MOST_SCATTER: Final = 100.0
 LoRaWAN's multipath of 3 µs passes comfortably with the default sigma of 100 ns.
 """
 _DOUBTFUL_SCATTER: Final = 3.0
-"""The scatter, as a multiple of the expected sigma, above which a warning is given.
+"""The timing scatter, as a multiple of the expected sigma, above which a warning is given.
 
-The value exceeds the chance error of an estimate from a few references.
+Even a scatter that is estimated from only a few reference transmissions is unlikely to be this large by chance.
 """
 _MOST_OUTLIERS: Final = 0.3
 """Fraction of outliers above which a calibration is rejected. Near one half, the fit could follow the outliers."""
 _DOUBTFUL_OUTLIERS: Final = 0.05
 """Fraction of outliers at one receiver above which a warning is given. It matches a 95 % ellipse's miss rate."""
 _MOSTLY_RISING: Final = 0.75
-"""Fraction of timestamps that must increase for a table to count as chronological. In a shuffled table, half do."""
+"""Minimum fraction of timestamps that exceed their predecessor in a chronological table.
+
+In a shuffled table, the fraction is about one half.
+"""
 _SKY_WAVE_BELOW_HZ: Final = 30e6
 """The upper edge of the HF band. Higher frequencies rarely propagate beyond the horizon."""
 _RADIO_EARTH_M: Final = 4 / 3 * MEAN_RADIUS_M

@@ -28,9 +28,15 @@ _FULL_WEIGHT_SIGMAS: Final = 4.0
 Gaussian noise exceeds this limit in 6 of 100,000 cases.
 """
 _SCATTER: Final = Prior(lower=4, higher=4)
-"""Prior on the timing scatter. A handful of references cannot override it, but a few dozen can."""
+"""Prior on the variance of the timing errors.
+
+It dominates the estimate if there are only a handful of reference transmissions, but not if there are a few dozen.
+"""
 _MOST_IMPROVEMENT: Final = 1000.0
-"""Largest factor by which the estimated scatter may be below the expected one: from 100 ns to UWB's 0.1 ns."""
+"""Largest factor by which the estimated timing sigma may be smaller than the expected sigma.
+
+With the default expectation of 100 ns, the estimate can still reach the 0.1 ns of ultra-wideband (UWB) receivers.
+"""
 
 
 class Scatter(NamedTuple):

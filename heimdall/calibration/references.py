@@ -23,20 +23,29 @@ from heimdall.wire.job import Arrival
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _BLOCKS: Final = 4
-"""Measurements per recording. Two give a drift, and two more show whether the clocks run evenly."""
+"""Number of clock measurements per recording. Two give the drift, and two more show whether it is constant."""
 _BLOCK_SAMPLES: Final = (1024, 65_536)
-"""Minimum and maximum length of a measurement block. A drift of 15 ppm smears the longest by one sample."""
+"""Minimum and maximum number of samples per clock measurement.
+
+Over the maximum length, a clock drift of 15 ppm changes the delay by one sample.
+"""
 _ALIGNING_SAMPLES: Final = 1 << 19
 """Number of samples used for coarse alignment.
 
 The limit bounds time and memory. At 2.4 MS/s, it covers timestamp errors of up to 70 ms.
 """
 _LAG_SHARE: Final = 3
-"""The coarse lag search covers the signal length divided by this number, so that two thirds still overlap."""
+"""Ratio of the signal's length to the largest lag in the coarse search.
+
+At the largest lag, two receivers' recordings still overlap by two thirds.
+"""
 _BASES: Final = 3
 """Number of receivers tried as the alignment reference, in case the first ones did not detect the signal."""
 _FINE_LAG_SAMPLES: Final = 32
-"""Half-width of the fine lag search. It covers the correlation peak of a signal that fills 1/30 of the band."""
+"""Half-width of the fine lag search, in samples.
+
+A signal that fills only 1/30 of the band has a correlation peak about 30 samples wide, which still fits.
+"""
 _TONE_PADDING: Final = 8
 """Zero-padding factor of the FFT that finds frequency offsets. The error is at most 1/16 cycle per block."""
 

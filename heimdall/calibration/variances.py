@@ -8,7 +8,10 @@ from numpy.typing import ArrayLike, NDArray
 Floats = NDArray[np.float64]
 
 _SHARING_ROUNDS: Final = 20
-"""Number of iterations in `own_variances`. This is generous: equal variances need one, and each is cheap."""
+"""Number of iterations that split the clocks' covariance matrix into one variance per receiver.
+
+A single iteration is enough if the variances are equal. The number is generous, since iterations are cheap.
+"""
 _TINY: Final = 1e-12
 """A floor that prevents division by zero. As a variance, it equals one femtosecond squared."""
 _MISSED: Final = 0.05
@@ -42,7 +45,10 @@ class Prior(NamedTuple):
 
 
 _ALIKE: Final = Prior(lower=6, higher=6)
-"""Prior on a receiver's variance relative to the median, tuned for coverage in `bench.accuracy.wander`."""
+"""Prior on the ratio of a receiver's variance to the median variance of all receivers.
+
+Its parameters were tuned for the coverage of the error ellipses in `bench.accuracy.wander`.
+"""
 
 
 def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: float, prior: Prior) -> Floats:
@@ -58,8 +64,9 @@ def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: floa
 def allowance(freedom: Floats) -> Floats:
     """Return the factor by which to inflate estimated variances so that 95 % ellipses keep their coverage.
 
-    When a variance is estimated from `freedom` degrees of freedom, the error follows Student's t. The factor is the 95
-    % quantile of the squared 2-D distance under that distribution, divided by the Gaussian quantile.
+    If a variance is only estimated, with `freedom` degrees of freedom, the normalised error follows Student's t
+    distribution rather than a Gaussian. The factor is the ratio between the areas of these distributions' 95 %
+    ellipses.
     """
     degrees = freedom + _ALIKE.lower
     return np.asarray(degrees * (_MISSED ** (-2 / degrees) - 1) / (-2 * np.log(_MISSED)))

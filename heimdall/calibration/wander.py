@@ -23,11 +23,16 @@ MOST_WANDER_PPB: Final = 300.0
 The value corresponds to a crystal of 1 ppm/K whose temperature changes by 0.3 K in a second.
 """
 _WANDER: Final = Prior(lower=1, higher=1)
-"""Prior on the random-walk strength q, half-Cauchy in √q. It assumes wander unless the data rule it out."""
-_BETWEEN_KNOTS: Final = 0.1
-"""Sets the minimum spline knot spacing h, such that q·h³ is this fraction of an arrival time's variance.
+"""Prior on the strength q of the random walk in a clock's frequency. It is a half-Cauchy distribution of √q.
 
-Here q is the random-walk strength. The interpolation error between two knots has the variance q·h³/192.
+With this prior, a clock is assumed to wander unless the data show that it does not.
+"""
+_BETWEEN_KNOTS: Final = 0.1
+"""Tolerance that determines the minimum spacing h of the spline's knots.
+
+If a clock's frequency is a random walk of strength q, interpolating between two knots leaves an error of variance
+q·h³/192. The spacing is chosen so that q·h³ equals this fraction of the variance of a time of arrival. The
+interpolation error is then negligible.
 """
 _STIFFEST: Final = 1e-8
 """Lower bound on q·h³ (random-walk strength times knot spacing cubed), relative to an arrival's variance.
@@ -35,7 +40,10 @@ _STIFFEST: Final = 1e-8
 With a smaller value, solving the normal equations would lose more than half of float64's digits.
 """
 _ON_GNSS: Final = 1e-8
-"""Random-walk strength of a GNSS clock, relative to the minimum for free clocks. Zero could not be inverted."""
+"""Random-walk strength of a GNSS-disciplined clock, as a fraction of the minimum for a free-running clock.
+
+Such a clock does not wander, but a strength of exactly zero would make the prior's covariance singular.
+"""
 _RIDGE: Final = 1e-14
 """Relative regularisation of the normal matrix's diagonal, which gives unobservable parameters a huge variance."""
 _MOST_KNOTS: Final = 30_000
@@ -202,7 +210,7 @@ def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
 def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, first: Indices) -> sparse.csr_array:
     """Build the design matrix that maps the spline parameters to the wander of each observation.
 
-    Wander is a function of the receiver's own timestamp after linear correction, because a job has no other time.
+    Wander is a function of the receiver's own timestamp after linear correction, as a job's true time is unknown.
     """
     own_s = (seen.time_ns + seen.sent_ns + seen.flight_ns - lines.errors_ns - lines.epoch_ns) / NANOSECONDS
     rows = np.flatnonzero(np.isin(seen.receiver, moving))

@@ -166,7 +166,7 @@ def _warn(doubt: str) -> None:
 
 
 def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:
-    """Say where the option `--gnss` had no effect, or where it would help."""
+    """Warn about receivers to which `--gnss` could not be applied, and suggest the option if it would help."""
     if is_given and (free := [name for name, found in fitted.items() if found.free_running]):
         _warn(f"--gnss is not applied to {', '.join(free)}: the references do not show their offsets to be constant")
     if any(found.clock and not found.free_running and name not in on_gnss for name, found in fitted.items()):

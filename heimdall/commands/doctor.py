@@ -99,7 +99,7 @@ def doctor(  # noqa: PLR0913 - a command's options
 
 
 def _refuse_unused(context: typer.Context, *, client: bool) -> None:
-    """Refuse options that would have no effect: the user would believe that they had been checked."""
+    """Reject options that would have no effect, so that the user does not assume that their values were checked."""
     for name, typed in (_OF_WORKER if client else _OF_CLIENT).items():
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":

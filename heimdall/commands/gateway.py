@@ -26,7 +26,7 @@ _PORT: Final = 8090
 _DEFAULTS: Final = GatewayLimits()
 _limit: Final = p.panel("Limits")
 _LOCAL_FILE: Final = "null"
-"""The origin of a page that was opened from a file."""
+"""The `Origin` header that a browser sends for a web page opened from a local file."""
 
 Redis = Annotated[str, option("--redis-url --redis URL", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
 RoutingKey = Annotated[str, option("--routing-key KEY", p.ROUTING_KEY_HELP, envvar="HEIMDALL_GATEWAY_ROUTING_KEY")]

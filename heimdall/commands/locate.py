@@ -55,7 +55,10 @@ _ONE_SESSION: Final = (
     "followers and the live map take all these sources for one, because of --session; without it, each is its own"
 )
 _REMEMBERED: Final = 20_000
-"""How many finished files and groups `--watch` remembers. With five receivers and 30 s files, this lasts over a day."""
+"""Number of processed files and file groups that `--watch` remembers.
+
+With five receivers that each write a file every 30 s, this covers more than a day.
+"""
 _watching: Final = p.panel("Watch a folder")
 
 
@@ -291,5 +294,5 @@ class _Run:
 
 
 def _exit_code(report: Report, *, unusable: int) -> ExitCode:
-    """Return the report's exit code, or at least `USAGE` if any recording was unusable."""
+    """Return the report's exit code, raised to at least `ExitCode.USAGE` if any recording was unusable."""
     return max(report.exit_code, ExitCode.USAGE) if unusable else report.exit_code

@@ -97,7 +97,10 @@ class FlowOptions:
 
 
 class _PublishCommand(typer.core.TyperCommand):
-    """Keeps old command lines working: beside `--sample-rate`, a small `--rate` means `--windows-per-s`."""
+    """The `publish` command, with support for the old meaning of `--rate`.
+
+    If `--sample-rate` is also given, a small value of `--rate` is read as `--windows-per-s`.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         options = args[: args.index("--")] if "--" in args else args

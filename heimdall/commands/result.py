@@ -19,7 +19,7 @@ from heimdall.outcomes import Outcome, Outcomes
 from heimdall.steps.complete import answered
 
 _AT_ONCE: Final = 50
-"""Number of concurrent lookups. Each needs a connection, and the library opens at most a hundred."""
+"""Maximum number of concurrent lookups. Each needs a Redis connection, of which the library opens up to 100."""
 
 
 app = command_app()

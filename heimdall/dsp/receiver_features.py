@@ -9,8 +9,9 @@ X is the DFT of the N samples of one receiver, and P = |X|²/N, so that the mean
 | freq_offset_hz | signed frequency of the greatest P                            |
 | power_dbm      | 10·lg(mean |x|²) + 30, where full scale is 1 W                |
 
-With an epsilon: 10·lg((mean |x|² + ε) / (median + ε)), 10·lg(max P / fs + ε) + 30 and 10·lg(mean |x|² + ε) + 30. With
-chunks, each feature is the mean over the chunks.
+Here fs is the sample rate. If an epsilon is configured, it is added to each power before the division or logarithm, as
+in 10·lg((mean |x|² + ε) / (median + ε)) and 10·lg(max P / fs + ε) + 30. If the recording is divided into chunks, each
+feature is averaged over the chunks.
 
 Noise alone has an "snr" of +7.9 dB. P is then exponentially distributed, and the median of its lowest 30 %, which is
 its 15th percentile, is -ln 0.85 = 0.1625 times its mean.

@@ -1,8 +1,8 @@
 """Resample to any rate, starting at any fraction of a sample, to align free-running receivers.
 
-Two steps: `scipy.signal.resample_poly` by the nearest ratio of small numbers, then band-limited interpolation for
-the rest of the ratio and the fractional start. Cutting at whole samples would shift a receiver by up to half
-a sample, which at 12 kS/s is 12 km of path.
+First, `scipy.signal.resample_poly` changes the rate by the nearest ratio of small integers. Band-limited interpolation
+then applies the remaining rate change and the fractional start. Starting at a whole sample instead would cause a timing
+error of up to half a sample, which at 12 kS/s is a range error of 12 km.
 """
 
 from fractions import Fraction

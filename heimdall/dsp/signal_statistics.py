@@ -1,24 +1,26 @@
 """Describe a job's signals by a few numbers, to tell whether they resemble a model's training data.
 
-Computed per receiver from segments spread over the recording; P is the mean of their |DFT|², and p = P/ΣP:
+Each figure is computed per receiver, from segments of the samples x that are spread over the recording. P is the mean
+power spectrum of these segments, and p = P/ΣP is that spectrum normalised to a sum of 1:
 
 | figure           | formula                                                                           |
 |------------------|-----------------------------------------------------------------------------------|
 | level_db         | 10·lg(mean|x|²)                                                                   |
 | snr_db           | 10·lg(mean P / mean of the lowest 30 % of P)                                      |
 | kurtosis         | ln(mean|x|⁴/(mean|x|²)²): 0 for a constant envelope, ln 2 for noise               |
-| entropy          | -Σ p·ln p / ln n: 1 for white noise                                               |
+| entropy          | -Σ p·ln p / ln(number of bins): 1 for white noise                                 |
 | centroid         | Σ f·p, f from -1/2 to 1/2 of the sample rate                                      |
 | bandwidth        | ln of the rms of f relative to the centroid                                       |
 | correlation      | |Σ x[n+1]·x*[n]| / Σ|x|²                                                          |
 | entropy_db       | 10·lg(entropy)                                                                    |
 | decorrelation_db | 10·lg(1 - correlation)                                                            |
 
-New checks use the last two, which are at least -40, instead of `entropy` and `correlation`: in decibels, a carrier
-differs clearly from narrow-band voice. The linear figures remain for contracts that name them.
+New out-of-distribution checks use `entropy_db` and `decorrelation_db`, which are clipped at -40 dB. Unlike the linear
+`entropy` and `correlation`, they clearly separate a carrier from narrowband voice. The linear figures remain for model
+contracts that name them.
 
-The statistics of a job are mean and standard deviation of each figure over its receivers, and `worst`, the greatest
-deviation of a receiver from the mean.
+A job has three statistics for each figure: the mean over its receivers, their standard deviation, and the largest
+deviation of any receiver from the mean (`worst`).
 """
 
 from itertools import product

@@ -123,7 +123,7 @@ def _ellipse_map(evaluation: Evaluation) -> "Figure":
 
 
 def _draw_lines(axes: "Axes", lines: Array, colour: str, width: float) -> None:
-    """Draw lines (n, points, 2) as one artist, because thousands of artists take half a minute."""
+    """Draw lines of shape (lines, points, 2) as one matplotlib artist. An artist per line would take half a minute."""
     from matplotlib.collections import LineCollection  # noqa: PLC0415 - an extra
 
     axes.add_collection(LineCollection(list(lines), colors=colour, linewidths=width, alpha=0.45, zorder=1))

@@ -1,6 +1,6 @@
 """Fixes and tracks as GeoJSON: one collection (RFC 7946), or a text sequence (RFC 8142).
 
-Results already contain GeoJSON features. Warnings are added to them here, so that results of older workers get them.
+Results already contain GeoJSON features. This module adds each fix's warnings to its features, as older workers do not.
 """
 
 from collections.abc import Callable, Sequence

@@ -148,8 +148,8 @@ def align(
 ) -> list[Aligned]:
     """Find the time spans in which enough receivers record a common band, in chronological order.
 
-    The spans with the most receivers are numbered first, and their names do not depend on any other spans, because
-    journals and `--capture` refer to them. Recordings that no span uses are reported in the notes.
+    The spans with the most receivers get the lowest numbers. Their names therefore do not depend on the other spans,
+    which matters because journals and `--capture` refer to them. Unused recordings are reported in the notes.
 
     Args:
         name: the scene's name for display and session ids.
@@ -264,7 +264,10 @@ def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
 
 
 def _corrected(recording: StoredCapture) -> StoredCapture:
-    """Correct the start time for a large known clock error, leaving the sub-millisecond rest with the receiver."""
+    """Correct a recording's start time for a large known clock error.
+
+    Only whole milliseconds are corrected. The remainder is kept as the receiver's clock error.
+    """
     (receiver,) = recording.receivers
     error_ns = receiver.time_error_ns or 0.0
     if abs(error_ns) < _LARGE_ERROR_NS:

@@ -149,7 +149,10 @@ def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bo
 
 
 def _named(files: Sequence[_Captures], receivers: Sequence[Receiver]) -> list[Receiver | None]:
-    """Return the receiver named in each file's name, or in its folder's name if folders identify more receivers."""
+    """Return the receiver that each file is named after, or None for a file without a match.
+
+    The names of the files' folders are used instead if they match every file and identify more distinct receivers.
+    """
     paths = [captures[0].files[0].absolute() for captures in files]
     by_file = named_in([path.stem for path in paths], receivers)
     shared = set(paths[0].parents).intersection(*(path.parents for path in paths))
@@ -164,7 +167,11 @@ def _count(named: Sequence[Receiver | None]) -> int:
 
 
 def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[Receiver]) -> bool:
-    """Return whether unmatched files may be skipped, because clock calibration may have dropped their receivers."""
+    """Return whether files that match no receiver may be skipped.
+
+    This is allowed if enough receivers are matched and the receiver table has clock calibration. Such a table may omit
+    the receivers that could not be calibrated.
+    """
     return _count(named) >= ENOUGH_RECEIVERS and any(map(clock_of, receivers))
 
 
@@ -205,7 +212,7 @@ def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[
 
 
 def _is_mistimed(files: Sequence[_Captures]) -> bool:
-    """Return whether files that fail to overlap in time were probably meant as one scene but have wrong timestamps."""
+    """Return whether files that do not overlap in time were probably recorded together, with wrong timestamps."""
     if any(capture.start_ns is None for captures in files for capture in captures):
         return False
     first, *others = (captures[0] for captures in files)

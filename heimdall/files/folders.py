@@ -1,8 +1,8 @@
 """Find the recordings in a folder, and watch folders for new ones.
 
 A watched recording is complete when none of its files has changed for a while. A recorder may therefore write slowly,
-and a collection may appear before its streams. A channel of Digital RF is never complete: it is given again whenever
-it has grown.
+and a SigMF collection may appear before the recordings that it lists. A Digital RF channel never becomes complete, and
+is reported again whenever it has grown.
 """
 
 import hashlib

@@ -216,8 +216,9 @@ def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
 def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
     """Choose which capture of a recording to read.
 
-    An explicit `--capture` takes priority. Next comes the first capture, if it contains the user's time window.
-    Otherwise, among the captures at the first one's frequency, more receivers and then a longer duration win.
+    The capture given by `--capture` takes priority. Next comes the first capture, if it contains the user's time
+    window. Failing that, the captures at the same frequency as the first are compared. The one with the most receivers
+    is chosen, and ties go to the longest.
     """
     first, window = min(sources, key=lambda source: source.index), options.window
     if options.capture is not None:

@@ -32,11 +32,14 @@ from heimdall.wire.time import NANOSECONDS
 _CI16_BYTES: Final = 4
 _LARGEST: Final = 32767 / 32768
 _WEAKEST_RMS: Final = 16 / 32768
-"""Lowest amplitude that is converted to 16 bits without rescaling. Quantisation noise is then 32 dB down."""
+"""Lowest RMS amplitude at which samples are converted to 16 bits without rescaling.
+
+At this amplitude, the quantisation noise is 32 dB below the signal.
+"""
 _CLIPPED_SHARE: Final = 1e-3
 """Fraction of samples that may clip on conversion to 16 bits. Interpolation can push a few above full scale."""
 _NEARLY_ALL: Final = 0.9
-"""If at least this fraction of a recording fits into a job, the recording is simply truncated."""
+"""Minimum fraction of a recording that must fit into a job for the rest to be simply cut off."""
 _MAX_DECIMATION: Final = 500
 _OFFSET_HZ: Final = 250.0
 """Margin on each side of the signal's band for the receivers' frequency errors."""
@@ -83,7 +86,10 @@ class _Survey:
         return float(occupied[0]), float(occupied[-1])
 
     def best_start_s(self, duration_s: float, band_hz: tuple[float, float] | None) -> float | None:
-        """Return the start of the strongest interval of `duration_s`, or None if the beginning is about as strong."""
+        """Return the start time of the strongest interval of length `duration_s`.
+
+        Return None if the beginning of the recording is about as strong.
+        """
         low, high = band_hz or (-math.inf, math.inf)
         inside = (self.frequencies_hz >= low) & (self.frequencies_hz <= high)
         if not inside.any():
@@ -218,7 +224,10 @@ def _stated_band(source: Source) -> tuple[float, float] | None:
 
 
 def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tuple[float, float]:
-    """Return the decimated sample rate nearest to `wanted` that still covers the band, and the centre's shift."""
+    """Return the decimated sample rate for a band, and the required shift of the centre frequency.
+
+    Of the rates that cover the band, the one nearest to `wanted` is chosen.
+    """
     low, high = band_hz
     if source.center_frequency is None:  # Nothing could record the shift.
         low, high = -max(-low, high), max(-low, high)

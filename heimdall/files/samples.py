@@ -27,7 +27,7 @@ _PACKED_BYTES: Final = 3
 """Size of a 24-bit component. SigMF has no datatype for it."""
 _READ_BYTES: Final = 1 << 22
 _HELD_BYTES: Final = 8 * 1024**2
-"""Size up to which spooled data stays in memory, chosen so that data that fits a job never touches the disk."""
+"""Size up to which piped or decompressed data stays in memory. Data that fits into a job never goes to disk."""
 _LOUD: Final = 10.0
 """Amplitude above which floating-point samples are implausible: 20 dB above full scale."""
 _NO_CONVERTER: Final = 2.0**32

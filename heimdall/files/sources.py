@@ -40,7 +40,10 @@ AnySource = TypeVar("AnySource", bound=Source)
 _LOOKED_AT: Final = 4096
 _PREFIXES: Final = {"k": 1e3, "M": 1e6, "G": 1e9}
 _NARROWEST_BAND_HZ: Final = 45.0
-"""Bandwidth below which `--band` gets a warning, as such signals carry hardly any timing. FT8's 50 Hz passes."""
+"""Bandwidth below which `--band` causes a warning, since such narrow signals carry little timing information.
+
+The limit is just below the 50 Hz bandwidth of FT8.
+"""
 
 
 def _open_raw(path: Path, options: ReadOptions) -> list[StoredCapture]:

@@ -12,7 +12,10 @@ from heimdall.wire.time import NANOSECONDS
 ENOUGH_RECEIVERS: Final = 3
 """Minimum number of receivers needed to compute a position from times of arrival."""
 STUB_SHARE: Final = 0.25
-"""Fraction of a recording below which a part is a negligible fragment, such as an end or a dropped connection."""
+"""Fraction of a recording's length below which a part of it is ignored as a fragment.
+
+Fragments occur at the ends of recordings, and when a connection drops.
+"""
 _LONGEST_EDGE_NS: Final = 10 * NANOSECONDS
 """Largest expected difference between the start or end times of recorders that are run together."""
 _NARROWEST: Final = 0.01

@@ -30,7 +30,7 @@ _DESCRIPTION: Final = (
 )
 _EVENT_STREAM: Final = "text/event-stream"
 _UNBUFFERED: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-"""`X-Accel-Buffering` keeps nginx from buffering the event stream."""
+"""Response headers that stop caches and proxies such as nginx from buffering the event stream."""
 _JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
 _EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
 _PAGE: Final = (401, 403, 503)

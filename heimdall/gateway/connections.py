@@ -149,7 +149,10 @@ class _Connection(HttpToolsProtocol):
                 self._refuse_head()
 
     def _refuse_head(self) -> None:
-        """Reject oversized headers with 431. Abort instead if the client could attribute it to another request."""
+        """Reject oversized request headers with status 431.
+
+        If the client could mistake that response for the reply to another request, abort the connection instead.
+        """
         self._refused = True
         if not self._in_head or self.transport.is_closing() or not (self.cycle is None or self.cycle.response_complete):
             self.cut("head")

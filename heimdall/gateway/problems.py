@@ -37,9 +37,10 @@ STATUS: Final[dict[ErrorCode, int]] = {
 }
 """HTTP status of each worker error."""
 _QUOTA_RETRY_AFTER_S: Final = 15
-"""`Retry-After` for a publisher who has exceeded their storage quota.
+"""The `Retry-After` time, in seconds, for a publisher who has exceeded their storage quota.
 
-After this time, the stored rejection has expired and the publisher's latest results have been freed.
+By then, the job's stored error has expired, so the job can be retried. The publisher's latest results have also been
+freed.
 """
 
 
@@ -149,7 +150,7 @@ def _refusal(error: PublishRefused) -> str:
 
 
 def outcome_response(body: bytes, content_type: str | None, code: str | None) -> Response:
-    """Wrap a worker's reply in an HTTP response. The status follows from the error code, and is 200 without one."""
+    """Wrap a worker's reply in an HTTP response. The status is 200 for a result, or depends on the error code."""
     if code is None:
         return Response(body, media_type=content_type)
     if code == ErrorCode.TOO_LARGE and orjson.loads(body).get("reason") == Reason.QUOTA_EXCEEDED:

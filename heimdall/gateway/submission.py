@@ -117,7 +117,10 @@ class Submission:
         return self._from_capture(capture, session_id=self.query.session_id or recording.session_id, **headers)
 
     def _with_query(self, body: bytes) -> tuple[bytes, dict[str, Any]]:
-        """Add the query's transmitter to a JSON body, and turn a batch's `continue_on_error` into a header."""
+        """Merge the transmitter properties from the URL's query into a JSON job.
+
+        For a batch job, the body's `continue_on_error` setting also becomes a message header.
+        """
         transmitter, headers = self.query.transmitter, {}
         if not (self.batch or transmitter):
             return body, {}

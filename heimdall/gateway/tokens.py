@@ -22,11 +22,11 @@ class Role(IntEnum):
     """What a token may do; each role includes the ones before it."""
 
     READ = 1
-    """May read its own user's results and events, and the `/model` endpoints."""
+    """The role that may read its own user's results and events, and the `/model` endpoints."""
     SUBMIT = 2
-    """Submit jobs."""
+    """The role that may also submit jobs."""
     OPERATE = 3
-    """May reload the model, and read the results and events of all users."""
+    """The role that may also reload the model, and read the results and events of all users."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,7 +95,9 @@ def enclosing_box(boxes: Sequence[list[float]], longitude_deg: float) -> list[fl
 
 
 def _stretch(ring: NDArray[np.float64], winding: int) -> tuple[float, float, float]:
-    """Return the longitude and latitude factors that enlarge a ring for cutting, and the latitude to scale about.
+    """Return the parameters for enlarging a ring before it is cut at the antimeridian.
+
+    They are the scale factors for longitude and latitude, and the latitude that stays fixed.
 
     The enlarged ring never extends beyond 180°.
     """

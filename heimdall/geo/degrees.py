@@ -27,8 +27,8 @@ def parse_degrees(text: str, axis: Axis) -> float:
     """Parse an angle with optional minutes, seconds and hemisphere into decimal degrees north or east.
 
     Raises:
-        ValueError: the text is not a valid angle for this axis. The message is worded to follow the text, as in "is not
-            a latitude".
+        ValueError: the text is not a valid angle for this axis. The message has no subject, as in "is not a latitude",
+            so that the caller can put the text before it.
     """
     match = _ANGLE.fullmatch(" ".join(text.replace("\N{MINUS SIGN}", "-").split()))
     if match is None or (match["before"] and match["after"]):

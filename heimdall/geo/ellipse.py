@@ -4,7 +4,7 @@ The axes of every covariance are (east, north), in square metres. Two angles des
 clockwise from true north in [0, 180), and `theta_deg`, counter-clockwise from east in (-90, 90]. Both describe the same
 line: azimuth = (90° - theta) mod 180°. A circle has no major axis; by convention its azimuth is 0 and its theta 90.
 
-A covariance has three numbers, so it is computed with Python's floats: each call of numpy would take longer.
+This module uses Python floats. A covariance has only three distinct values, so numpy's call overhead would dominate.
 """
 
 import math

@@ -15,7 +15,10 @@ from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
 _EAST_M_PER_DEG: Final = math.radians(SEMI_MAJOR_AXIS_M)
 _NORTH_M_PER_DEG: Final = _EAST_M_PER_DEG * (1 - ECCENTRICITY_SQUARED)
 _ORIGIN_DIGITS: Final = -4
-"""Rounds a frame's origin to 10 km, so that it is 0 for a building and near the receivers for a national grid."""
+"""The `ndigits` argument of `round` that rounds a local frame's origin to a multiple of 10 km.
+
+For coordinates within a building, the origin is then 0. For a national grid, it lies near the receivers.
+"""
 _OPEN_SEA_DEG: Final = 3.0
 """Distance from 0° N 0° E within which there is no land, so that positions there must be local coordinates."""
 

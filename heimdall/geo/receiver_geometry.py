@@ -139,9 +139,14 @@ def _other_intersection_m(units: Floats, distances_m: Floats) -> Floats | None:
 
     With more than three receivers, this is the point whose range differences best match the fix's.
 
-    On a unit sphere with the fix at its pole, a receiver in direction u at distance d is at (u·sin d, cos d). The point
-    (y, z) is farther from it by s if y·u·tan d + sin s·tan d = cos s - z. So (y, sin s) is a multiple of the vector
-    whose product with (u, 1)·tan d is the same for all receivers: the last singular vector of these rows, centred.
+    Take a unit sphere with the fix at its pole. A receiver at the angular distance d, in the direction of the
+    horizontal unit vector u, lies at (u·sin d, cos d). The other intersection, (y, z), is farther from every receiver
+    by the same angle s. Its dot product with the receiver's position is therefore cos(d + s). Dividing by cos d gives
+
+        (y, sin s) · (u, 1)·tan d = cos s - z
+
+    The right-hand side is the same for all receivers. Form a matrix with the row (u, 1)·tan d for each receiver, and
+    subtract the mean row. Then (y, sin s) lies in its null space, and is a multiple of its last right singular vector.
     """
     rows = np.column_stack([units, np.ones(len(units))]) * np.tan(distances_m / SEMI_MAJOR_AXIS_M)[:, np.newaxis]
     centre = rows.mean(axis=0)

@@ -45,8 +45,8 @@ class Ring(NamedTuple):
         semi_major_m, semi_minor_m: its semi-axes.
         azimuth_deg: direction of the major axis, clockwise from true north.
         decimals: decimals of a degree to round to; see `coordinate_decimals`.
-        every: step between the drawn points, a divisor of 64. Ignored on ±180° and unless the ring is `ordinary`,
-            because it could then intersect itself.
+        every: step between the drawn points, a divisor of 64. All points are drawn if the ring crosses ±180° or is not
+            `ordinary`, because a coarser outline could then intersect itself.
     """
 
     latitude_deg: float
@@ -70,7 +70,10 @@ class Ring(NamedTuple):
 
 
 def coordinate_decimals(semi_minor_m: float) -> int:
-    """Return how many decimals an ellipse's coordinates need: 6, or up to 13 for semi-minor axes below 5.6 m."""
+    """Return the number of decimal places needed for the coordinates of an ellipse's outline.
+
+    The usual number is 6. It rises, up to 13, if the semi-minor axis is shorter than 5.6 m.
+    """
     if semi_minor_m >= _SMALL_M:
         return COORDINATE_DECIMALS
     return COORDINATE_DECIMALS + math.ceil(math.log10(_SMALL_M / max(semi_minor_m, MIN_SEMI_AXIS_M)))

@@ -23,9 +23,10 @@ Such a pair constrains the position a thousand times less than the other pairs d
 _SITE_SIGMAS: Final = 1 / 3
 """Signal travel time below which two receivers count as co-located, as a fraction of their clock sigma."""
 _LARGEST_SITE_M: Final = 30.0
-"""Largest distance at which imprecise clocks can make two receivers count as co-located.
+"""Upper limit on the distance at which two receivers count as co-located because of their imprecise clocks.
 
-Beyond about the size of a roof, poor clocks simply give a large error ellipse.
+The limit is about the size of a roof. Receivers further apart count as separate sites, and their clock errors simply
+enlarge the error ellipse.
 """
 
 

@@ -1,4 +1,7 @@
-"""Speed up local processing of long recordings with more cores and memory. Workers keep those for other jobs."""
+"""Speed up the local processing of long recordings by using more CPU cores and memory.
+
+Workers do not do this, because they need their cores and memory for other jobs.
+"""
 
 import os
 from collections.abc import Iterator

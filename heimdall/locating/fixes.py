@@ -41,7 +41,10 @@ class JobSpec:
 
     @classmethod
     def of(cls, job_id: str, recording: JobDataset, headers: JobHeaders, digest: str, publisher: str | None) -> Self:
-        """Build the spec. If both are set, the header's session id and the recording's capture time take precedence."""
+        """Build a job's specification from its headers and its dataset.
+
+        If both give a session id, the header's is used. If both give a capture time, the dataset's is used.
+        """
         session_id, captured = (
             headers.session_id or recording.session_id,
             recording.capture_time or headers.capture_time,

@@ -18,7 +18,10 @@ PATH_WARNING_FLAGS: Final = {
 }
 """Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _BEYOND_HORIZON_M: Final = 500e3
-"""Receiver separation beyond which a common signal from a ground transmitter is unlikely, except at HF and below."""
+"""Distance between receivers beyond which both are unlikely to detect the same ground-based transmitter.
+
+The limit does not apply at HF and lower frequencies, which propagate beyond the horizon.
+"""
 
 
 def path_warnings(

@@ -196,7 +196,7 @@ class _Evidence:
         )
 
     def require_sites(self) -> None:
-        """Raise `ReceiverMismatch` if, with co-located receivers counted once, there are too few for the model."""
+        """Raise `ReceiverMismatch` if the model needs more receiver sites. Co-located receivers count as one site."""
         if not self._shared_sites:
             return
         sites = count_sites(len(self._in_use), self._shared_sites)
@@ -208,7 +208,10 @@ class _Evidence:
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
-        """Return the fix, and a second position in the model's area that fits the same arrivals, or None."""
+        """Return the fix and its alternative position, which is None if the fix is unambiguous.
+
+        An alternative must fit the same times of arrival, and lie in the model's valid area.
+        """
         if self._contract.details.second_position:
             second = read_second_position(self._contract, self._row, self._rows.origin)
         else:

@@ -80,7 +80,7 @@ class PlacedReceiver:
 
 
 def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
-    """Mark an entry as most recent. If the table is full, evict the oldest entry of the largest publisher."""
+    """Mark an entry as the most recent. If the table is full, the publisher with most entries loses its oldest."""
     table.move_to_end(key)
     if len(table) > limit:
         [(most, _)] = Counter(entry.owner for entry in table.values()).most_common(1)

@@ -31,7 +31,7 @@ from heimdall.wire.transmitter import Transmitter
 
 _NS: Final = 1e9
 _SPHERE_ERROR: Final = 1.005
-"""Distances on the ellipsoid exceed those on a sphere by up to this factor."""
+"""Largest ratio of a distance on the WGS84 ellipsoid to its spherical approximation."""
 _CLOCK_SIGMAS: Final = 4.0
 """Margin of the lag search for clock errors, in standard deviations.
 
@@ -46,7 +46,10 @@ _SKY_WAVE_S: Final = 2e-3
 _TOGETHER_SAMPLES: Final = 1 << 19
 """Maximum total number of IQ samples measured in one batch. More would not fit in the CPU cache."""
 _ALIGNED: Final = 0.1
-"""Fraction of the lag search range below which clock errors are subtracted without realigning the samples."""
+"""Largest known clock error for which the samples are not realigned, as a fraction of the lag search range.
+
+Such a small error is simply subtracted from the measured time of arrival.
+"""
 _OSCILLATOR_ERROR: Final = 1e-6
 """Relative frequency error to allow for in each receiver. This is the tolerance of a TCXO."""
 _MAX_OSCILLATOR_ERROR_HZ: Final = 250.0

@@ -38,9 +38,10 @@ It allows twice or half the variance. The sigmas of past releases differ by a fa
 """
 ROUNDING_SHIFT_SIGMAS: Final = 0.01
 ROUNDING_SIGMA_RATIO: Final = 1.01
-"""Largest factor by which the uncertainty may change within one feature version, where only rounding differs.
+"""Largest factor by which rounding errors may change the uncertainty of a golden vector's fix.
 
-Rounding changes an ordinary fix by less than a tenth of this limit and of `ROUNDING_SHIFT_SIGMAS`.
+The limit applies if the vector was made with the current version of the feature computation. For an ordinary fix,
+rounding uses less than a tenth of this tolerance. The same holds for the position tolerance, `ROUNDING_SHIFT_SIGMAS`.
 """
 
 

@@ -25,17 +25,21 @@ Few antennas radiate well below this angle, so a path with more, steeper hops ma
 up to 2,000 km via the F layer, and 950 km via the E layer.
 """
 _CHANCE: Final = 0.5
-"""Probability that a path too long for a reliable single hop took several. Neither case is known to be likelier."""
+"""Probability that a sky wave took several hops, if its path is too long for a single hop to be certain.
+
+The value is one half because neither case is known to be more likely.
+"""
 _HEIGHT_SHARE: Final = 30 / 260
 """Relative variation of the virtual reflection height between paths: 30 km for the F layer at 260 km.
 
 The height depends on the elevation angle, the local time and the latitude. It varies less for a lower layer.
 """
 _FURTHER_HOP: Final = 11
-"""Exponent n of the probability that two hops dominate, modelled as (one-hop length / two-hop length)^n.
+"""Exponent n in the probability that a two-hop sky wave is stronger than the one-hop wave.
 
-It was fitted to rays traced through a model ionosphere. It gives 1 % at 550 km, where two hops are much longer and
-weaker, and 25 % at 1,600 km.
+That probability is modelled as (one-hop path length / two-hop path length)^n, and n was fitted to rays traced through a
+model ionosphere. The probability is 25 % at a distance of 1,600 km. It is only 1 % at 550 km, where the two-hop path is
+much longer.
 """
 _E_LAYER: Final = 0.05
 """Probability that a sky wave is reflected by the E layer."""

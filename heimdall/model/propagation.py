@@ -32,21 +32,28 @@ WITHIN_DEGREES: Final = 4.0
 MAX_PRIOR_M: Final = 3000e3
 """Cap on the standard deviation of the position prior. It is about the longest single sky-wave hop."""
 _STATED_REFLECTION_SHARE: Final = 0.1
-"""Default relative sigma of a user-specified reflection height. 100 km then means the E layer, 90 to 110 km."""
+"""Default sigma of a user-specified reflection height, as a fraction of that height.
+
+A height of 100 km then stands for 90 to 110 km, which is the extent of the E layer.
+"""
 _GROUND_WAVE_M: Final = 200e3
 """Range of the ground wave over land at 1 MHz. It scales roughly as 1/√frequency."""
 _STATED_SHARE, _STATED_MAX_M = 0.02, 200.0
-"""Default sigma of a specified height: a fraction of the longest baseline, capped at an altimeter's error."""
-_UNSTATED_SHARE, _UNSTATED_MAX_M = 0.1, 5000.0
-"""Sigma of an unspecified transmitter height: a fraction of the longest baseline, and its cap.
+"""Parameters of the default sigma for a transmitter height that the user has specified.
 
-The transmitter is then expected one sigma above the lowest receiver.
+The sigma is 2 % of the longest distance between receivers. It is capped at 200 m, the error of an altimeter.
+"""
+_UNSTATED_SHARE, _UNSTATED_MAX_M = 0.1, 5000.0
+"""Parameters of the height prior for a line-of-sight transmitter whose height is not specified.
+
+The sigma is 10 % of the longest distance between receivers, and at most 5 km. The mean is one sigma above the lowest
+receiver.
 """
 _STEEP: Final = 0.05
-"""Ratio of height span to longest baseline above which a network is treated as three-dimensional.
+"""Ratio of a network's height range to its longest baseline above which it is treated as three-dimensional.
 
-Ignoring such a height shortens a path of a quarter baseline by 0.5 % of the baseline. In a room that is 5 cm, about the
-resolution of UWB.
+Ignoring a height difference h shortens a path of length d by about h²/(2d). If h is 5 % of the baseline and d is 25 %,
+the error is 0.5 % of the baseline. In a room of 10 m, that is 5 cm, about the resolution of ultra-wideband ranging.
 """
 _CEILING_M: Final = (3.0, 10.0)
 """Range of assumed ceiling heights, from a room to a hall. The floor may be this far below the receivers."""

@@ -32,7 +32,7 @@ ECHO_NS: Final = 30e3
 SKY_WAVE_NS: Final = 5e6
 """Largest delay of a sky wave behind the ground wave: two hops at a height of 375 km."""
 _FLATTENING_ALLOWANCE: Final = 1.01
-"""Arcs on the ellipsoid differ from those on a sphere by less than this factor."""
+"""Upper bound on the ratio of an arc's length on the WGS84 ellipsoid to its spherical approximation."""
 
 
 def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timing) -> Columns:

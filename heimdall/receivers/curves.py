@@ -10,11 +10,15 @@ from numpy.typing import NDArray
 from heimdall.errors import CaptureError
 
 _TOLERANCE: Final = 0.05
-"""Allowed error of a simplified curve, as a fraction of the total timing sigma. A variance changes by ≤ 10 %."""
-_GROWTH: Final = 2**0.5
-"""Ratio between the distances of successive sample times from a knot.
+"""Largest error allowed when a clock's curve is simplified, as a fraction of the total timing sigma.
 
-With this spacing, linear interpolation of a sigma ∝ t^1.5 is accurate to 1 %.
+An error of 5 % in a sigma changes the variance by about 10 %.
+"""
+_GROWTH: Final = 2**0.5
+"""Growth factor for the spacing of the points at which a clock's curve is sampled.
+
+Each point is this many times as far from the spline knot as the previous point. A clock's sigma grows with that
+distance to the power of 1.5, and linear interpolation between such points is accurate to 1 %.
 """
 
 

@@ -35,7 +35,10 @@ class ListedReceiver(Receiver):
         return ((name, getattr(self, name)) for name in Receiver.model_fields)
 
     def with_time_sigma(self, sigma_ns: float | None) -> Self:
-        """Apply a default clock sigma, widened by the position uncertainty, which also shifts the arrivals."""
+        """Return the receiver with a default clock sigma.
+
+        The sigma is increased for the uncertainty of the receiver's position, which also causes a timing error.
+        """
         position_ns = self.position_sigma_m / SPEED_IN_AIR_M_S * NANOSECONDS
         return super().with_time_sigma(None if sigma_ns is None else math.hypot(sigma_ns, position_ns))
 

@@ -24,7 +24,10 @@ _NEGLIGIBLE_SAMPLES: Final = 0.125
 def oscillators_of(
     receivers: Sequence[Receiver], middle_ns: int, length: int, rate_hz: float, center_frequency_hz: float | None
 ) -> tuple[list[Oscillator], list[Receiver]]:
-    """Return each receiver's drift and frequency correction, and the receivers with their residual clocks."""
+    """Return the drift and frequency corrections for each receiver's samples, and updated receivers.
+
+    The clocks of the updated receivers describe only the error that remains after these corrections.
+    """
     duration_ns = round(length / rate_hz * NANOSECONDS)
     start_ns, oscillators, steadied = middle_ns - duration_ns // 2, [], []
     for receiver in receivers:

@@ -38,7 +38,10 @@ _NO_FIX_S: Final = 252
 _BLOCK_SAMPLES: Final = range(64, 4097)
 """Accepted numbers of samples per block: from an eighth to eight times the usual 512."""
 _RATES_HZ: Final = (10_000, 50_000)
-"""Accepted range of sample rates, limited by the passband and by file size. Real ones are 12 or 20.25 kS/s."""
+"""Range of sample rates accepted from a receiver. Real KiwiSDRs use 12 or 20.25 kS/s.
+
+A lower rate could not hold the requested passband. The upper limit bounds the size of the files.
+"""
 _PASSBAND_HZ: Final = 5000
 """Half-width of the requested passband. All receivers use the same, so that their filter delays are equal."""
 _GAIN: Final = "SET agc=1 hang=0 thresh=-100 slope=6 decay=1000 manGain=50"

@@ -7,11 +7,17 @@ from heimdall.recorder.protocol import SAMPLE_BYTES, WEEK_NS, Block, ReceiverLos
 from heimdall.wire.time import NANOSECONDS
 
 MOST_APART_S: Final = 60.0
-"""Largest difference between timestamps that should coincide. More exceeds any wait, and means a wrong clock."""
+"""Largest accepted difference, in seconds, between GNSS timestamps that should nearly coincide.
+
+The recorder never waits this long for a receiver, so a larger difference means that a clock is wrong.
+"""
 _SETTLING_S: Final = 3.0
 """Seconds of samples within which valid timestamps must begin. In practice, only the first 0.1 s are stale."""
 _STEP_TOLERANCE: Final = 1e-3
-"""Tolerance for the interval between consecutive timestamps, as a fraction of a block. The reader uses the same."""
+"""Tolerance for the interval between consecutive timestamps, as a fraction of a sample block's duration.
+
+The reader for KiwiSDR WAV files uses the same tolerance.
+"""
 
 
 def after_s(week_ns: int, earlier_ns: int) -> float:

@@ -28,7 +28,10 @@ RADIAN: Final = np.pi / 180
 _POLE_MARGIN_DEG: Final = 1e-4
 """Minimum distance of an output latitude from a pole, so that float32 rounding cannot take it past ±90°."""
 _MIN_UNEXPLAINED: Final = 1e-10
-"""Lower limit of 1 - correlation² between east and north, so that rounding cannot make a covariance singular."""
+"""Lower limit of 1 - r², where r is the correlation between the east and north errors.
+
+The limit prevents rounding from making the covariance matrix singular.
+"""
 _MIN_CHORD_KM: Final = 1e-6
 """Minimum distance from a position to a receiver. At zero distance, the direction would be undefined."""
 _TINY: Final = 1e-18
@@ -102,7 +105,8 @@ def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) 
 def _angle(sine: Symbol, cosine: Symbol) -> Symbol:
     """Return the angle in radians that has the given sine and cosine.
 
-    The arctangent is computed in single precision, where its last bit depends on the batch, and is then refined.
+    ONNX Runtime has the arctangent only in single precision, and its last bit depends on the rest of the batch. The
+    angle is therefore refined by one step in double precision.
     """
     rough = (sine / (cosine + 1.0).at_least(_TINY)).single("Atan") * 2.0
     return rough + sine * (rough + np.pi / 2).op("Sin") - cosine * rough.op("Sin")

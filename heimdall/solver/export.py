@@ -47,8 +47,9 @@ _MIN_SAMPLES: Final = 64
 _LOWEST_RATE_HZ, _RATE_PER_EDGE, _RATE_PER_OFFSET = 12_000.0, 2.5, 80
 """Lower limits for the sample rate of the golden test recording.
 
-The first is a KiwiSDR's rate. The others multiply the outermost band edge and the maximum frequency offset, and include
-a margin above what those require.
+The rate is at least `_LOWEST_RATE_HZ`, which is a KiwiSDR's rate. It is also at least `_RATE_PER_EDGE` times the
+frequency of the outermost band edge, and `_RATE_PER_OFFSET` times the maximum frequency offset. Both factors include a
+safety margin.
 """
 _GOLDEN_BINS, _GOLDEN_SAMPLES = 400, 1024
 """Minimum time-bandwidth product and sample count of the golden test recording.
@@ -170,7 +171,10 @@ def _network(count: int, reach_m: float) -> tuple[list[dict[str, Any]], NDArray[
 
 
 def _golden_arrivals(count: int) -> list[dict[str, Any]]:
-    """Return a golden job of arrival times per propagation mode. The times fit only roughly, to exercise the priors."""
+    """Return one golden test job with times of arrival for each propagation mode.
+
+    The times deliberately fit only roughly, so that the solver's priors affect the result.
+    """
     jobs = []
     for transmitter, reach_m, height_km in (
         ({"propagation": "ground"}, _REACH_M, 0.0),

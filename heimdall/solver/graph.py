@@ -166,7 +166,10 @@ class Symbol:
         return self.op("ReduceSum", self.integers([axis]))
 
     def dot(self, other: "Operand") -> "Symbol":
-        """Return the dot product of column vectors. Summing over both axes is ten times faster than `sum(-2)`."""
+        """Return the dot product of column vectors.
+
+        The sum covers both matrix axes, although the last has length 1. That is ten times faster than `sum(-2)`.
+        """
         return (self * other).op("ReduceSum", self.integers([-2, -1]))
 
     def norm2(self) -> "Symbol":

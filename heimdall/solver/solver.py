@@ -2,10 +2,12 @@
 
 docs/methods.md, "Solver", has the equations. In short:
 
-    starts      = both roots of the closed solution on a plane
-    position    = Gauss-Newton steps from each start, with the time of transmission eliminated; the best is the fix
-    covariance  = (JᵀWJ + priors)⁻¹, times χ²/(n - 3) if the fix is inconsistent
-    consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual² + (h - h₀)²/var(h₀))
+    1. A closed-form solution on a plane gives two starting positions.
+    2. Gauss-Newton steps refine both, with the time of transmission eliminated. The better result is the fix.
+    3. χ² is the weighted sum of the squared residuals, including the height's deviation from its prior. For n
+       receivers it has n - 3 degrees of freedom. Its p-value is called the consistency.
+    4. The covariance is (JᵀWJ + priors)⁻¹, for the Jacobian J and the weights W. If the fix is inconsistent, the
+       covariance is multiplied by χ²/(n - 3).
 
 If a fix from five or more receivers is inconsistent, each likely outlier is excluded in turn, and the new fix is used
 if it is consistent.
@@ -42,7 +44,10 @@ INPUT: Final = "receivers"
 
 # The model of errors and priors.
 UNKNOWNS: Final = 3
-"""Number of unknowns: east, north and transmission time. Height is not counted, as its prior adds an equation."""
+"""Number of unknowns in a fix: east, north and the time of transmission.
+
+The height is also estimated, but its prior acts as an extra measurement, so it uses up no degree of freedom.
+"""
 MAX_PRIOR_KM: Final = MAX_PRIOR_M / 1e3
 SKY_SIGMA_KM: Final = SKY_SIGMA_M / 1e3
 _MIN_SIGMA_KM: Final = 1e-5
@@ -56,7 +61,10 @@ _MIN_RADIUS_KM: Final = 1e-3
 INCONSISTENT: Final = 0.01
 """The p-value below which a fix is flagged as inconsistent. With correct sigmas, this is the false-alarm rate."""
 NOT_TESTED: Final = -1.0
-"""The consistency value reported for three or fewer receivers, unless no position fits them at all."""
+"""The value that replaces the consistency p-value if a fix has too few receivers (three or fewer) to be tested.
+
+If no position fits their times of arrival at all, the low p-value is reported instead.
+"""
 _UNLIKELY: Final = -2 * float(np.log(0.05))
 """The χ² at which a position is 1/20 as likely as the fix. This is also the boundary of the 95 % ellipse."""
 FAULT_SIGMAS: Final = 4.5
@@ -67,34 +75,50 @@ A smaller improvement is more often due to underestimated sigmas.
 _FEWEST_TO_LEAVE_OUT: Final = UNKNOWNS + 2
 """Minimum number of receivers for excluding an outlier, so that the rest can still be checked for consistency."""
 _MORE_PER_LEFT_OUT: Final = 3
-"""Additional receivers needed per further outlier: one of five may be excluded, two of eight, three of eleven."""
+"""Number of additional receivers needed to exclude each further outlier.
+
+Excluding one outlier needs five receivers, excluding two needs eight, and excluding three needs eleven.
+"""
 MAX_LEFT_OUT: Final = 3
 """Maximum number of receivers to exclude as outliers, which bounds the time spent on an inconsistent fix."""
 _SUSPECTS: Final = 6
-"""Number of receivers, those with the largest residuals, that are tried as the outlier in each round."""
+"""Number of receivers that are tested as the outlier in each round. Those with the largest residuals are chosen."""
 
 # The search. These decide how soon it ends, not where.
 MAX_STEPS: Final = 20
 """Maximum number of Gauss-Newton steps. Only transmitters far outside the network need more than a few."""
 _TRIAL_STEPS: Final = 6
-"""Maximum number of Gauss-Newton steps when testing an exclusion. Excluding the true outlier converges quickly."""
+"""Maximum number of Gauss-Newton steps in a trial fit without one receiver.
+
+The fit converges quickly if that receiver really is the outlier.
+"""
 _CONVERGED_SIGMAS: Final = 0.01
 """Step length, in sigmas, at which the solver has converged. Shorter steps lower the cost by under 0.0001."""
 _RETRY_SHARE: Final = 0.25
 """Factor by which a step is shortened if it raises the cost. Halving would take twice as many iterations."""
 _STEP_SHARE: Final = 0.5
-"""Step limit: a step is at most the network's radius plus this fraction of the distance from its centre.
+"""Growth of the maximum Gauss-Newton step with the distance from the network's centre.
 
-The linearisation is not valid over longer distances.
+A step is limited to the network's radius plus this fraction of that distance, because the linearisation is not valid
+for longer steps.
 """
 _START_PRIORS: Final = 2.0
-"""Maximum distance of a starting point, in sigmas of the prior. Near-parallel hyperbolas can meet very far away."""
+"""Maximum distance of a starting point from the network's centre, in standard deviations of the position prior.
+
+A limit is needed because nearly parallel hyperbolas can intersect very far away.
+"""
 _GRACE_STEPS: Final = 2
 """Minimum number of steps before a candidate position may be abandoned."""
 _GOOD_COST_PER_RECEIVER, _GOOD_COST_MARGIN = 3.0, 10.0
-"""Threshold of a good fit with n receivers: a cost below 3·n + 10. χ² exceeds it in under 1 of 10,000 cases."""
+"""Coefficients of the threshold for a good fit. With n receivers, the cost must be below 3·n + 10.
+
+At the correct position, noise exceeds this threshold in fewer than one case of 10,000.
+"""
 _HOPELESS_COST: Final = 100.0
-"""Excess cost over a good fit (10 sigmas) at which a candidate is abandoned. At best it would find the same fix."""
+"""Cost difference at which a candidate position is abandoned because another candidate already fits well.
+
+A difference of 100 in χ² corresponds to ten sigmas. At best, the worse candidate would converge to the same fix.
+"""
 
 # Guards of the arithmetic.
 _START_RIDGE: Final = 1e-9
@@ -260,9 +284,16 @@ class _Fit:
     def _starts(self) -> Symbol:
         """Compute two starting positions in closed form, as unit normals of the ellipsoid.
 
-        On a plane, (t - t₀)² = |x - s|² + rise² for each receiver at s. Differences of these equations are linear in
-        u = (x, t₀), and determine it except along their weakest direction. There, the mean equation is a quadratic.
-        Its roots are the two intersections of three receivers' hyperbolas, or the mirror images of receivers on a line.
+        The Earth is approximated by a plane, and times are expressed as distances. A signal sent from the position x at
+        the time t₀ reaches a receiver at s at the time t, where (t - t₀)² = |x - s|² + rise². Here `rise` is the path's
+        vertical component.
+
+        Subtracting the mean of these equations from each one cancels the squares of the unknowns (x, t₀). The resulting
+        linear system is solved in all but its least constrained direction, which leaves a line of solutions.
+        Substituting that line into the mean equation gives a quadratic, whose two roots are the starting positions.
+
+        With three receivers, the roots are the two intersections of the hyperbolas. With collinear receivers, they are
+        mirror images.
         """
         # In radii of the network, each receiver's equation is row·u = right + <u, u>/2, where <u, u> = |x|² - t₀².
         axes, metric = horizontal(self._middle), column(1, 1, -1)
@@ -290,7 +321,9 @@ class _Fit:
         return moved(self._middle, axes, offset * _shortening(offset, limit))
 
     def _step(self, number: Symbol, state: Symbol, change: Symbol, residual: Symbol) -> tuple[Symbol, list[Symbol]]:
-        """Try one step for each candidate. If it lowers the cost, accept it and plan the next, otherwise shorten it.
+        """Try one Gauss-Newton step for each candidate position.
+
+        A step that lowers the cost is accepted, and the next step is computed. Any other step is shortened for a retry.
 
         Args:
             number: the iteration number, starting at 0.

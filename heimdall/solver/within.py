@@ -4,8 +4,9 @@ The prior is a two-dimensional Student's t distribution. At the distance d from 
 
     cost = (n + 2)·ln(1 + d²/(n·R²))        n = `WITHIN_DEGREES`
 
-Because of its heavy tails, it constrains imprecise fixes but barely affects precise ones. A scale smaller than R would
-leave transmitters near the circle's edge outside their ellipses. Lengths are in kilometres.
+Because of its heavy tails, the prior constrains imprecise fixes but barely affects precise ones. Its scale parameter is
+the full radius R. A narrower prior would pull fixes so far inwards that their error ellipses would miss transmitters
+near the circle's edge. Lengths are in kilometres.
 """
 
 from dataclasses import dataclass

@@ -42,9 +42,9 @@ _COLUMNS: Final = {
 _LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
 _PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
 _STRAY_SHARE: Final = 0.2
-"""Fraction of transmissions with invalid values above which a column is assumed to mean something else.
+"""Fraction of transmissions with invalid values above which a position or height column is ignored.
 
-The value is well above the rate of typing errors.
+Typing errors are much rarer than this, so such a column probably does not describe the transmitter.
 """
 _KNOWN_HEIGHTS: Final = 2048
 """Size of the cache of transmitter heights. It covers aircraft altitudes in steps of 25 ft up to 50,000 ft."""
@@ -107,7 +107,7 @@ class Columns:
         self._at_height = lru_cache(_KNOWN_HEIGHTS)(self._transmitter)
 
     def judge_small_units(self, transmissions: Sequence[Sequence[Row]]) -> None:
-        """Disable position and height columns in cm or mm if these rows show that they are not the transmitter's."""
+        """Ignore position and height columns in cm or mm if their values evidently do not describe the transmitter."""
         while in_small_units := [name for name in self._shared if name in self.header.units]:
             heights = [name for name in self._shared if name == self._height]
             if self._height in in_small_units and self._are_often_faulty(transmissions, heights):
@@ -124,7 +124,7 @@ class Columns:
             self._select_shared_columns()
 
     def judge_altitude(self, transmissions: Iterable[Sequence[Row]]) -> None:
-        """Disable the `altitude` column if the user specified a height, or if it is not one height per transmission."""
+        """Ignore the `altitude` column if the user specified a height, or if its values vary within transmissions."""
         if self._height != "altitude_m":
             return
         if self._with_height.get("height_m") is not None:

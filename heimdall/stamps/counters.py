@@ -41,9 +41,10 @@ NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null"
 _PERIOD: Final = re.compile(r"(\d{1,19}(?:\.\d{1,24})?) ?-?(bits?|ticks|ns|us|µs|ms|s)", re.ASCII)
 _WIDEST_COUNTER_BITS: Final = 63
 FRACTIONS_BELOW_NS: Final = 10**14
-"""Timestamps below this limit keep their fractional nanoseconds as floats.
+"""Magnitude below which a timestamp with fractional nanoseconds is stored as a float.
 
-Above it, a float's resolution is worse than 0.01 ns, and the job format soon accepts only integers.
+Above this limit, a float's resolution is worse than 0.01 ns. For somewhat larger timestamps, the job format accepts
+only integers.
 """
 _BACKWARDS: Final = Decimal("0.05")
 """Fraction of a counter period by which time may step backwards without being read as a wrap-around.
@@ -51,11 +52,14 @@ _BACKWARDS: Final = Decimal("0.05")
 This tolerates rows that are slightly out of order, and leaves most of the period for gaps between transmissions.
 """
 _FOLLOWING: Final = Decimal("0.1")
-"""Smoothing factor for tracking each counter's offset. It follows drift, but not a few wild timestamps."""
+"""Smoothing factor of the moving average that tracks each receiver's counter offset.
+
+The average follows clock drift, but a few outlying timestamps hardly move it.
+"""
 
 
 def are_hexadecimal(cells: Sequence[str]) -> bool:
-    """Return whether most cells are valid only as hexadecimal. A minority could be typos in decimal numbers."""
+    """Return whether most cells are valid only as hexadecimal. A few such cells could be mistyped decimal numbers."""
     texts = [text for cell in cells if (text := cell.strip().lstrip("'=").strip('"'))]
     return 2 * sum(bool(_HEXADECIMAL.fullmatch(number)) and not _STAMP.fullmatch(number) for number in texts) > len(
         texts

@@ -18,7 +18,7 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 SAMPLED_ROWS: Final = 10_000
-"""Approximate number of rows sampled to choose the grouping rule.
+"""Approximate number of table rows sampled to decide how rows are grouped into transmissions.
 
 This is enough to see a fault that affects one row in a thousand, and takes under a second.
 """
@@ -53,7 +53,7 @@ class Grouping:
         self._typical_ns = max(self._typical_ns, median_low(sizes_ns or [0.0]))
 
     def begin(self, rows: Sequence[Row]) -> None:
-        """Record each receiver's first timestamp. Call this if rows are not split from the start of the table."""
+        """Record each receiver's first timestamp. Call this first unless `split` will see the table from its start."""
         self._heard(rows)
 
     def choose(self, names: Iterable[Sequence[Row]]) -> None:

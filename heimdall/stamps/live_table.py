@@ -19,17 +19,26 @@ from heimdall.wire.text import printable
 _QUIET_S: Final = 1.0
 """Seconds without a new row after which a transmission is complete. This covers the receivers' network delays."""
 _HELD_CHARACTERS: Final = 1 << 20
-"""Number of characters (about 25,000 rows) after a transmission's first row at which it is closed regardless.
+"""Amount of further input after which a transmission counts as complete, in characters (about 25,000 rows).
 
-This bounds the memory for a pipe that never pauses. Twice this amount is buffered before closing starts, so that the
-rows of a reused name are split only twice.
+The count starts at the transmission's first row. This bounds the memory for a pipe that never pauses.
+
+The limit is enforced in bulk: once twice this amount is buffered, the older half is processed. Each row therefore goes
+through the grouping step only twice.
 """
 _REMEMBERED_ROWS: Final = 25_000
 """Number of rows from completed transmissions that are kept in order to recognise late rows."""
 _RECENT_NAMES: Final = 100
-"""Number of recent transmission names from whose rows the grouping rule is chosen. This takes milliseconds."""
+"""Number of recent transmission names whose rows are analysed to decide how to group rows into transmissions.
+
+Analysing this many takes a few milliseconds.
+"""
 _CHOICES_PER_ROW: Final = 16
-"""Approximate limit on how often a row is used to choose a grouping rule. It bounds the work if no rule fits."""
+"""Limit on how often the rule for grouping rows into transmissions is chosen again.
+
+After a choice based on n rows, the next choice waits for n/16 new rows. Each row is thus analysed about 16 times at
+most, even if no rule fits.
+"""
 _LATE: Final = f"it came more than {_QUIET_S:g} s after the others, when its transmission had been answered"
 
 
@@ -86,7 +95,11 @@ class LiveTable:
             self._held.setdefault(name, []).append((line.number, cells))
 
     def _close(self, quiet_line: int, overdue_line: int) -> Iterator[list[Transmission]]:
-        """Yield batches of the buffered transmissions that end by `quiet_line` or start by `overdue_line`."""
+        """Yield batches of the buffered transmissions that count as complete.
+
+        A transmission is complete if its last line number is at most `quiet_line`, or its first is at most
+        `overdue_line`.
+        """
         reader, last = self._reader, max(quiet_line, overdue_line)
         due = {name: rows for name, rows in self._held.items() if rows[0][0] <= last}
         if not due:
@@ -142,7 +155,10 @@ class LiveTable:
         return errors[0] if errors else None
 
     def _is_late(self, name: str, rows: list[Row]) -> bool:
-        """Return whether the rows belong to a completed transmission. Count them as skipped if so, or remember them."""
+        """Return whether the rows belong to a transmission that has already been processed.
+
+        Such late rows are counted as skipped. Other rows are remembered for future calls.
+        """
         source = None if self._reader.grouping.ignores_sources else self._reader.columns.source(rows)
         answered = self._answered.get((name, source))
         if answered and self._reader.grouping.is_late(rows, answered):

@@ -19,9 +19,9 @@ from heimdall.stamps.counters import Exact
 _FINER_DIGITS: Final = 3
 """Number of extra decimal places that fitted timestamps keep, beyond those of the input differences."""
 _OUTLIER_SIGMAS: Final = 4.5
-"""Outlier threshold for a pair, in standard deviations.
+"""Outlier threshold for the time difference of a receiver pair, in standard deviations.
 
-Noise exceeds it in 7 of a million pairs, or in one of 500 transmissions with all pairs of 24 receivers.
+Noise exceeds it in 7 of a million pairs. With all 276 pairs of 24 receivers, that affects one transmission in 500.
 """
 _MOST_OUTLIERS: Final = 32
 """Maximum number of outliers to remove. This bounds the run time, since each removal needs another fit."""
@@ -125,9 +125,10 @@ class _Fit(NamedTuple):
         return cls(design, gain, shifts, errors, scores)
 
     def culprit(self) -> int | None:
-        """Return the index of the worst pair if it is an outlier, otherwise None.
+        """Return the index of the worst receiver pair if it is an outlier, otherwise None.
 
-        Pairs that belong to exactly the same loops have equal scores, so neither can be blamed.
+        An error shows when the time differences around a loop of pairs do not sum to zero. If two pairs belong to
+        exactly the same loops, either could be the cause, so neither is returned.
         """
         second, worst = np.sort(self.scores)[-2:]
         return int(self.scores.argmax()) if worst > max(_OUTLIER_SIGMAS, second * (1 + _ROUNDING)) else None

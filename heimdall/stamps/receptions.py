@@ -12,14 +12,20 @@ from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.validation import explain
 
 Reception = dict[str, Any]
-"""The fields of an `Arrival` as a dict. Validating a whole job at once is twice as fast as building each model."""
+"""The fields of an `Arrival` as a dict.
+
+Validating a whole job from dicts is twice as fast as creating each `Arrival` separately.
+"""
 
 FEWEST_STAMPS: Final = 3
 """Minimum number of timestamps for a fix. The unknowns are two coordinates and the time of transmission."""
 MOST_ROWS: Final = 256
-"""Maximum number of timestamps per transmission: four antennas for each receiver that a job may have."""
+"""Maximum number of timestamps per transmission. It allows for 64 receivers with four antennas each."""
 APART_NS: Final = 10e6
-"""Timestamps further apart than this belong to different transmissions. A signal travels 3,000 km in this time."""
+"""Time difference above which two timestamps belong to different transmissions.
+
+A signal travels 3,000 km in this time.
+"""
 
 
 def job_of(receptions: list[Reception], ignored: list[IgnoredReceiver], where: str, fields: dict[str, Any]) -> Arrivals:

@@ -1,9 +1,13 @@
 """Choose a rule that separates transmissions with the same name, such as a sequence number that wraps.
 
-A receiver detects each transmission once. When a name is reused, the correct rule therefore separates rows from the
-same receiver, and keeps rows from different receivers together. An unrelated column separates both kinds of row equally
-often. A column that describes the receivers separates only rows from different receivers. This holds at any rate of
-packet loss.
+A rule splits the table rows that share a name, for example by their source or at gaps in time. Rules are judged by the
+fact that a receiver detects each transmission only once:
+
+- The correct rule always separates rows from the same receiver, but often keeps rows from different receivers together.
+- A rule based on an unrelated column separates rows equally often, whether or not their receiver is the same.
+- A rule based on a column that describes the receivers separates only rows from different receivers.
+
+These differences hold at any rate of packet loss.
 """
 
 import math
@@ -21,25 +25,43 @@ Axis = Literal["stamp_ns", "time_ns", "line", "elapsed_ns"]
 """A row attribute along which rows can be clustered into transmissions."""
 
 _USUAL_GAPS: Final[dict[Axis, float]] = {"stamp_ns": APART_NS, "time_ns": 1e9}
-"""The first gap threshold to try on each axis. Loggers on network time agree to within a second."""
-_SIGNIFICANT_SIGMAS: Final = 5.0
-"""Significance that a rule must reach, in sigmas. It is high because about twenty rules are tried."""
-_CUTS_PER_REPEAT, _GAIN_PER_REPEAT, _FIXES_KEPT = 2.0, 0.2, 0.25
-"""Plausibility limits for a grouping rule.
+"""The first threshold to try when splitting rows into transmissions at gaps in time, for each kind of time.
 
-They are the maximum splits per repeated receiver, the minimum separation gain per repeated receiver, and the minimum
-fraction of fixes kept. The correct rule meets them even if each of four receivers detects only 40 % of the packets.
+The threshold for the `time` column allows for loggers that use network time, which agree to within a second.
+"""
+_SIGNIFICANT_SIGMAS: Final = 5.0
+"""Significance, in standard deviations, needed to accept a rule for grouping rows into transmissions.
+
+The threshold is high because about twenty rules are tried.
+"""
+_CUTS_PER_REPEAT, _GAIN_PER_REPEAT, _FIXES_KEPT = 2.0, 0.2, 0.25
+"""Plausibility limits for a rule that splits rows with the same name into transmissions.
+
+A "repeat" is a row whose receiver has already occurred under the same name.
+
+- `_CUTS_PER_REPEAT` is the maximum number of new groups per repeat.
+- `_GAIN_PER_REPEAT` is the minimum number of same-receiver row pairs separated per repeat, in excess of chance.
+- `_FIXES_KEPT` is the minimum ratio of the numbers of locatable groups after and before the split.
+
+The correct rule meets these limits even if each of four receivers detects only 40 % of the packets.
 """
 _LAST_RESORT: Final = 1.5
-"""Penalty factor on rules that group by elapsed time, which misleads if a receiver missed the first packet."""
+"""Divisor that lowers the score of grouping rows by the time since each receiver's first timestamp.
+
+Such a grouping is a last resort, because it is wrong if a receiver missed the first packet.
+"""
 _MOST: Final = 0.8
 """Fraction of cases in which a property must hold to be typical of a table. It allows for lost and faulty rows."""
 _FITTED: Final = 9
-"""Number of row groups to which a position is fitted. The majority decides, which tolerates some multipath."""
-_SAME_RECEPTION: Final = 0.05
-"""Largest difference between two timestamps of one reception, as a fraction of the network's crossing time.
+"""Number of row groups that are sampled to test whether their timestamps fit a single transmitter position.
 
-Two antennas of one receiver stay below it. Two transmitters rarely do.
+The majority decides, so that multipath in a few groups does not change the outcome.
+"""
+_SAME_RECEPTION: Final = 0.05
+"""Tolerance for two timestamps of one receiver to count as the same reception.
+
+It is a fraction of the signal's travel time across the network. One signal reaches two antennas of a receiver within
+this tolerance, whereas the signals of two transmitters rarely arrive so close together.
 """
 
 
@@ -68,7 +90,11 @@ AnyRow = TypeVar("AnyRow", Heard, tuple[int, list[str]])
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A rule for splitting rows with the same name: optionally by source, then at gaps above `gap` along `axis`."""
+    """A rule for splitting table rows with the same name into transmissions.
+
+    Rows are optionally split by their source first. They are then split wherever the attribute `axis` jumps by more
+    than `gap`.
+    """
 
     by_source: bool = False
     axis: Axis | None = None
@@ -123,9 +149,9 @@ class Repeats:
         return _count_repeats(self._without_doubles([rows])) > 0 or len(_by_source(rows)) > 1
 
     def is_late(self, rows: Group, answered: Group) -> bool:
-        """Return whether `rows` are late arrivals of the already processed transmission in `answered`.
+        """Return whether `rows` belong to an already processed transmission, whose rows are in `answered`.
 
-        Rows that are enough for a fix are not late if `answered` had too few for one.
+        If `rows` are enough for a fix and `answered` was not, they are treated as a new transmission.
         """
         is_close = self._stamps_agree and any(abs(rows[0].stamp_ns - row.stamp_ns) < APART_NS for row in answered)
         is_new = _receivers(rows).isdisjoint(_receivers(answered))
@@ -158,7 +184,11 @@ class Repeats:
         return [[row for row in rows if row.line not in lines] for rows in names]
 
     def _doubles(self, rows: Group) -> Iterator[tuple[Heard, Heard]]:
-        """Yield pairs of rows from the same receiver that are nearly simultaneous, or else on adjacent lines."""
+        """Yield pairs of rows from the same receiver that may describe the same reception.
+
+        Such rows have nearly equal timestamps. If the clocks wrap or restart, rows on adjacent lines are paired
+        instead.
+        """
         last: dict[Hashable, Heard] = {}
         ordered = sorted(rows, key=attrgetter("stamp_ns")) if self.stamps_run else rows
         for row in ordered:
@@ -207,8 +237,9 @@ class Repeats:
     def _is_supported(self, before: Sequence[Group], after: Sequence[Sequence[Group]]) -> bool:
         """Return whether a split separates rows from the same receiver better than chance would.
 
-        With too few rows for a significance test, the split must remove every repeated receiver. In addition, the
-        timestamps must confirm its parts, or it must avoid needless cuts and small fragments.
+        A small table may not reach statistical significance. The split is then accepted only if no receiver occurs
+        twice in any resulting group. In addition, either the timestamps must confirm these groups, or the split must
+        not fragment the rows more than necessary.
         """
         parts = list(chain.from_iterable(after))
         separation, repeats = _separation(before, parts), _count_repeats(before)
@@ -263,7 +294,11 @@ class Repeats:
 
 
 class _Separation(NamedTuple):
-    """The number of same-receiver row pairs that a split separates beyond chance, and its significance."""
+    """The score of a split of table rows into transmissions.
+
+    `gain` is the number of same-receiver row pairs that the split separates, minus the number expected by chance.
+    `sigmas` is the significance of that gain, in standard deviations.
+    """
 
     gain: float
     sigmas: float
@@ -311,9 +346,11 @@ def _first_of_each_time(names: Sequence[Group]) -> list[Group]:
 
 
 def _gaps(groups: Sequence[Group], axis: Axis) -> list[float]:
-    """Return candidate gap thresholds: half the intervals at which a receiver sees the same name again.
+    """Return candidate thresholds for the gap that separates two transmissions with the same name.
 
-    The intervals used are the shortest of each cluster and the lower quartile, which is robust to stray rows.
+    The intervals between a receiver's rows with the same name are collected, and clustered by length. The thresholds
+    are half the shortest interval of each cluster, and half the lower quartile of all intervals. Stray rows hardly
+    affect the quartile. If the axis has a default threshold, that comes first.
     """
     distances, least = [], APART_NS if axis in {"stamp_ns", "elapsed_ns"} else 0
     for rows in groups:

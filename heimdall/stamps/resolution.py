@@ -32,7 +32,10 @@ STEPS_PER_SIGMA: Final = math.sqrt(12)
 _BY_CHANCE: Final = 1e-4
 """False-alarm probability of the test for rounding. It is lenient, since a false alarm only widens the ellipses."""
 _NEGLIGIBLE: Final = 0.1
-"""Fraction of the clock's sigma below which rounding error is ignored. It then adds less than 0.5 % to the sigma."""
+"""Fraction of a clock's sigma below which the rounding error of its timestamps is ignored.
+
+The errors add in quadrature, so such rounding increases the total sigma by less than 0.5 %.
+"""
 _SPREADSHEET_DIGITS: Final = 15
 _UNIX_TIME_S: Final = (1e9, 4e9)
 """The range of plausible Unix times in seconds, from the year 2001 to 2096."""
@@ -93,7 +96,7 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
 
 
 class Rounding:
-    """Detects rounded timestamps in finished jobs, such as LoRaWAN uplinks, and widens their sigmas.
+    """Detects rounded timestamps in jobs that are ready to locate, and increases their sigmas accordingly.
 
     Sigmas that the table reader has already widened are left as they are.
     """
@@ -207,7 +210,10 @@ def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
 
 
 def _is_no_chance(ratio: float, count: int) -> bool:
-    """Return whether `count` timestamps are unlikely to all be multiples of `ratio` steps by chance."""
+    """Return whether `count` round timestamps are significant evidence of rounding.
+
+    Without rounding, each timestamp would be a round number with the probability 1/`ratio`.
+    """
     return count >= FEWEST_STAMPS and ratio**-count < _BY_CHANCE
 
 
@@ -218,7 +224,10 @@ def _is_float(stamp: Decimal) -> bool:
 
 
 def _matters(step_ns: float, clock_sigma_ns: float | None) -> bool:
-    """Return whether a rounding step is significant next to the clock's sigma or, without one, above 1 ns."""
+    """Return whether the error from rounding to `step_ns` is significant compared with the clock's sigma.
+
+    If that sigma is unknown, any step above 1 ns is significant.
+    """
     return step_ns / STEPS_PER_SIGMA > _NEGLIGIBLE * clock_sigma_ns if clock_sigma_ns else step_ns > 1
 
 
@@ -237,9 +246,11 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
 def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> dict[str, str] | None:
     """Return a warning if the timestamps seem to be in a unit 1,000 times larger than their column says.
 
-    Such timestamps differ by at most a thousandth of the network's crossing time. Correct timestamps do so only if the
-    transmitter is equally far from all receivers. The table is therefore rejected with CaptureError only if its values
-    are also plausible Unix time in the larger unit.
+    With that mistake, a transmission's timestamps differ by at most a thousandth of the travel time across the network.
+    However, the same happens if the transmitter is equally far from all receivers, so this alone gives only a warning.
+
+    Raises:
+        CaptureError: the timestamps are also plausible Unix times in the larger unit, which confirms the mistake.
     """
     judged = [stamps for stamps in sample if len(stamps) >= FEWEST_STAMPS]
     if counter.column not in _COARSER_UNITS or not judged:

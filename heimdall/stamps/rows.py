@@ -170,7 +170,7 @@ class RowReader:
         return transmission
 
     def _time_ns(self, rows: Sequence[Row], job: Arrivals) -> int | None:
-        """Return a transmission's time based on the `time` column, or None if its finer timestamps are enough."""
+        """Return a transmission's time from the `time` column, or None if the arrival timestamps already give it."""
         logged_ns = (time_ns for time_ns in map(self.columns.time_ns, rows) if time_ns is not None)
         if self._timeline is None:
             return next(logged_ns, None) if self.grouping.stamps_start_anew else None

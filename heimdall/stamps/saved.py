@@ -12,7 +12,10 @@ _BETWEEN_VALUES: Final = re.compile(r"[\s,\[\]]*")
 _LINE_BREAK: Final = re.compile(r"[\r\n]\s*")
 _INDENTED_OR_ARRAY: Final = re.compile(r"\s*(?:\[|\{[^\r\n]*(?<![}\s])[ \t]*[\r\n])")
 _WINDOWS: Final = (1 << 14, 1 << 17, 8 * LONGEST_LINE)
-"""Increasing numbers of characters to search for the end of a JSON value. The last fits the largest job, indented."""
+"""Lengths of text, in characters, that are tried in turn to find the end of a JSON value.
+
+The last is enough for the largest possible job, even with indentation.
+"""
 _PIECE: Final = 1 << 20
 """Approximate number of characters in each yielded chunk."""
 _DECODER: Final = json.JSONDecoder()

@@ -22,33 +22,44 @@ from heimdall.wire.result import LocalizationResult
 from heimdall.wire.time import NANOSECONDS
 
 _ALL_OF_FIRST: Final = 60
-"""Number of initial transmissions that are all sampled. Later ones are sampled more and more sparsely.
+"""Number of transmissions at the start of the input that are all used to estimate the timing noise.
 
-About 350 of 10,000 are used, which estimates the sigma to about 5 %.
+Later transmissions are sampled more and more sparsely. Of 10,000 transmissions, about 350 are used, which determines
+the timing sigma to about 5 %.
 """
 _FEWEST_TRANSMISSIONS: Final = 5
 """Minimum number of transmissions for an estimate. Fewer would not be representative of the network."""
 _FEWEST_DEGREES: Final = 0.5
 """Minimum degrees of freedom for a fix to count. With fewer, its residuals mostly reflect the assumed height."""
 _CULPRIT_SHARE: Final = 0.8
-"""Fraction of all rejected timestamps that marks one receiver as faulty.
+"""Fraction of all rejected timestamps that must come from one receiver for it to count as faulty.
 
-A sigma that is too small would spread the rejections over all receivers.
+If the cause were an underestimated timing sigma, the rejections would be spread over all receivers.
 """
 _NORMAL_95: Final = 1.645
 _LOST_BY_CAP: Final = 0.1
-"""Reduction in the mean of a χ² variable capped at its 95 % quantile: 0.09 for 1 degree of freedom, 0.13 for 5."""
+"""Bias correction for χ² values that have been capped at their 95 % quantile.
+
+Capping lowers their mean by 0.09 for one degree of freedom, and by 0.13 for five. One value is close enough for all.
+"""
 _STANDARD_ERRORS: Final = 4.0
 """Significance needed for a warning, in standard errors. It is high because the test repeats after every batch."""
 _TOO_SMALL: Final = 1.3
-"""Factor by which the specified sigma must be too small for a warning. A 95 % ellipse then has 83 % coverage."""
-_TOO_LARGE: Final = 2.0
-"""Factor by which the specified sigma must be too large for a warning.
+"""Ratio of the measured to the specified timing sigma above which a warning is given.
 
-A large sigma does less harm than a small one. At this factor, an ellipse has four times the necessary area.
+At this ratio, a 95 % ellipse contains the true position in only 83 % of cases.
+"""
+_TOO_LARGE: Final = 2.0
+"""Ratio of the specified to the measured timing sigma above which a warning is given.
+
+The limit is lenient, because an overestimated sigma does less harm than an underestimated one. At this ratio, an error
+ellipse has four times the necessary area.
 """
 _STEPS: Final = 100
-"""Maximum number of fixed-point iterations for the sigma ratio. Each digit of accuracy takes a few."""
+"""Maximum number of iterations for estimating the ratio of the true timing sigma to the specified one.
+
+The estimate gains one digit of accuracy every few iterations.
+"""
 
 
 class _Residuals(NamedTuple):
@@ -170,7 +181,10 @@ def _residuals(job: Arrivals, result: LocalizationResult, ids: Collection[str]) 
 
 
 def _spent_on_height(job: Arrivals, result: LocalizationResult) -> float:
-    """Return the degrees of freedom (0 to 1) used to fit the height: the relative reduction of its variance."""
+    """Return the degrees of freedom, from 0 to 1, that a fix used to estimate the transmitter's height.
+
+    This equals the fraction by which the fit reduced the height's prior variance.
+    """
     path = result.path
     if path is None or not path.height_sigma_m or path.propagation == "ground":
         return 0.0

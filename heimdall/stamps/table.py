@@ -44,7 +44,7 @@ class ArrivalsTable:
         self._reader = RowReader(lines, where, given)
         numbers, last_lines, receivers, sources = self._scan(lines, where)
         self._last_lines = np.append(np.int32(self._reader.header.line), last_lines)
-        """The last line number of the header, then of each row. A row spans lines if a quoted cell does."""
+        """The line numbers at which the header and each row end. A quoted cell can make a row span several lines."""
         line_ends = np.cumsum(np.fromiter(map(len, lines_of(self._text)), np.int32), dtype=np.int32)
         self._ends = line_ends[self._last_lines - 1]
         self._index(numbers)
@@ -100,13 +100,16 @@ class ArrivalsTable:
     def _index(self, numbers: Numbers) -> None:
         self._order = np.argsort(numbers, kind="stable")
         self._starts = np.cumsum(np.bincount(numbers + 1, minlength=1))
-        """The offset in `_order` of each transmission's first row, then the end. Unnamed rows sort first."""
+        """The index in `_order` at which each transmission's rows start, followed by the total number of rows.
+
+        Rows without a transmission name come before all transmissions.
+        """
 
     def _split(self, numbers: Numbers, shared: Numbers) -> None:
-        """Split reused names into separate transmissions, and rebuild the index.
+        """Split rows that share a name into separate transmissions, and rebuild the index.
 
-        `shared` lists the names that are visibly reused. A rule that splits at gaps is applied to all names, because
-        reuse is invisible if different receivers detected each transmission.
+        `shared` lists the names that are known to be reused. If the chosen rule splits rows at gaps, it is applied to
+        all other names too. Their reuse would go unnoticed if each transmission was detected by different receivers.
         """
         grouping, firsts = self._reader.grouping, np.append(self._order[self._starts[:-1]], -1)[numbers]
         unshared = np.setdiff1d(np.arange(len(self), dtype=np.int32), shared)
@@ -137,7 +140,10 @@ class ArrivalsTable:
             raise CaptureError(f"{where}: line {self._last_lines[-2] + 1}: a quote is not closed")
 
     def _rows(self, numbers: range) -> list[list[Row]]:
-        """Return the rows of each of these transmissions. An oversized one is cut to one row above the limit."""
+        """Return the rows of each of these transmissions.
+
+        A transmission with too many rows is truncated, but keeps one extra row so that it still exceeds the limit.
+        """
         starts = self._starts[numbers]
         counts = np.minimum(self._starts[1:][numbers] - starts, self._reader.most_rows + 1)
         bounds = np.append(0, np.cumsum(counts))

@@ -5,7 +5,10 @@ from typing import Final
 from heimdall.stamps.dates import is_date
 
 _LOGGED_WITHIN_NS: Final = 1_500_000_000
-"""Tolerance of a logger's time, which may be truncated to whole seconds and half a second late."""
+"""Largest expected error of the times in a table's `time` column.
+
+The logging program may truncate times to whole seconds, and may log a row half a second late.
+"""
 
 
 class Timeline:
@@ -33,7 +36,10 @@ class Timeline:
         return stamp_ns + self._offset_ns
 
     def _unseen_ns(self, ahead_ns: int, *, is_dated: bool) -> int:
-        """Return how much time the counter has missed, given that the logger is `ahead_ns` ahead of it."""
+        """Return the time that was missed in unnoticed wraps of the counter.
+
+        `ahead_ns` is the time in the table's `time` column minus the time according to the counter.
+        """
         if ahead_ns <= _LOGGED_WITHIN_NS:
             return 0
         periods_ns = round(ahead_ns / self._period_ns) * self._period_ns

@@ -160,7 +160,7 @@ def _names(journal: Journal) -> Iterator[str]:
 
 @contextmanager
 def _needing_the_extra() -> Iterator[None]:
-    """Convert a failed import in the `with` block to advice to install the `local` extra.
+    """Turn a failed import in the `with` block into an error that suggests installing the `local` extra.
 
     The search modules are imported lazily, so that other commands start faster and work without the extra.
     """

@@ -33,7 +33,10 @@ _SENTINEL_POLL_S: Final = 0.25
 A planned failover loses the writes of this interval, plus the second that a Sentinel needs to notice the promotion.
 """
 _PROBED_KEYS: Final = 2000
-"""Number of keys tried to find one on each cluster primary. A node with 1 % of the slots is missed with p = 2e-9."""
+"""Number of key names that are tried in order to find a key on each primary of a Redis cluster.
+
+Even a primary with only 1 % of the hash slots is missed with a probability of just 0.99^2000 = 2e-9.
+"""
 # ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
 # set.
 _SET_NEW: Final = """

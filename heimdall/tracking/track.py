@@ -18,9 +18,10 @@ from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 _HISTORY: Final = 16
 """Number of recent fixes kept so that a late one can be inserted in order. It covers 3 s at five fixes a second."""
 _LATE_IN_A_ROW: Final = 8
-"""Number of consecutive late fixes that means the source's time has jumped back, as when a recording is replayed.
+"""Number of consecutive late fixes after which the source's time is assumed to have jumped back.
 
-The value is half the history. That is more than a few redelivered jobs, and under 2 s at five fixes a second.
+This happens when a recording is replayed. The value is half the number of stored fixes. A few redelivered jobs do not
+reach it, yet at five fixes a second a jump is recognised within 2 s.
 """
 GAP_S: Final = 600.0
 """Default time without a fix after which a track restarts.
@@ -42,7 +43,10 @@ _DOUBT_IF_CONFIRMED: Final = 1e-5
 With this value, a sudden move after a long rest is accepted, but a physically impossible jump is not.
 """
 _KNOWN_SIGMAS: Final = 3.0
-"""Number of standard deviations by which the speed must exceed zero. The course is then known to 20°."""
+"""Number of standard deviations by which the speed must exceed zero for the course to count as known.
+
+The course then has a standard deviation of at most 1/3 rad, or about 20°.
+"""
 _KNOWN_M_S: Final = 1.0
 """Speed sigma below which the speed counts as known, even near zero. It distinguishes walking from driving."""
 _LEAST_VARIANCE_M2: Final = 1e-6
@@ -206,7 +210,10 @@ class Track:
         return steps[-1].shown
 
     def _misdated(self, place: int, late: _Observation) -> bool:
-        """Return whether the stored fixes from index `place` on are dated too far ahead, so that `late` is on time."""
+        """Return whether the fix `late` only seems late because the stored fixes have times too far in the future.
+
+        `place` is the index of the first stored fix whose time is after that of `late`.
+        """
         if self._late_in_a_row >= _LATE_IN_A_ROW:
             return True
         if self._late_in_a_row == 1 or not place:

@@ -8,10 +8,11 @@ from typing import Final
 from heimdall.files.spans import ENOUGH_RECEIVERS
 
 _SHARED: Final = 0.25
-"""Minimum overlap in time between two files of a group, as a fraction of the shorter file.
+"""Minimum overlap in time for two files to be located together, as a fraction of the shorter file.
 
-It exceeds the tenths of a second by which synchronised recorders differ. It is below the third that three
-unsynchronised recorders still have in common.
+Synchronised recorders differ by tenths of a second, so a file slightly overlaps another receiver's next file. The
+threshold is above that overlap. It is below one third, which the files of three unsynchronised recorders still have in
+common.
 """
 _MINUTE_NS: Final = 60 * 10**9
 _REMEMBERED: Final = 1000

@@ -12,7 +12,10 @@ from heimdall.files.folders import SETTLED_S
 logger = logging.getLogger(__name__)
 
 _RECORDINGS_AHEAD: Final = 2
-"""Acceptable backlog, in recording lengths. A short one is normal if the receivers record two frequencies."""
+"""Acceptable processing delay, as a multiple of a recording's duration.
+
+A short delay is normal if the receivers record two frequencies at once.
+"""
 _LEAST_S: Final = 10.0
 """The shortest backlog, in seconds, that can cause a warning."""
 

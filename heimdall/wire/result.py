@@ -242,7 +242,7 @@ class Fix(_Wire):
         return [self.signal] if self.signal else []
 
     def begins_s(self) -> float | None:
-        """Return the fix's offset from the capture time in seconds. Only subclasses have one, so this returns None."""
+        """Return the fix's offset from the capture time in seconds. It is None unless a subclass overrides this."""
         return None
 
     def caption(self) -> str:

@@ -7,8 +7,10 @@ from pydantic import Field
 
 # The upper ranges are characters, not escapes, because \u is no escape in the patterns of Go, Rust and PHP.
 _UNSHOWABLE: Final = "\\x00-\\x1f\\x7f-\\x9f\u2028-\u202e\u2066-\u2069"
-"""Control characters, line separators and characters that change the writing direction. They can move the cursor, forge
-a row, or make one name look like another."""
+"""The characters that are unsafe to display: controls, line separators and bidirectional overrides.
+
+Such characters can move the cursor, forge a table row, or make one name look like another.
+"""
 _NEEDS_ESCAPING: Final = re.compile(f"[{_UNSHOWABLE}\ud800-\udfff\ufffe\uffff]")
 """Matches a character that must be escaped for display: an unsafe one, a surrogate, or one that XML forbids."""
 

@@ -11,7 +11,11 @@ from heimdall.wire.text import SHOWN_PATTERN
 _INTERNAL: Final = re.compile(r"(?:constrained|function|lax|json|is|tagged)-[\w-]+|nullable|\w+\[.*\]")
 """Matches the parts of an error location that are pydantic type names rather than keys of the document."""
 _SHAPE: Final = frozenset({"too_long", "too_short"})
-"""Length errors, which are reported last. In a union of tuple lengths, the other errors are more informative."""
+"""The pydantic error types for a wrong length, which are reported last.
+
+If a field accepts tuples of several lengths, all but one alternative fail on their length. The remaining error is the
+informative one.
+"""
 _TYPE: Final = "_type"
 _PATTERN: Final = "string_pattern_mismatch"
 

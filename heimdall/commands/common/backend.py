@@ -1,4 +1,4 @@
-"""Where a command's jobs are located: by workers, or in this process."""
+"""Choose whether a command's jobs are located by remote workers or in this process."""
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
@@ -36,7 +36,7 @@ class BackendOptions:
 
     @contextmanager
     def opened(self, timeout: float) -> Iterator[Backend]:
-        """Load the model, or connect within `timeout` seconds.
+        """Open the backend: load the local model, or connect to the broker within `timeout` seconds.
 
         Raises:
             CaptureError: the model cannot be used, or the URL is not valid.
@@ -46,7 +46,7 @@ class BackendOptions:
             yield backend
 
     def open(self, timeout: float) -> AbstractAsyncContextManager[Requester]:
-        """Like `opened`, for a command with an event loop of its own."""
+        """Load the local model or connect to the broker, for a command that runs its own event loop."""
         return nullcontext(self._here()) if self.is_local else self._client(timeout)
 
     @asynccontextmanager

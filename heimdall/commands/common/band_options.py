@@ -1,4 +1,4 @@
-"""The options of the search for every transmitter."""
+"""Command-line options for locating all transmitters in a recording."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final

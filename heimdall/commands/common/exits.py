@@ -27,7 +27,7 @@ INTERRUPTED: Final = 130
 
 
 def exit_code_of(error: HeimdallError) -> ExitCode:
-    """The exit code for an error."""
+    """Return the exit code for an error."""
     if isinstance(error, CaptureError):
         return ExitCode.USAGE
     return ExitCode.FAILED if isinstance(error, LocalizationError | BadReply) else ExitCode.UNREACHABLE

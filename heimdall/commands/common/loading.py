@@ -39,17 +39,20 @@ _OWN: Final = (
 )
 PLUGINS: Final = "heimdall.commands"
 ARGUMENTS: Final = "heimdall.arguments"
-"""Key of the command and its arguments in the context's `meta`."""
+"""The key under which the command's name and arguments are stored in the Click context's `meta` dict."""
 _OBJECTS_PER_COLLECTION: Final = 50_000
 """Garbage collection threshold. At Python's default of 700, imports trigger many useless collections."""
 _COMPLETION: Final = ("install_completion", "show_completion")
 
 
 class LazyCommands(typer.core.TyperGroup):
-    """The client's commands, and those that installed packages provide by the entry point `heimdall.commands`.
+    """A command group that imports each command only when it is called.
 
-    A command is the typer app `app` in a module; the first line of the module's docstring is its summary. The worker's
-    commands are entry points, which also name the extras they need, since the client does not import them.
+    It contains the client's commands, and any that are registered in the entry-point group `heimdall.commands`. Each
+    command is a module with a typer app named `app`. The first line of the module's docstring is the command's summary.
+
+    The worker's commands are registered as entry points, so that the client need not import them. Each entry point also
+    lists the package extras that its command needs.
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -132,7 +135,7 @@ def _sources() -> Iterator[tuple[str, EntryPoint]]:
 
 
 def _summary(source: EntryPoint) -> str:
-    """The first line of a module's docstring, without the command's name."""
+    """Return the first line of a command module's docstring, without the command's name."""
     try:
         spec = find_spec(source.module)
     except ImportError:

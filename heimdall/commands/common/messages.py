@@ -15,9 +15,10 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 
 
 def write_utf8() -> None:
-    """Write UTF-8 to pipes and files, as JSON requires, and `?` to terminals that cannot show a character.
+    """Configure the output streams so that printing a non-ASCII character never fails.
 
-    Windows has another default for pipes and files, and writing other characters would fail.
+    Pipes and files get UTF-8, which JSON requires but which is not the default on Windows. A terminal shows `?` for any
+    character that it cannot encode.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
@@ -25,12 +26,12 @@ def write_utf8() -> None:
 
 
 def stdout(*, soft_wrap: bool = False) -> Console:
-    """The console for results."""
+    """Return the console for results, which writes to standard output."""
     return _console(stderr=False, soft_wrap=soft_wrap)
 
 
 def stderr(*, soft_wrap: bool = False) -> Console:
-    """The console for everything except results."""
+    """Return the console for messages and progress, which writes to standard error."""
     return _console(stderr=True, soft_wrap=soft_wrap)
 
 
@@ -52,7 +53,7 @@ def begins_a_file() -> bool:
 
 
 def _console(*, stderr: bool, soft_wrap: bool) -> Console:
-    """A console that prints text as it is. Rich would otherwise turn `:x:` in a session or an address into an emoji."""
+    """Return a console that prints text literally. By default, Rich turns `:x:` in an id or address into an emoji."""
     return Console(stderr=stderr, soft_wrap=soft_wrap, markup=False, highlight=False, emoji=False)
 
 

@@ -67,7 +67,7 @@ class OutputOptions:
 
     @property
     def needs_geojson(self) -> bool:
-        """Whether the results' own GeoJSON is written; otherwise compact answers suffice."""
+        """Whether the chosen output needs the GeoJSON features of the results. If not, jobs can omit them."""
         return self.json or self.geojson or self.geojson_seq
 
     def writing(self) -> Writing:

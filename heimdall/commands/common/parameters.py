@@ -21,7 +21,7 @@ def panel(title: str | None) -> Callable[..., Any]:
 
 
 def check_http(url: str | None) -> str | None:
-    """Refuse a URL that is not that of an HTTP server. The message omits it, because it may contain a password."""
+    """Reject a URL unless it is an HTTP or HTTPS URL. The error message omits the URL, which may hold a password."""
     from heimdall.wire.urls import parse_url  # noqa: PLC0415 - local commands start sooner without it
 
     if url is None:

@@ -1,4 +1,4 @@
-"""What `locate`, `follow` and `result` tell their user: the output, the errors, and the exit code."""
+"""Print the results and errors of `locate`, `follow` and `result`, and determine their exit code."""
 
 from collections.abc import Sequence
 from types import TracebackType
@@ -53,7 +53,7 @@ class Report:
 
     @uninterrupted()
     def add(self, outcomes: Sequence[Outcome]) -> None:
-        """Print the next outcomes, then mark the answered inputs of a watched folder as done."""
+        """Print the next outcomes. If their recordings came from a watched folder, mark those as processed."""
         for outcome in outcomes:
             if outcome.error is None:
                 self.causes.add(None)

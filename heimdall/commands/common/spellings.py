@@ -11,9 +11,9 @@ OLD: Final = {
     "--redis": "--redis-url",
     "--sample-rate": "--rate",
 }
-"""Old name → new name."""
+"""Maps each deprecated option name to its current name."""
 _LARGEST_WINDOW_RATE: Final = 1000.0
-"""Largest plausible number of windows per second; no IQ has such a low sample rate."""
+"""Largest value of `--rate` that is read with its old meaning, windows per second. Sample rates are higher."""
 
 
 def warn_of_old(arguments: Sequence[str]) -> None:

@@ -1,4 +1,4 @@
-"""Discover a running `heimdall up` through its state file, which is valid only while `up` holds a lock."""
+"""Find a running `heimdall up` through its state file. The file is valid only while that process holds a lock."""
 
 import json
 import os
@@ -13,7 +13,10 @@ LOCK: Final = "lock"
 _BROKER: Final = "HEIMDALL_AMQP_URL"
 _BROKER_OPTIONS: Final = ("--amqp-url", "--url", "--amqp")
 _WORKER_ALIASES: Final = ("RABBITMQ_URL", "RABBITMQ_HOST")
-"""Further variables that name a broker. They matter only for `heimdall doctor`, which reads a worker's settings."""
+"""Alternative environment variables for the broker's address.
+
+Only workers accept them. They matter here because `heimdall doctor` reads a worker's settings.
+"""
 
 
 def directory() -> Path:

@@ -14,7 +14,7 @@ from heimdall.dsp.arrival.spec import ArrivalWindow, Band
 Floats = npt.NDArray[np.float64]
 
 TINY: Final = 1e-30
-"""A small value that prevents division by zero. Its reciprocal still fits into single precision."""
+"""A small value that prevents division by zero. Its reciprocal does not overflow in single precision."""
 TUKEY_SHARE: Final = 0.25
 """Tapered fraction of the `tukey` window, as defined by the model contract."""
 _EDGE: Final = 1e-9

@@ -16,7 +16,10 @@ Span = tuple[int, int]
 """A half-open range (start, stop) of samples or bins."""
 
 PART_SAMPLES: Final = 1 << 21
-"""Samples processed at a time, summed over receivers. They take 16 MiB, and a few copies exist at once."""
+"""Number of samples processed at a time, summed over receivers.
+
+These samples take 16 MiB, and a few copies of them exist at once.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -97,7 +100,7 @@ class AlignedRecordings:
         return self.iq[row, start:stop]
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
-        """Divide a span into equal parts that fit into memory, unless they would be shorter than `at_least`."""
+        """Divide a span into equal parts that fit into memory. The minimum part length `at_least` takes priority."""
         start, length = span[0], span[1] - span[0]
         count = max(1, min(-(-length * len(self) // PART_SAMPLES), length // at_least))
         return [(start + index * (length // count), start + (index + 1) * (length // count)) for index in range(count)]

@@ -9,13 +9,19 @@ ArrivalWindow = Literal["hann", "tukey", "boxcar"]
 Weighting = Literal["none", "phat"]
 
 FALSE_ALARM: Final = 1e-4
-"""Default probability of mistaking noise for the signal. A tenth of it would cost only 0.5 dB of sensitivity."""
+"""Default probability of mistaking noise for the signal.
+
+Making this probability ten times smaller would reduce the sensitivity by only 0.5 dB.
+"""
 MIN_SEGMENT: Final = 32
-"""Minimum length of a segment in samples; shorter ones do not resolve any band."""
+"""Minimum number of samples per time segment in the frequency-offset search. Fewer cannot resolve a band."""
 _CYCLES: Final = 0.45
-"""Cycles per segment at the maximum frequency offset. This is 10 % below the aliasing limit of half a cycle."""
+"""Phase advance per time segment at the maximum frequency offset, in cycles. Aliasing would start at 0.5."""
 _MIN_SPREADS: Final = 4
-"""Minimum duration of a recording, in multiples of (maximum lag + 1/bandwidth). Receivers then share 3/4 of it."""
+"""Minimum duration of a recording, as a multiple of (maximum lag + 1/bandwidth).
+
+At least 3/4 of the recording then contains the same part of the signal at any two receivers.
+"""
 MIN_BANDWIDTH_TIMES: Final = 40
 """Minimum product of bandwidth and duration. Below this, noise alone may be as coherent as a signal."""
 
@@ -86,7 +92,7 @@ def refuse_bands(bands: Sequence[Band], sample_rate_hz: float) -> str | None:
 
 
 def segment_length(sample_rate_hz: float, max_offset_hz: float) -> int:
-    """Return the number of samples in which the maximum frequency offset rotates by just under half a cycle.
+    """Return the number of samples over which the maximum frequency offset advances the phase by 0.45 cycles.
 
     Longer segments would make the sign of the offset ambiguous.
     """

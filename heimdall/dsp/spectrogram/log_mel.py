@@ -27,21 +27,24 @@ _AXES_OF_SAMPLE: Final = 3
 _LOW: Final = 1e3
 """Ratio of peak power to the floor above which ln(power + floor) is accurate enough without `log1p`."""
 _FINE: Final = 0.1
-"""Normalisation divisor, in nepers, below which float32 rounding of the logarithm (about 1e-6) matters."""
+"""Standard deviation for fixed normalisation, in natural-log units, below which extra precision is needed.
+
+A float32 logarithm has a rounding error of about 1e-6. Dividing by a smaller value would amplify that error too much.
+"""
 
 
 class LogMel:
     """Computes log-mel spectrograms of one specification. Window and filterbank are computed once.
 
     Receivers are processed a few at a time, or one by one if their recordings are long, so that the data stays in the
-    CPU cache. Each receiver has a product of the same shape, so its result does not depend on other receivers or
-    earlier calls, down to the last bit. Calls keep no state, so one object may be used by several threads.
+    CPU cache. The filterbank's matrix product has the same shape for every receiver, so a receiver's result is
+    bit-identical whatever else is processed. Calls keep no state, so one object may be used by several threads.
 
     Arithmetic is float32. Bands up to 40 dB below the strongest one of their frame are accurate to 1e-4 dB; the error
     grows tenfold per 20 dB, to 0.15 dB at 110 dB (measured with a tone in noise). Samples beyond 1e15 overflow.
 
-    Far below an added floor, the logarithm differs from that of the floor only in its last bits, and normalisation
-    would amplify their rounding errors. In this range, ln(1 + power/floor) is computed instead, which is accurate.
+    If the power is far below the floor, ln(power + floor) differs from ln(floor) only in its last bits. Normalisation
+    would amplify the rounding error, so the more accurate ln(1 + power/floor) is computed instead.
 
     Raises:
         ValueError: the band does not fit the sample rate.

@@ -23,7 +23,10 @@ _SLANEY_LOG_STEP: Final = np.log(6.4) / 27.0
 _HTK_MEL: Final = 2595.0
 _HTK_HZ: Final = 700.0
 _TOGETHER: Final = 16
-"""Number of filters per matrix product. With 8, call overhead dominates, and with 32, zero weights waste time."""
+"""Number of mel filters that are applied in one matrix product.
+
+With 8 filters, the call overhead dominates. With 32, too much time is spent multiplying by zero weights.
+"""
 
 
 def hz_to_mel(frequency_hz: npt.ArrayLike, scale: MelScale) -> npt.NDArray[np.float64]:

@@ -46,7 +46,7 @@ _TAGS_BYTES: Final = 1 << 20
 _FREQUENCY_TAG: Final = b"\x07\x02\x00\x07rx_freq"
 _DEFAULT_SEGMENT_ITEMS: Final = 1_000_000
 _LONGEST_DELAY_ITEMS: Final = 4096
-"""Largest number of samples by which filters are assumed to delay a stream tag (half their number of taps)."""
+"""Largest assumed delay of a stream tag, in samples. A filter delays tags by half its number of taps."""
 _CALENDAR_NS: Final = 10 * 365 * 86_400 * NANOSECONDS
 """Threshold above which `rx_time` is a Unix time. Smaller values count from the start of the receiver or sink."""
 _LARGEST_DECIMATION: Final = 1000

@@ -7,7 +7,7 @@ timestamps gives the true sample rate and the start time to the nanosecond; the 
 the clock's uncertainty. The first timestamps may be stale, left over from an earlier block. Blocks whose timestamps are
 not consecutive are left out.
 
-Without a fix the server continues its timestamps, from its start or from the last fix on. Source: `last_gps_solution`
+Without a GNSS fix, the server extrapolates timestamps from its last fix or its start-up. Source: `last_gps_solution`
 in https://github.com/jks-prv/KiwiSDR/blob/master/rx/rx_sound.cpp
 """
 
@@ -43,7 +43,10 @@ _TOLERANCE: Final = 1e-3
 """Relative tolerance for the interval between timestamps. It covers crystal error and the header's rounded rate."""
 _FEWEST_BLOCKS: Final = 2
 _STALE_BLOCKS: Final = 3
-"""Number of initial blocks with stale timestamps that is considered normal. Three real receivers had one or two."""
+"""Number of blocks at the start of a file that may have stale timestamps without this counting as a fault.
+
+Recordings from three real receivers each began with one or two such blocks.
+"""
 _NO_FIX_S: Final = 252
 """Age of the last GNSS fix at which a timestamp is considered invalid.
 

@@ -7,8 +7,8 @@ the library, so it starts quickly.
 
 The kind `digital_rf` takes a JSON list of files from standard input, and describes each in `files.json`.
 
-HDF5 files can name other files that contain their data. Those are not opened: whoever wrote the file may not be allowed
-to read them.
+HDF5 files can name other files that contain their data. Such references are not followed, because they could expose
+files that the HDF5 file's author has no permission to read.
 """
 
 import json

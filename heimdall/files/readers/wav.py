@@ -160,7 +160,10 @@ def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]
 
 
 def _hints(path: Path, auxi: Hints | None) -> Hints:
-    """Combine the `auxi` chunk with the file name, which resolves its time zone and 32-bit frequency overflow."""
+    """Return the recording parameters from the `auxi` chunk and the file name.
+
+    The chunk has no time zone, and its 32-bit frequency can overflow. The file name is used to resolve both.
+    """
     named = hints_of(path)
     if auxi is None or auxi.start_ns is None:
         return named

@@ -171,7 +171,7 @@ class Page:
     def _evidence(self, found: Found, colour: str, *, shares: bool) -> str:
         """Render a fix's spectrogram and correlation plots, or return an empty string if they are skipped.
 
-        To save time, a monitor skips them when several fixes share one capture.
+        To save time, a live monitoring report skips the plots when several fixes share one capture.
         """
         if found.capture is None or (shares if self._is_monitor else self._located >= _WITH_EVIDENCE):
             return ""

@@ -25,7 +25,10 @@ _LONGEST_FRAME: Final = 1 << 17
 _COLUMNS: Final = 400
 _LEAST_ROWS: Final = 200
 _FRAME_OVER_DELAY: Final = 8
-"""Minimum ratio of frame length to the largest delay. With a Hann window, the correlation then loses 10 %."""
+"""Minimum ratio of the FFT frame length to the largest delay between receivers.
+
+With a Hann window, a correlation peak at the largest delay is then 10 % too low.
+"""
 _LEAST_BINS: Final = 32
 """Minimum number of bins in the signal's band, so that a carrier can be weighted separately from its sidebands."""
 _SLICES: Final = (4, 24)

@@ -33,11 +33,14 @@ _FILLED_UP_TO: Final = 3
 """Maximum number of ellipses drawn filled. With more, only outlines are drawn, as the fills would pile up."""
 _UNFOLDED_UP_TO: Final = 6
 _KEPT: Final = 1000
-"""Number of recent points that a monitor keeps per track or dot colour. It trims once there are twice as many."""
+"""Number of recent points that a live monitoring map keeps for each track and each dot colour.
+
+Older points are dropped in bulk, once twice this number have accumulated.
+"""
 _CLOSE_UP_BELOW: Final = 0.5
-"""The overview gets a close-up if its fixes take less than this share of its width."""
+"""Fraction of the overview map's width that the fixes must span. If they span less, a close-up map is added."""
 _MARK_WITHIN: Final = 4.0
-"""Multiple of a map's size within which known sites and search circles cause it to expand to include them."""
+"""Largest factor by which a map is enlarged to include known sites and search circles."""
 _DOT: Final = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0"
 _DIAMOND: Final = "M0-6 6 0 0 6-6 0z"
 _TRIANGLE: Final = "M0-6 5 4H-5z"
@@ -161,7 +164,7 @@ class Overview:
         self._extend(self._dots[_kind("dots", found.fix, colour)], found.at)
 
     def forget(self, source: str, answer: int) -> None:
-        """Remove a transmitter's symbol and track from a monitor's map."""
+        """Remove a transmitter's symbol and track from a live monitoring map."""
         del self._symbols[answer], self._taps[answer], self._latest[source]
         self._tracks.pop((source, self._colours.pop(source)), None)
         self._motions.pop(source, None)

@@ -27,10 +27,16 @@ _MOST_PAIRS: Final = 12
 _MARGIN: Final = 1.2
 """Factor by which a correlation plot's axis extends beyond the delays that it must show."""
 _PEAK_WIDTHS: Final = 3.0
-"""Minimum half-width of a correlation plot, in peak widths. A narrowband peak may exceed all possible delays."""
+"""Minimum half-width of a correlation plot, as a multiple of the width of the correlation peak.
+
+The peak of a narrowband signal can be wider than the whole range of possible delays.
+"""
 _POINTS: Final = 400
 _HEARD_SHARE: Final = 0.4
-"""Minimum correlation peak, relative to the highest, for a time slice's delay to be plotted. Less is noise."""
+"""Minimum height of a time slice's correlation peak, as a fraction of the highest peak of any slice.
+
+A lower peak is treated as noise, and its delay is not plotted.
+"""
 _IN_MHZ_FROM: Final = 30e6
 """Centre frequency from which axes are labelled in MHz. HF and lower frequencies are customarily given in kHz."""
 _US: Final = 1e6

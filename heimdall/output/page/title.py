@@ -10,7 +10,7 @@ from heimdall.wire.time import parse_datetime_ns
 _COUNTED: Final = 10_000
 """Maximum number of distinct transmitters to count, which bounds memory."""
 _FREQUENCY_DIGITS: Final = -2
-"""Rounds a transmitter's centre frequency to 100 Hz, which is about its accuracy."""
+"""The `ndigits` argument of `round` that rounds a measured frequency to 100 Hz, which is about its accuracy."""
 
 
 @dataclass(slots=True)

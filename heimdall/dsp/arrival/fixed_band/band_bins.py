@@ -16,9 +16,15 @@ from heimdall.dsp.arrival.bins import TINY, Floats, bin_slices, bin_span, phasor
 from heimdall.dsp.arrival.spec import Band
 
 _TURNS_IN_SUM: Final = 1 / 8
-"""Phase rotation allowed across a group of summed bins at the maximum lag. It loses 1 - sinc(1/8) = 2.6 %."""
+"""Largest phase rotation across a group of summed bins, in cycles, at the maximum lag.
+
+This rotation reduces the magnitude of the sum by 1 - sinc(1/8) = 2.6 %.
+"""
 _STEPS: Final = 3
-"""Number of Gauss-Newton steps that refine a lag. The coarse search is within a quarter of the main lobe."""
+"""Number of Gauss-Newton steps that refine a lag.
+
+A few are enough, because the coarse search is accurate to a quarter of the correlation peak's width.
+"""
 _MIN_SUMS: Final = 24
 """Minimum number of groups into which the bins are summed. Fewer would give a coarse phase slope."""
 
@@ -32,8 +38,8 @@ class BandBins:
         frequency_hz: frequency of each bin, float64 (K,).
         first: index of the first bin of each sum, (J,); no sum spans a gap between bands.
         sum_frequency_hz: mean frequency of each sum, float64 (J,).
-        sum_moments: `moments_of` the sums' frequencies relative to the middle of the bands, over their half-width, (J,
-            3).
+        sum_moments: 1, u and u² for each sum, (J, 3). Here u is the sum's frequency, scaled to run from -1 to 1
+            across the bands.
         unit_rad_s: half-width of the bands, rad/s.
         runs: number of bins in each band that has any.
     """

@@ -1,23 +1,33 @@
 """Estimate times of arrival by cross-correlation, within the frequency bands that a model specifies.
 
-x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT of w·x_r at the bins within the bands:
+Receiver r records the signal s with its own gain a_r, phase φ_r, frequency offset f_r, delay τ_r and noise n_r:
 
-| figure    | formula                                                                                          |
-|-----------|--------------------------------------------------------------------------------------------------|
-| reference | receiver with the highest signal-to-noise ratio; the next one if no other is coherent with it    |
-| offset    | see `frequency_offset`; removed from x_r, and its remainder from G'                              |
-| lag       | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = later arrival    |
-| sigma     | of a difference: sqrt(c·Σ(w·Im G')²)/Σ(w²·Re G'), G' = G aligned in lag and phase, w = 2π(f - f̄), |
-|           | plus the ambiguity of its peaks; of a receiver: see `reference.own_sigma`                        |
-| tilt      | Σ(w·(Re G' - a·P))/Σ(w²·Re G'), P = |X_ref|², a = ΣRe G'/ΣP: slope of ln|X_r/X_ref| over 2π·f    |
-| coherence | |Σ G·e^{j2πfτ}|/sqrt(Σ|X_r|²·Σ|X_ref|²)                                                          |
+    x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t)
 
-Sigma is White's heteroscedasticity-consistent standard error. After alignment, G' is real except for noise. Its
-imaginary part is therefore the noise, whatever its spectrum.
-Neighbouring bins of a tapered DFT are correlated: c = N·Σwindow⁴/(Σwindow²)², which is 35/18 for Hann, 1.15 for the
-Tukey window, and 1 for a boxcar.
+The reference receiver is the one with the highest SNR. If no receiver is coherent with it, the next best is tried.
+Frequency offsets from the reference are removed first (see `frequency_offset`). The estimates use these symbols:
 
-The tilt indicates how far multipath may have biased the lag: see "Multipath" in docs/methods.md.
+    X_r   the DFT of the windowed recording x_r, at the frequencies f within the bands
+    G     the cross-spectrum X_r·conj(X_ref), which PHAT weighting divides by its magnitude
+    G'    G after its lag, phase and remaining frequency offset have been removed
+    ω     the angular frequency relative to its mean, 2π(f - f̄)
+    P     the reference's power spectrum, |X_ref|²
+    b     the mean amplitude relative to the reference, Σ Re G' / Σ P
+    c     a correction for the correlation between adjacent bins, N·Σ window⁴ / (Σ window²)² for N samples
+
+The factor c is 35/18 for a Hann window, 1.15 for the Tukey window, and 1 for a boxcar. With sums over all bins:
+
+    lag       = the τ that maximises |Σ G·e^{j2πfτ}|, positive for a later arrival
+    coherence = |Σ G·e^{j2πfτ}| / sqrt(Σ|X_r|²·Σ P)
+    sigma     = sqrt(c·Σ(ω·Im G')²) / Σ(ω²·Re G')
+    tilt      = Σ(ω·(Re G' - b·P)) / Σ(ω²·Re G')
+
+Sigma is White's heteroscedasticity-consistent standard error of the lag. Without noise, G' would be real, so its
+imaginary part measures the noise at each frequency. Sigma is increased if a secondary correlation peak could be the
+true one. It applies to a pair of receivers, and `reference.own_sigma` converts it to a sigma per receiver.
+
+The tilt is the slope of ln|X_r/X_ref| against ω. It indicates how far multipath may have biased the lag. See
+"Multipath" in docs/methods.md.
 """
 
 import math
@@ -50,16 +60,22 @@ WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
     "tukey": (1 - TUKEY_SHARE * 93 / 128) / (1 - TUKEY_SHARE * 5 / 8) ** 2,
     "boxcar": 1.0,
 }
-"""Factor by which each window inflates variances by correlating adjacent bins (c in the module docstring).
+"""Factor by which each window function increases the variance of a lag, because it correlates adjacent bins.
 
-A raised cosine has a mean square of 3/8 and a mean fourth power of 35/128.
+The factor is mean(window⁴) / mean(window²)². For a Hann window, that is (35/128) / (3/8)² = 35/18.
 """
 _LAGS_PER_LOBE: Final = 2
-"""Number of lags searched per 1/bandwidth. With a flat spectrum, a peak between two of them loses 10 %."""
+"""Density of the coarse lag search: the number of grid points in a time of 1/bandwidth.
+
+With a flat spectrum, a correlation peak midway between two grid points appears 10 % lower.
+"""
 _MIN_LEFT: Final = 0.5
 """Fraction of the minimum recording duration that must remain after the receivers are aligned in time."""
 _SCATTER_MARGIN: Final = 2
-"""Multiple of the expected variance above which scatter between a recording's parts increases the sigma."""
+"""Tolerated variance between the lags of a recording's parts, as a multiple of the variance due to noise.
+
+Any excess is added to the variance of the mean lag.
+"""
 
 
 def arrivals(
@@ -171,7 +187,8 @@ class _Correlator:
     def _transform(self, iq: Spectra, reference: int, offset_hz: Floats) -> Spectra:
         """Window the recordings, remove their frequency offsets, and return their DFTs.
 
-        If offsets are searched, an extra last row holds the DFT of the time-weighted reference, for its group delay.
+        If the frequency-offset search is enabled, the result has an extra last row. That row is the DFT of t·x(t) for
+        the reference receiver, from which its group delay is computed.
         """
         windowed = np.empty((len(iq) + bool(self.search), iq.shape[-1]), np.complex64)
         np.multiply(iq.view(np.float32), self.window, out=windowed[: len(iq)].view(np.float32))

@@ -1,7 +1,8 @@
 """Estimate the frequency offsets between receivers' oscillators from recordings of one transmission.
 
-With x_r(t) = a_r·e^{j2π·f_r·t}·s(t - τ_r), the cross-spectrum rotates by f_r - f_ref from one short segment to the
-next. The offset of two receivers is found at the greatest magnitude over lag and rotation frequency.
+The recordings are cut into short segments. If two receivers differ in frequency, the phase of their cross-spectrum
+advances from segment to segment at a rate equal to that difference. The estimate is the rate that, together with the
+best lag, maximises the magnitude of the summed cross-spectrum.
 """
 
 from collections.abc import Sequence
@@ -119,9 +120,9 @@ def take_out_rest(
 ) -> None:
     """Remove the remaining frequency offsets from aligned cross-spectra in place.
 
-    An offset rotates each frequency in proportion to its group delay. The slope of the phase over the group delay is
-    fitted together with a phase and a lag. Otherwise it would count as noise, and the lag of a strong signal would seem
-    less accurate than it is.
+    A frequency offset shifts each bin's phase in proportion to its group delay, the time at which the signal is in that
+    bin. The offset is therefore fitted as the slope of phase against group delay, together with a constant phase and a
+    lag. If it were not removed, it would count as noise, and a strong signal's lag would seem less accurate than it is.
 
     Args:
         imaginary: imaginary part of the cross-spectra (B, R, K).

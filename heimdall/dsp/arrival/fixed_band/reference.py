@@ -18,7 +18,10 @@ _FLOOR_QUANTILE: Final = 0.15
 REFERENCES: Final = 3
 """Maximum number of receivers to try as the reference; each try costs as much as the first."""
 _MIN_SHARE: Final = 0.04
-"""Smallest fraction of a pair's lag variance to assign to either receiver. 1,000 bins cannot resolve less."""
+"""Smallest fraction of a receiver pair's lag variance that is assigned to either receiver.
+
+An estimate from about 1,000 frequency bins is too noisy to establish a smaller fraction.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)

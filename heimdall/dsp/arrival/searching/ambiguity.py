@@ -1,10 +1,14 @@
 """Detect a common signal, with its rough lags and frequency offsets, in the cross-ambiguity function.
 
+For the recording x_r of receiver r and the reference recording x_ref, at the lag τ and the frequency offset δ:
+
     A_r(τ, δ) = Σ x_r(t)·conj(x_ref(t - τ))·e^{-j2πδt}
 
-Every bin of each recording's spectrum is first set to magnitude 1, so that a carrier, a spur or a local interferer
-counts only by its width. The sum is taken over short segments, in which the greatest offset turns by less than half a
-cycle, and a DFT over the segments gives all offsets.
+Each recording is first whitened by setting every bin of its spectrum to magnitude 1. The influence of a carrier, a spur
+or a local interferer then depends on its bandwidth, but not on its power.
+
+The recordings are correlated in segments so short that the largest offset advances the phase by less than half a cycle.
+A DFT across the segments then evaluates all offsets at once.
 
 See "Detection" in docs/methods.md for the score of a peak and its threshold.
 """
@@ -25,7 +29,7 @@ from heimdall.dsp.kernels import kernel
 _TAPER: Final = 0.5
 """Tapered fraction of the Tukey window. It limits leakage from tones while giving most samples full weight."""
 _ROUNDING: Final = 3e-7
-"""Magnitude, relative to the largest possible, below which a bin holds only rounding error and is ignored.
+"""Threshold below which a DFT bin is ignored as rounding error, relative to the largest possible magnitude.
 
 Identical recordings have identical rounding errors, which would correlate.
 """
@@ -35,7 +39,10 @@ _LEAKAGE: Final = 5e-5
 Leakage has the same shape at every receiver, so it would correlate.
 """
 _CYCLES: Final = 0.4
-"""Cycles per segment at the maximum frequency offset. Aliasing starts at 0.5, and 0.4 lowers the peak by 24 %."""
+"""Phase advance per time segment at the maximum frequency offset, in cycles. This sets the segment length.
+
+Aliasing would start at 0.5 cycles. At 0.4 cycles, the correlation peak is lowered by 1 - sinc(0.4) = 24 %.
+"""
 _MIN_SEGMENTS: Final = 4
 """Minimum number of time segments. With fewer, the DFT across them is too coarse to interpolate an offset."""
 _MAIN_LOBE: Final = 0.5
@@ -46,11 +53,17 @@ _RIVAL: Final = 0.7
 The coarse grid and the segmentation can lower a peak by 30 %.
 """
 _RIVAL_SIGMAS: Final = 3
-"""A secondary correlation peak may be the true one if it is within this many noise sigmas of the main peak."""
+"""Height difference, in noise sigmas, within which a secondary correlation peak competes with the main peak."""
 _FAINT_BY_CHANCE: Final = 0.3
-"""Expected number of noise peaks that may pass the threshold for weak secondary correlation peaks."""
+"""Mean number of false alarms per search for weak secondary correlation peaks.
+
+The threshold for such peaks is set so that noise alone exceeds it this often, over all lags and frequency offsets.
+"""
 _FAINT_RIVALS: Final = 3
-"""Number of lags with weak secondary peaks that make a delay ambiguous, as for a weak periodic signal."""
+"""Minimum number of lags with a weak secondary correlation peak for a delay to count as ambiguous.
+
+Noise may cause one or two such peaks, whereas a weak periodic signal causes many.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)

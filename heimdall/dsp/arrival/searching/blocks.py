@@ -16,22 +16,35 @@ from heimdall.dsp.kernels import kernel
 from heimdall.dsp.spectra import frames
 
 _BLOCK_BINS: Final = 256
-"""Target number of in-band bins per block: 16 groups of 16. Weak signals get longer blocks."""
+"""Target number of in-band frequency bins per time block, which gives 16 groups of 16 bins.
+
+Weak signals get longer blocks, and therefore more bins.
+"""
 _BLOCK_SCORE: Final = 40.0
-"""Integrated SNR that a block needs for its phase to be accurate to 0.11 rad."""
+"""Target SNR of a time block, summed over its frequency bins.
+
+The block's phase then has a standard deviation of 1/√(2·40) = 0.11 rad.
+"""
 _TAPER: Final = 0.5
 """Tapered fraction of a block's Tukey window, chosen so that a tone leaks into few bins."""
 _HOP: Final = 1 - _TAPER / 2
 """Hop size as a fraction of the block length. Blocks overlap by one taper, so their windows add up to 1."""
 _HOP_SLACK: Final = 0.1
-"""Largest remainder, as a fraction of the hop size, that is covered by spreading blocks instead of adding one."""
-MANY_BLOCKS: Final = 4
-"""Number of blocks that counts as many.
+"""Longest remainder of a time span that does not get a block of its own, as a fraction of the hop size.
 
-Fewer blocks must fit their time span closely, so their FFT length may include the slower factors 7 and 11.
+Such a remainder is covered by spacing the other blocks slightly further apart.
+"""
+MANY_BLOCKS: Final = 4
+"""Number of time blocks from which faster methods are used: a simplified phase fit, and the fastest FFT sizes.
+
+With fewer blocks, the block length must fit the time span closely. It may then also have the prime factors 7 and 11,
+for which the FFT is slower.
 """
 _GROUPS: Final = (3, 16)
-"""Minimum and maximum number of frequency groups. Three can test a straight-line fit, and over 16 add little."""
+"""Minimum and maximum number of groups into which the frequency bins are divided.
+
+Three groups are needed to test whether phase is linear in frequency. More than 16 bring little improvement.
+"""
 _GROUP_BINS: Final = 14
 """Minimum number of bins per frequency group, so that a tone up to five bins wide does not move the median."""
 _GROUP_SCORE: Final = 15.0

@@ -21,17 +21,30 @@ Complexes = npt.NDArray[np.complex128]
 MAX_SNR: Final = 1e5
 """Largest SNR that a frequency group can have. Single precision cannot resolve more."""
 _LINE: Final = 12.0
-"""Power, relative to its group's median, above which a bin is a tone. Noise reaches it in 1 of 2¹² bins."""
+"""Power above which a frequency bin counts as a tone, as a multiple of the median power in its group of bins.
+
+Noise power is exponentially distributed, so it exceeds 12 times its median with a probability of 2⁻¹².
+"""
 _STEADY_LINE: Final = 0.4
-"""Duty cycle below which a tone counts as a frequency hop. It is half the apparent duty cycle of noise, π/4."""
+"""Duty cycle below which a tone counts as a frequency hop rather than a constant tone.
+
+The duty cycle is estimated as (mean amplitude)² / (mean power). Continuous noise gives π/4, and the threshold is half
+of that.
+"""
 _EVEN: Final = 2.0
-"""The ratio E[P²]/E[P]² for the bin powers P of a flat, noise-like spectrum in a single block."""
+"""Mean square of a bin's power divided by its squared mean, for a noise-like signal in a single time block.
+
+This factor corrects the estimate of how many bins carry power, so that all bins of a flat spectrum count.
+"""
 _PRESENT: Final = 0.25
 """Minimum squared coherence of a block that contains the signal, as a fraction of the best block's."""
 _CRASH: Final = 2
-"""Multiple of the median incoherent power above which a block is downweighted, as for impulsive noise."""
+"""Threshold for downweighting a time block with impulsive noise, as a multiple of the median incoherent power."""
 _LOUD: Final = 0.5
-"""Fraction of the mean power below which a block is a pause, and is ignored when testing for coherence changes."""
+"""Fraction of the mean power below which a time block counts as a pause in the signal.
+
+Pauses are ignored in the test for changes in coherence.
+"""
 
 
 class Groups(NamedTuple):

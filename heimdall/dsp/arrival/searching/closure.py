@@ -22,18 +22,30 @@ With noise alone, χ² has J degrees of freedom, and exceeds the threshold in fe
 _FITTED_VALUES: Final = 2
 """Number subtracted from the sample count, to correct the low bias of the coherence matrix's determinant."""
 _MIN_CLOSURE_RAD: Final = 0.03
-"""Smallest closure phase that counts. It corresponds to a second transmitter that is about 15 dB weaker."""
+"""Smallest significant closure phase, which is the sum of the phase differences around three receivers.
+
+A second transmitter that is about 15 dB weaker than the first causes this much.
+"""
 _MIN_RIPPLE_RAD: Final = 0.1
-"""Smallest phase ripple across frequency that counts. It corresponds to a second transmitter 17 dB weaker."""
+"""Smallest significant ripple in a receiver pair's phase across frequency.
+
+A second transmitter that is 17 dB weaker than the first causes this much.
+"""
 _CHANCE_MISFIT: Final = 3
-"""Reduced χ² of the straight-line fit of phase against frequency that is attributed to noise."""
+"""Largest reduced χ² that noise is assumed to cause when a line is fitted to phase against frequency."""
 _APART: Final = 0.4
-"""Fraction of the minimum expected squared coherence below which two receivers have different signals."""
+"""Threshold for concluding that two receivers have different signals, although both match the reference.
+
+With a single transmitter, their squared coherence is at least the product of their squared coherences with the
+reference receiver. They have different signals if it is below this fraction of that product.
+"""
 _SCORE_PER_GROUP: Final = 4
 _SCORE_MARGIN: Final = 30
-"""Constant in the minimum expected score, 4J + 30 for J groups, for testing whether a pair shares a signal.
+"""Constant term of the minimum score needed to test whether two receivers have the same signal.
 
-Above this minimum, noise fails the test less than once in 1,000 times.
+A pair's score is its squared coherence times the number of independent values, summed over J frequency groups. The pair
+is tested only if a single transmitter would give a score above 4J + 30. Noise then causes a false alarm in fewer than 1
+of 1,000 tests.
 """
 
 

@@ -14,7 +14,11 @@ from heimdall.dsp.arrival.searching.survey import NEEDED, Proposal
 from heimdall.dsp.arrival.spec import FALSE_ALARM, Band
 
 _SHORT_BINS: Final = 768
-"""Time-bandwidth product of the first detection attempt. At a threshold of 20, it detects a coherence of 0.16."""
+"""Time-bandwidth product of the first and shortest attempt to detect a signal.
+
+Detection requires this product times the squared coherence to reach about 20. The first attempt therefore detects a
+coherence of √(20/768) = 0.16.
+"""
 _CLEAR_BINS: Final = _SHORT_BINS // 2
 """Time-bandwidth product of the first detection attempt if the signal is strong at every receiver."""
 _MEDIUM_BINS: Final = 4 * _SHORT_BINS
@@ -22,15 +26,28 @@ _MEDIUM_BINS: Final = 4 * _SHORT_BINS
 _LONG_BINS: Final = 1 << 15
 """Time-bandwidth product of the last and longest detection attempt, 16 dB more sensitive than the first."""
 _LAGS_IN_PIECE: Final = 6
-"""Minimum duration of a correlated section, in multiples of the maximum lag. Receivers then share 5/6 of it."""
+"""Minimum duration of the section of the recordings that is correlated, as a multiple of the maximum lag.
+
+Even at the maximum lag, 5/6 of the section then contains the same part of the signal at both receivers.
+"""
 _WHOLE_PART: Final = 1.5
-"""Factor by which a correlated section may be lengthened to cover all available samples, saving a later test."""
+"""Largest factor by which the section to correlate is lengthened if it then covers all available samples.
+
+This saves a second detection test on only slightly more samples.
+"""
 _TESTS: Final = 45
-"""Maximum number of detection tests, which share the false-alarm rate: five for each of nine candidates."""
+"""Maximum number of detection tests: five for each of nine candidate signals.
+
+The allowed false-alarm probability is divided among these tests.
+"""
 _TEST_CELLS: Final = 1 << 19
 """Maximum number of DFT points in one detection test. It bounds memory, and limits a test to about 40 ms."""
 _JOB_CELLS: Final = 64 * _TEST_CELLS
-"""A job's computation budget in DFT points, shared by its time windows. A single window needs at most 45 tests."""
+"""A job's computation budget for detecting signals, counted in DFT points.
+
+It pays for 64 detection tests of the maximum size. A job with one time window needs at most 45. In a job with several
+windows, they share the budget.
+"""
 _MIN_TESTS: Final = 4
 """Number of detection tests that each time window must be able to afford. Tests are shrunk to allow this.
 
@@ -39,15 +56,19 @@ Four tests cover one candidate: one on a short section, and three with different
 _MEASUREMENT_CELLS: Final = 1 << 13
 """Cost per receiver of one short delay measurement, in the DFT points of the computation budget."""
 _ZOOM: Final = 3.0
-"""Ratio of a band's width to the width of its coherent part above which that part is measured again alone."""
+"""Minimum factor by which narrowing a band must reduce its width to justify another measurement.
+
+The band is narrowed to the part in which the receivers are coherent.
+"""
 _ZOOMS: Final = 2
 """Maximum number of times to narrow a band to its coherent part. Each step narrows it up to 16-fold."""
 _ZOOM_MARGIN: Final = 1 / 32
 """Margin on each side of a band's coherent part, as a fraction of the band. It equals half a frequency group."""
 _STILL_HEARD: Final = 0.8
-"""Fraction of its coherence that a signal must keep in another time span for the known lags to be reused.
+"""Threshold for reusing known lags in another time span, as a fraction of the original coherence.
 
-The value is higher than any correlation side lobe.
+If the coherence at those lags falls below the threshold, the lags are searched for again. The threshold is higher than
+any side lobe of the correlation.
 """
 _SAME_PEAK: Final = 0.25
 """Largest difference between two lags on the same correlation peak, in units of 1/bandwidth."""
@@ -59,7 +80,10 @@ It is well above 1, because AM at the centre frequency is equally coherent eithe
 _FARTHEST_CLOCK_S: Final = 0.05
 """Largest clock offset to search for. Errors from network time and driver buffering stay within it."""
 _FAR_LAGS_IN_PIECE: Final = 3
-"""Duration correlated in the clock-offset search, in multiples of its maximum lag. Two thirds then overlap."""
+"""Duration of the section that is correlated to find a clock offset, as a multiple of the largest lag tried.
+
+At that lag, two receivers' sections still overlap by two thirds.
+"""
 _FAR_SAMPLES: Final = 1 << 17
 """Maximum number of samples in the clock-offset search. At 2.4 MS/s, this finds offsets of up to 18 ms."""
 _BESIDE_BINS: Final = 1 << 13

@@ -29,11 +29,18 @@ from heimdall.dsp.arrival.spec import Band
 _MIN_BINS: Final = 24
 """Minimum time-bandwidth product of a measurement: eight values for each of three frequency groups."""
 _CLEAR: Final = 0.5
-"""Minimum squared coherence for estimating each block's phase independently. With 256 bins it gives 0.05 rad."""
+"""Minimum squared coherence for estimating the phase of each time block independently.
+
+At this coherence, a block of 256 frequency bins has a phase error of about 0.05 rad.
+"""
 _SWEEPING: Final = 0.15
 """Value of the statistic `Cells.sweep` above which a signal may be a chirp. Noise gives about 0.06."""
 _MOVING: Final = 0.03
-"""Fraction of extra delay information that coherently combining blocks must add to justify the full phase fit."""
+"""Largest relative increase in a lag's variance that is accepted in return for a faster fit.
+
+The fast fit gives each time block an independent phase. If that increases the variance by more than 3 %, the full fit
+is used, which tracks the phase from block to block.
+"""
 
 
 class BlockLags(NamedTuple):

@@ -17,14 +17,21 @@ from heimdall.dsp.arrival.searching.pair_fit import fit_pairs
 from heimdall.dsp.arrival.spec import Band
 
 _LINEAR_CYCLES: Final = 0.05
-"""Residual phase rotation across a time-frequency cell, in cycles, above which the cross-spectra are recomputed.
+"""Largest remaining phase rotation across a time-frequency cell, in cycles.
 
-This much rotation loses 1 % of the squared coherence.
+Errors in the rough lags and frequency offsets cause this rotation. At the limit, it lowers the squared coherence by 1
+%. Above the limit, the cross-spectra are computed again with the refined estimates.
 """
 _PASSES: Final = 3
-"""Maximum number of refinement passes. They would not converge where lag and frequency offset look alike."""
+"""Maximum number of passes that refine the lags and frequency offsets.
+
+A limit is needed because the passes do not converge if a lag and an offset have the same effect, as for a chirp.
+"""
 _COHERENT: Final = 12.0
-"""Weight above which a frequency group counts as coherent. Noise reaches it about once in 5,000 times."""
+"""Inverse variance of the phase above which a group of frequency bins counts as coherent.
+
+Noise alone reaches this value in about one of 5,000 groups.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)

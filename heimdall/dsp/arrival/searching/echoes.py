@@ -11,17 +11,24 @@ from heimdall.dsp.arrival.searching.line_fit import LineFit
 _CHANCE_SIGMAS: Final = 2
 """Threshold of the χ² test for multipath, in standard deviations. Noise exceeds it in 5 % of jobs."""
 _FREEDOM: Final = 0.6
-"""Degrees of freedom per spectral tilt. The value is below 1 because the strongest reflections dominate."""
+"""Degrees of freedom that each receiver's spectral tilt contributes to the estimate of the multipath variance.
+
+The value is below 1 because the strongest reflections dominate the estimate.
+"""
 _OUTSIDE: Final = 0.05
-"""Target fraction of fixes whose true position lies outside the ellipse, used to inflate multipath variances."""
+"""Probability that the true position lies outside a 95 % ellipse. Multipath variances are inflated to meet it."""
 _CHI2_OUTSIDE: Final = 6
 """The 95 % quantile of χ² with two degrees of freedom: -2·ln 0.05."""
 _MAX_WIDENING: Final = 3.5
-"""Cap on the inflation of multipath variances. Three receivers would otherwise get 29, and a useless ellipse."""
-_SHARED: Final = 0.7
-"""Weight of the tilt variance across all receivers in one receiver's multipath variance.
+"""Largest factor by which a multipath variance is inflated to allow for the uncertainty of its estimate.
 
-The value is above 0.5 because a single spectral tilt says little about that receiver's delay error.
+With only three receivers, the factor would otherwise be 29, and the error ellipse would be too large to be useful.
+"""
+_SHARED: Final = 0.7
+"""Weight of the network-wide estimate in each receiver's multipath variance.
+
+That variance is a weighted mean of two estimates: the variance of the spectral tilts across all receivers, and the
+square of the receiver's own tilt. The first gets more weight, because a single tilt says little about a delay error.
 """
 _OWN: Final = 0.3
 """Weight of a receiver's own spectral tilt in its multipath variance."""
@@ -74,8 +81,9 @@ def echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
 def _widening(freedom: float) -> float:
     """Return the factor by which to inflate a variance that was estimated with few degrees of freedom.
 
-    The squared distance in two dimensions is then 2·F(2, n) instead of χ², and exceeds n·(p^(-2/n) - 1) with the
-    probability p.
+    With a known variance, the squared Mahalanobis distance of a 2-D error follows a χ² distribution, whose 95 %
+    quantile is 6. With a variance estimated from n degrees of freedom, it follows 2·F(2, n), whose 95 % quantile is
+    n·(0.05^(-2/n) - 1). The factor is the second quantile divided by the first, capped at `_MAX_WIDENING`.
     """
     quantile: float = freedom * ((1 / _OUTSIDE) ** (2 / freedom) - 1)
     return min(quantile / _CHI2_OUTSIDE, _MAX_WIDENING)

@@ -20,15 +20,20 @@ from heimdall.dsp.arrival.searching.blocks import block_spectra, mixing_windows
 from heimdall.dsp.arrival.searching.delays import Delays
 
 _PIECES, _PIECE_BINS = 24, 1024
-"""Maximum number of sections to analyse, and the time-bandwidth product of each. They total 8 s at 3 kHz."""
+"""Maximum number of sections of a signal to analyse, and the time-bandwidth product of each section.
+
+For a signal that is 3 kHz wide, the sections last 8 s in total.
+"""
 _TAPER: Final = 0.25
 _LEVEL_VALUES: Final = 64
 """Number of samples averaged into each power estimate, which gives it a random error of 0.5 dB."""
 _FEWEST_LEVELS: Final = 12
 _FADING_DB: Final = 1.0
-"""Standard deviation of the power ratios, along their second principal axis, that indicates fading.
+"""Threshold for detecting fading from the variation of the power ratios between receivers.
 
-Rayleigh fading gives 5.6 dB, and three equally strong propagation modes give 2.7 dB.
+Two alternating transmitters move these ratios along one axis only, whereas fading moves them in all directions. The
+threshold therefore applies to the standard deviation along the second principal axis. Rayleigh fading gives 5.6 dB, and
+three equally strong propagation modes give 2.7 dB.
 """
 _CELL_VALUES: Final = 16
 _MOST_RECEIVERS: Final = _CELL_VALUES // 2
@@ -36,9 +41,10 @@ _MOST_RECEIVERS: Final = _CELL_VALUES // 2
 _CELL_CUTS: Final = (1, 4, 16, 64)
 """Numbers of time slices to try per section: few suit ionospheric fading, and many suit a moving car."""
 _SECOND_SHARE: Final = 0.11
-"""Relative power left unexplained by a single signal above which there may be a second transmitter.
+"""Threshold for suspecting a second transmitter, as a fraction of the main signal's power.
 
-In simulations, fading usually leaves less than this, and two transmitters leave more.
+It applies to the power that remains after a single signal has been fitted. In simulations, fading usually leaves less
+than this, and a second transmitter leaves more.
 """
 _RIDGE: Final = 1e-6
 """Diagonal loading, relative to the mean power, that keeps noise-free covariance matrices invertible."""

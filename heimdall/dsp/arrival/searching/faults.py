@@ -12,11 +12,15 @@ from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, around
 _SAMPLES: Final = 512
 """Number of samples inspected per recording. This measures a clipped fraction of 5 % to within ±0.7 %."""
 _CLIPPED_SHARE: Final = 0.05
-"""Fraction of values at the maximum that indicates clipping. Less clipping keeps distortion below -20 dB."""
-_SHOULDER: Final = 0.75
-"""Lower end of the amplitude range just below the maximum, as a fraction of that maximum.
+"""Fraction of I and Q values that must be at the maximum amplitude for a recording to count as clipped.
 
-A clipped signal has more values at its maximum than in this range. Even a sine wave does not.
+With less clipping, the distortion stays below -20 dB.
+"""
+_SHOULDER: Final = 0.75
+"""Start of the amplitude range that the clipping test uses for comparison, as a fraction of the maximum.
+
+A clipped signal has more values at its maximum amplitude than between 75 % and the maximum. An unclipped signal has
+fewer, even if it is a sine wave.
 """
 _MIN_LEVELS: Final = 3
 """Minimum number of distinct sample values for equal recordings to count as duplicates. This excludes silence."""
@@ -26,7 +30,7 @@ _PULSE_LEVEL: Final = 40.0
 _PULSE_VALUES: Final = 30.0
 """Time-bandwidth product below which a pulse is too short to correlate.
 
-Detection needs a score of about 20, and the score cannot exceed the time-bandwidth product.
+Detection requires this product times the squared coherence to reach about 20, and coherence cannot exceed 1.
 """
 
 

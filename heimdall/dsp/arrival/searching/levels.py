@@ -19,7 +19,10 @@ _STEADY_LINE: Final = 4
 _QUIET_QUANTILE: Final = 0.05
 """Quantile over time that estimates the power during pauses. It is valid for duty cycles of up to 95 %."""
 _SORTED_VALUES: Final = 1024
-"""Up to this many values per receiver, sorting across the receivers is faster than comparing whole arrays."""
+"""Largest array size per receiver for which sorting is the fastest way to rank the receivers' power levels.
+
+Larger arrays are compared element by element instead.
+"""
 
 
 def common(levels: Levels, needed: int) -> Levels:

@@ -11,23 +11,33 @@ from heimdall.dsp.arrival.searching.line_fit import LineFit
 from heimdall.dsp.kernels import kernel
 
 _FITTED_VALUES: Final = 3
-"""Degrees of freedom subtracted from a frequency group's n values when its coherence g is converted to SNR.
+"""Bias correction for estimating the SNR from a coherence g that was measured over n independent values.
 
-Noise alone gives g²/(1 - g²) = 1/(n - 2), and the fitted phase uses one more.
+The estimate is (n - 3)·g²/(1 - g²) - 1. For noise alone, g²/(1 - g²) averages 1/(n - 2), so a factor of n - 2 would
+give an SNR of zero. One more is subtracted from n because the phase has been fitted to the same values.
 """
 _MIN_SNR: Final = 1e-3
 """Lower limit of a frequency group's SNR. It keeps all weights positive, so that a line can always be fitted."""
 _MIN_COSINE: Final = 0.03
 """Lower limit of cos(phase error) in a group's weight. It keeps the weight positive for errors beyond 90°."""
 _MISFIT_ALLOWANCE: Final = 0.5
-"""Excess of the reduced χ² over 1 tolerated before a variance is inflated. With 16 groups, its sigma is 0.4."""
+"""Amount by which the reduced χ² of a phase fit may exceed 1 before the lag's variance is inflated.
+
+This allows for chance: with 16 frequency groups, the reduced χ² has a standard deviation of 0.4.
+"""
 _STEP_ERROR: Final = 0.02
 """Relative error assumed for the final lag correction, which is not iterated."""
 _MIN_HUB_SHARE: Final = 0.1
 _MAX_HUB_SHARE: Final = 0.6
-"""Largest fraction of the best pair's variance to assign to the best receiver. In theory it is at most 0.5."""
+"""Largest fraction of the most precise pair's lag variance that is assigned to the better of its two receivers.
+
+In theory, the better receiver contributes at most half of the variance.
+"""
 _MIN_OWN_SHARE: Final = 0.3
-"""Smallest fraction of a pair's variance to assign to the partner of the best receiver. In theory it is 0.5."""
+"""Smallest fraction of a pair's lag variance that is assigned to a receiver when paired with the best receiver.
+
+In theory, the worse receiver of a pair contributes at least half of the variance.
+"""
 _RIDGE: Final = 1e-12
 """Regularisation that keeps the normal equations solvable if a receiver has zero weight."""
 

@@ -5,9 +5,10 @@ residual frequency offset δ and lag τ, its phase is
 
     θ = φ_b + δ·t - τ·ω + noise
 
-The oscillator phase φ is a random walk whose step size is estimated. If φ is stable, blocks at different frequencies,
-such as frequency hops, measure τ jointly. If φ wanders, only the slope within each block counts. In a chirp, ω rises
-with t, so δ and τ look alike and the variance of τ increases. See "Delay and its sigma" in docs/methods.md.
+Here φ_b is the oscillator's phase in block b. It is modelled as a random walk, whose step size is estimated. If this
+phase is stable, blocks at different frequencies, such as frequency hops, measure τ jointly. If it wanders, only the
+phase slope within each block measures τ. In a chirp, ω rises with t, so δ and τ have similar effects and the variance
+of τ increases. See "Delay and its sigma" in docs/methods.md.
 """
 
 import math
@@ -22,20 +23,31 @@ from heimdall.dsp.arrival.searching.cells import Complexes, Indices
 from heimdall.dsp.kernels import kernel
 
 _OFFSET_SIGMA_RAD: Final = 0.3
-"""Prior sigma of the residual frequency offset, in radians per block.
+"""Prior standard deviation of the residual frequency offset, in radians per time block.
 
-This is the error of a detection with a score of 60. The prior matters when there is only one block.
+The coarse search leaves an error of this size if its correlation peak has 60 times the noise power. The prior matters
+when there is only one block.
 """
 _LAG_SIGMA_RAD: Final = 2 * math.pi
-"""Prior sigma of the residual lag, as phase across the band. One cycle is the width of the correlation peak."""
+"""Prior standard deviation of the residual lag, expressed as the phase change that it causes across the band.
+
+A change of 2π corresponds to a lag of 1/bandwidth, which is the width of the correlation peak.
+"""
 _MAX_STEP: Final = np.array([_LAG_SIGMA_RAD, math.pi])
 """Largest corrections to the lag and the frequency offset. Beyond them, phases wrap and the fit is meaningless."""
 _WANDER_SIGMAS: Final = 3
 """Threshold of the χ² test for oscillator phase wander, in standard deviations."""
 _WALK_ABOUT_LINE: Final = 15
-"""A random walk of n unit-variance steps has a mean square of n/15 about its best-fitting line."""
+"""Factor for estimating a random walk's step variance from the residuals of a straight-line fit.
+
+A walk of n steps, each of variance v, leaves a mean squared residual of n·v/15.
+"""
 _STEPS_IN_BLOCK: Final = 2
-"""Variance of a random walk's slope over half a block, relative to the variance of its step per block."""
+"""Factor that converts the variance of the phase's random walk into the variance of a frequency offset.
+
+If the phase changes with variance v per time block, it changes with variance v/2 over half a block. The slope over that
+half, in radians per block, has the variance (v/2) / (1/2)² = 2v.
+"""
 _STILL: Final = 1e-3
 """Minimum variance of the phase random walk, relative to a block's noise. It keeps the system well conditioned."""
 

@@ -20,14 +20,21 @@ _AGREE_SIGMAS: Final = 6
 _AGREE_LOBE: Final = 0.05
 """Extra tolerance for fading when lags are compared, in units of 1/bandwidth."""
 _JUMP_SAMPLES: Final = 0.5
-"""Step in lag, in samples beyond the noise, that indicates lost samples.
+"""Smallest step in a lag that indicates lost samples. It is given in samples, and excludes the noise margin.
 
-`_AGREE_LOBE` applies instead if it is smaller, because the recording may have been resampled.
+If the recording has been resampled, a loss may cause a smaller step. The tolerance `_AGREE_LOBE` is therefore used
+instead if it amounts to a shorter time.
 """
 _SCATTER_MARGIN: Final = 2
-"""Multiple of the noise variance above which scatter between a signal's parts increases the sigma."""
+"""Tolerated variance between the lags of a signal's parts, as a multiple of the variance due to noise.
+
+A larger scatter increases the uncertainty of the mean lag.
+"""
 _SECOND_SHARE: Final = 1 / 4
-"""Weighted fraction of a signal's parts that must show a second transmitter, so that one outlier is ignored."""
+"""Weighted fraction of a signal's parts that must show a second transmitter before one is reported.
+
+This prevents a single outlying part from causing a warning.
+"""
 
 
 class Segment(NamedTuple):

@@ -9,18 +9,29 @@ from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.kernels import kernel
 
 _MIN_BLOCKS: Final = 4
-"""Minimum number of blocks for detecting a step: two to fit it, and two more to estimate the scatter."""
+"""Minimum number of time blocks for detecting a step in lag: two to fit the step, and two to estimate the noise."""
 _SCATTER_SIGMAS: Final = 1
-"""Standard errors by which the measured scatter is reduced, so that chance rarely inflates a sigma."""
-_DRIFT_CHI2: Final = 15
-"""χ² of a step in lag that is attributed to noise. Noise exceeds it in about 1 of 300 series of 100 blocks."""
-_DRIFT_FACTOR: Final = 16
-"""Factor that converts a step's χ² into a drift variance.
+"""Number of standard errors by which the measured scatter of the lags is reduced before it is used.
 
-A total drift D gives χ² = I·D²/16, where I is the Fisher information. Any lag within D may be the true one.
+Scatter that is high only by chance then rarely increases a lag's uncertainty.
+"""
+_DRIFT_CHI2: Final = 15
+"""χ² above which a change in lag during a signal counts as drift rather than noise.
+
+For signals of 100 time blocks, noise alone exceeds this value in about one case of 300.
+"""
+_DRIFT_FACTOR: Final = 16
+"""Factor that converts the χ² of a step in lag into the variance due to drift.
+
+If a lag drifts steadily by D in total, the means of its two halves lie D/4 above and below the overall mean. Fitting a
+step then gives χ² = I·D²/16, where I is the inverse variance of the overall mean. The true lag may be anywhere within
+the drift, so the variance is taken as D² = 16·χ²/I.
 """
 _CHANGE_CHI2: Final = 25
-"""χ² of a step above which its two sides are measured separately. Noise exceeds it in under 1 of 10,000 series."""
+"""χ² of a step in lag or coherence above which the signal is measured separately before and after the step.
+
+Noise alone exceeds this value in fewer than one case of 10,000.
+"""
 _COHERENCE_SIGMA: Final = 0.1
 """Minimum sigma assumed for a block's squared coherence. A drop of 0.5 is then significant in a single block."""
 _ROUNDING: Final = 1e-9

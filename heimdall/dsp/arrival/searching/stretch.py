@@ -21,9 +21,13 @@ from heimdall.dsp.arrival.searching.survey import NEEDED
 from heimdall.dsp.kernels import kernel
 
 _PRIOR_ODDS: Final = 0.5
-"""Prior odds that a frequency offset comes with delay drift. TDOA receivers often lock only sampling to GNSS."""
+"""Prior odds that a receiver's frequency offset is accompanied by a drift in its delay.
+
+The odds are below 1 because many TDOA receivers lock their sample clock to GNSS, but not their tuner. Their frequency
+offset then causes no drift.
+"""
 _FASTEST: Final = 1.2e-6
-"""Largest delay drift rate due to motion, which corresponds to an airliner at 350 m/s."""
+"""Largest rate at which motion can change a delay: an airliner's 350 m/s divided by the speed of light."""
 _SURE: Final = 30.0
 """Magnitude at which log odds are clipped, because they already amount to certainty."""
 
@@ -58,7 +62,7 @@ class Slopes(NamedTuple):
         return share, math.sqrt(max(self.misfit(share * expected) / (len(expected) - 2), 1.0) / information)
 
     def chance(self, stretched: Floats, steady: Floats | float) -> float:
-        """Return the probability that the true drift rates are `stretched` rather than `steady`.
+        """Return the probability that the true drift rates are the values in `stretched`, not those in `steady`.
 
         If neither hypothesis fits, as with fading, the evidence is discounted.
         """

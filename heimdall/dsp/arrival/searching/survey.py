@@ -33,7 +33,7 @@ _N_FFT: Final = (32, 2048)
 _CHANNEL_RESOLUTION_HZ: Final = 1500.0
 """Target frequency resolution, which separates narrowband channels in a wideband recording."""
 _MIN_FRAMES: Final = 32
-"""Number of frames to keep when raising the frequency resolution, so that bursts can still be recognised."""
+"""Minimum number of time frames that must remain when the FFT is lengthened, so that bursts stay visible."""
 _MAX_ROWS: Final = 256
 """Maximum number of spectrogram rows, which limits memory to 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
@@ -49,7 +49,10 @@ _STEADY_BANDS: Final = 3
 _MEDIAN_BINS: Final = 7
 """Width of the median filter that removes tones, which are up to three bins wide."""
 _BAND_SIGMAS: Final = 5
-"""Minimum height of a band's peak above the noise floor, in sigmas. The floor is one sigma below the mean noise."""
+"""Minimum height of a band's peak above the noise floor, in standard deviations of the noise.
+
+The estimated floor lies one standard deviation below the mean noise power, so the peak must be four above the mean.
+"""
 _MIN_BAND_LEVEL: Final = 1.2
 """Minimum ratio of a band's peak to the noise floor, which excludes ripple in a receiver's passband."""
 _LINE_SIGMAS: Final = 12
@@ -59,21 +62,27 @@ _MIN_LINE_LEVEL: Final = 2.0
 _LINE_REACH: Final = 2
 """Number of bins on each side of a tone that belong to it, covering the main lobe of the Hann window."""
 _EDGE_LEVEL: Final = 2
-"""A band ends at this multiple of the floor, where the signal is as strong as the noise."""
+"""Power at the edge of a signal's band, as a multiple of the noise floor. Signal and noise are equal there."""
 _CLEAR_LEVEL: Final = 4
-"""In-band power, relative to the noise, above which a signal counts as strong. It gives a coherence of 0.75."""
+"""In-band power, as a multiple of the noise power, above which a signal counts as strong.
+
+The signal is then 3/4 of the total power, so two such receivers have a coherence of 0.75.
+"""
 _DYNAMIC_RANGE: Final = 1e3
-"""Power ratio between a band's peak and its edges, at most. Lower down, receiver filters shape the spectrum."""
+"""Largest power ratio between the peak and the edges of a signal's band (30 dB).
+
+Further below the peak, the spectrum is shaped by the receivers' filters.
+"""
 _VALLEY: Final = 10.0
 """Factor by which the spectrum must rise again, moving away from a peak, to indicate another signal."""
 _CORE: Final = 0.1
 """Power, relative to a band's peak, that defines the edges of the band's strongest part (its core)."""
 _CORE_NARROWER: Final = 3
-"""Factor by which a band's core must be narrower than the band to be worth testing separately."""
+"""Factor by which the strongest part of a band must be narrower than the whole to be tested separately."""
 _CARRIER_LEVEL: Final = 2
 """Minimum power ratio of a carrier to the peak of its sideband."""
 _CARRIER_REACH: Final = 3
-"""Divisor of a sideband's width that gives the carrier's maximum distance from the sideband's edge."""
+"""Ratio of a sideband's width to the distance beyond its edges within which its carrier is searched for."""
 _SIDEBAND_RATIO: Final = 3
 """Largest power ratio between a signal's two sidebands, which allows for selective fading."""
 
@@ -86,13 +95,24 @@ _BURST_MEAN: Final = np.full(_BURST_BINS, 1 / _BURST_BINS, np.float32)
 _BURST_SIGMAS: Final = 10
 """Detection threshold for a burst, in noise sigmas. Noise rarely reaches it at three receivers at once."""
 _ROW_SIGMAS: Final = 7
-"""Range of log power over time, in sigmas, that indicates bursts. Noise alone spans about five."""
+"""Threshold for treating a signal as bursts rather than continuous, in standard deviations of the noise.
+
+It applies to the difference in log power between the strongest and the quiet spectrogram rows. For noise alone, that
+difference is about five standard deviations.
+"""
 _ACTIVE_LEVEL: Final = 4
 """Power, relative to the noise, above which a spectrogram row is active even if it is far below the peak."""
 _PAUSE_COST: Final = 0.25
-"""Cost of an idle row relative to the gain of an active one. A burst bridges pauses up to 4 times its length."""
+"""Penalty for each idle spectrogram row within a burst.
+
+A burst is the range of rows with the highest score, where an active row scores 1 and an idle row -0.25. It therefore
+extends across a pause that is up to four times as long as the activity beyond the pause.
+"""
 _SHORT_BURST: Final = 0.5
-"""Fraction of the recording below which a burst gets its own spectrum, as averaging would weaken it by 3 dB."""
+"""Duration below which a burst's spectrum is computed from the burst alone, as a fraction of the recording.
+
+In the mean spectrum of the whole recording, such a burst would be at least 3 dB weaker.
+"""
 _STRONG: Final = 0.5
 """Fraction of a burst's peak power above which a spectrogram row counts as strong.
 
@@ -103,7 +123,10 @@ _MAX_BURSTS: Final = 32
 _HOP_RANGE: Final = 30.0
 """Largest power ratio between a transmitter's frequency hops. It allows for fading but excludes splatter."""
 _HOP_PAUSE: Final = 0.25
-"""Quantile over time that estimates a channel's idle power, which tells hops from continuous signals."""
+"""Quantile of a channel's power over time that estimates its power while idle.
+
+The idle power distinguishes frequency hops from continuous signals.
+"""
 _WIDER: Final = 1.1
 """Factor by which additional frequency hops must widen a band to justify measuring it again."""
 
@@ -326,7 +349,10 @@ class _Spectrum:
         self._free = np.ones(len(self._level), bool)
 
     def take_band(self, near: Span | None = None) -> Span | None:
-        """Claim and return the band around the highest unclaimed peak, or None if only noise and tones remain."""
+        """Return the band around the highest unused peak, and mark it as used.
+
+        Return None if only noise and tones remain.
+        """
         first, last = near or (0, len(self._level))
         top = first + int((self._smooth * self._free)[first:last].argmax())
         peak = float(self._smooth[top])
@@ -342,7 +368,10 @@ class _Spectrum:
         return low, high
 
     def take_line(self) -> Span | None:
-        """Return the band around the strongest unclaimed tone, or None. A tone may be an unresolved narrow signal."""
+        """Return the band around the strongest unused tone, or None if there is none.
+
+        What looks like a tone may be a modulated signal that is narrower than a bin.
+        """
         top = int((self._level * self._free).argmax())
         least = self._floor * max(1 + _LINE_SIGMAS * self._scatter, _MIN_LINE_LEVEL)
         if not self._free[top] or self._level[top] < least:

@@ -23,7 +23,11 @@ _FRAMES: Final = 4
 _ENVELOPE_BINS: Final = 65
 """Width of the moving average that estimates the spectral envelope, which is removed before correlating."""
 _SIGMAS: Final = 6.0
-"""Detection threshold for a frequency offset, in sigmas. With 16,000 offsets, 1 in 60,000 tests is a false alarm."""
+"""Detection threshold for a frequency offset, in standard deviations of the noise.
+
+Noise exceeds it with a probability of 10⁻⁹ at each offset. A search over 16,000 offsets therefore gives a false alarm
+in about one case of 60,000.
+"""
 
 
 def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, reference: int, most_hz: float) -> Floats:

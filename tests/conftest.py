@@ -139,7 +139,7 @@ def recordings() -> Path:
 
 @pytest.fixture
 def no_garbage_collector() -> Iterator[None]:
-    """Disable the garbage collector, so that tests for leaks find objects in reference cycles."""
+    """Disable the garbage collector, so that leak tests can find objects that are kept alive by cycles."""
     gc.disable()
     yield
     gc.enable()

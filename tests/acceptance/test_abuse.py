@@ -207,7 +207,7 @@ BOMBS: dict[str, tuple[str, Callable[[], dict[str, Any]]]] = {
 
 
 async def test_oversized_or_deeply_nested_jobs_are_rejected_with_bounded_memory(shared_station: Station) -> None:
-    """Oversized, deeply nested and NaN inputs each get the right error code.
+    """Inputs that are oversized, are deeply nested or contain NaN each get the right error code.
 
     Other jobs are still answered, and the worker's memory use stays bounded.
     """

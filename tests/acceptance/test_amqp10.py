@@ -90,7 +90,10 @@ async def lengths(station: Station) -> dict[str, int]:
 
 @pytest.mark.parametrize("address", [QUEUE, EXCHANGE])
 def test_job_id_may_be_a_string_a_number_or_a_uuid(own_station: Station, address: str) -> None:
-    """Job ids may be text, numbers and UUIDs; properties become headers, and the data section is the body."""
+    """A job sent over AMQP 1.0 may have a string, a number or a UUID as its id.
+
+    The message's properties become the job's headers, and its data section becomes the job's body.
+    """
     own_station.worker()
     uuid, number = uuid4(), 10**15 + len(address)
     with amqp10_sender(own_station.amqp_url, address) as sender:

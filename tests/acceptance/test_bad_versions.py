@@ -107,7 +107,7 @@ BAD: dict[str, tuple[Callable[[Path], None], dict[str, float], str]] = {
 
 
 async def steady(jobs: Publisher, enough: asyncio.Event) -> list[str]:
-    """Publish jobs at a steady rate until `enough` is set, and return their correlation ids."""
+    """Publish jobs at a steady rate until the event `enough` is set, and return their correlation ids."""
     sent = []
     while not enough.is_set():
         sent.append(await jobs.publish(tone(len(sent), n=600)))

@@ -40,7 +40,7 @@ async def test_full_batch_takes_one_model_run_and_a_failing_job_is_isolated(own_
 
 @pytest.mark.slow
 async def test_eager_worker_runs_a_single_job_without_waiting_for_a_batch(own_station: Station) -> None:
-    """An eager worker starts a single job at once, whatever the batching window."""
+    """With eager batching, a worker starts a single job at once instead of waiting for more jobs to arrive."""
     own_station.worker(HEIMDALL_MAX_WAIT_MS="600000", HEIMDALL_EAGER="true")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None

@@ -51,14 +51,18 @@ def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED, CLUSTER_PRIMARY_KILLED])
 def test_selected_scenarios_of_the_full_run_pass(shared: Site, number: int) -> None:
-    """A sample of the scenarios that `--quick` omits loses no jobs and stays within all limits."""
+    """A few of the chaos scenarios that `--quick` omits are run. They lose no jobs and stay within all limits."""
     row = run_one(shared, number, Scale(jobs=150, rate=100.0, quick=True))
     assert row.clean, (row.failure, row.notes, [check for check in row.checks if not check.holds])
 
 
 @pytest.mark.timeout(300)
 def test_jobs_lost_by_a_deliberately_broken_worker_are_detected(shared: Site) -> None:
-    """The chaos tests report lost jobs when a worker that acknowledges jobs before storing them is killed."""
+    """The chaos tests detect lost jobs.
+
+    To cause a loss, the test makes a worker acknowledge jobs before it stores their outcomes, and then kills the
+    worker.
+    """
     row = run_one(shared, 1, Scale(jobs=200, rate=200.0, quick=True), broken=ACK_FIRST)
     assert row.failure == ""
     assert row.lost > 0

@@ -72,7 +72,7 @@ def test_demo_model_is_registered_only_if_the_registry_is_empty(composed: Room) 
 
 
 def test_operator_can_promote_a_new_version(composed: Room) -> None:
-    """A version promoted with the operator's credentials answers the client's next job."""
+    """After the operator promotes a model version, that version answers the client's next job."""
     composed.run(["heimdall", "model", "register", "/examples/models/torino.onnx"], Service.of("model").env)
     tracking = ["--tracking-uri", "http://mlflow:5000", "--name", "heimdall"]
     output = composed.run(["heimdall", "ctl", "promote", "2", *tracking, *OPERATOR])

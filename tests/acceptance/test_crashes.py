@@ -23,7 +23,7 @@ JOBS = 60
 async def publish_all(
     jobs: Publisher, count: int | None, pause: float = 0.0, enough: asyncio.Event | None = None
 ) -> dict[str, str]:
-    """Publish `count` jobs in sequence, stopping early if `enough` is set.
+    """Publish `count` jobs in sequence, stopping early if the event `enough` is set.
 
     Return a mapping from job id to correlation id.
     """
@@ -219,5 +219,5 @@ class restarted:  # noqa: N801 - a context manager, used as a statement
 
 
 async def until_ready(worker: ServiceProcess, *, ready: bool) -> None:
-    """Wait until the worker's readiness endpoint agrees with `ready`."""
+    """Wait until the worker reports that it is ready or, if `ready` is false, that it is not ready."""
     await until(lambda: (get(worker, "/health/ready")[0] == 200) == ready, timeout=PATIENCE_S)

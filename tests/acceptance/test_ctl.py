@@ -121,7 +121,7 @@ def test_pause_without_workers_updates_the_registry_and_exits_with_3(own_station
     assert own_station.registry.view().paused is not None
 
 
-def test_registering_as_production_has_workers_validate_the_version(
+def test_version_registered_as_production_is_validated_by_the_workers(
     own_station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`model register --alias production` acts like `ctl promote`, and `--report` prints job statistics."""

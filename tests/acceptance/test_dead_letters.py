@@ -141,7 +141,7 @@ async def check_explanations(world: Station) -> None:
 
 
 def kill_a_replay(world: Station) -> None:
-    """Start a replay, and kill it when some jobs are located and others are still dead letters."""
+    """Start a replay and kill it midway, when some jobs have a result and others are still dead letters."""
     command = [sys.executable, "-m", "heimdall.cli", "dead", *options(world, "replay", "--all")]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as replay:
         while replay.poll() is None and not located(world, CAUSES[0]):

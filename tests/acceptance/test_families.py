@@ -1,4 +1,7 @@
-"""Tests that each model family, configured only by its contract, gives the independently computed fixes."""
+"""Tests that a worker serves each model family correctly, using only the settings in the model's contract.
+
+The worker's fixes are compared with fixes that were computed independently.
+"""
 
 import shutil
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""Tests that a faulty canary fails no valid job, and that the operator sees why it was rolled back.
+"""Tests that a faulty canary makes no valid job fail, and that the operator sees why it was rolled back.
 
 The tests use two worker processes and real servers.
 """
@@ -140,7 +140,10 @@ async def fail_in_one_process(operator, version):
 
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tmp_path, fault):
-    """The production model answers a faulty canary's jobs, both workers drop it, and `model list` says why."""
+    """When a canary is faulty, the production model answers its jobs.
+
+    Both workers stop serving the canary, and `model list` shows the reason.
+    """
     write, warning, reason = FAULTS[fault]
     version, printed = await operator.start_canary(write(tmp_path / "canary.onnx"))
     assert warning in printed if warning else "warning" not in printed
@@ -152,7 +155,7 @@ async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tm
 
 
 @pytest.mark.parametrize("write", [hanging, failing_in_batches, cutting(axis=0)], ids=["hangs", "raises", "rows"])
-async def test_faulty_canary_fails_no_job_under_load(operator, tmp_path, write):
+async def test_no_job_fails_under_load_when_the_canary_is_faulty(operator, tmp_path, write):
     """No job fails when a faulty canary's jobs share micro-batches with production jobs."""
     await operator.start_canary(write(tmp_path / "canary.onnx"), weight=50)
     async with publisher(operator.fleet.amqp_url) as jobs:
@@ -160,7 +163,7 @@ async def test_faulty_canary_fails_no_job_under_load(operator, tmp_path, write):
     assert {answer.get("code") for answer in answers} == {None}
 
 
-async def test_canary_that_crashes_the_worker_fails_no_job(own_station, tmp_path):
+async def test_no_job_fails_when_the_canary_crashes_the_worker(own_station, tmp_path):
     """A canary that crashes the worker is rolled back, and the production model answers its jobs.
 
     The rollback follows the third crash, in which the job ran in isolation.
@@ -184,9 +187,9 @@ async def test_canary_that_crashes_the_worker_fails_no_job(own_station, tmp_path
 
 
 async def test_status_commands_show_a_rollback_until_the_canary_is_redeployed(operator, tmp_path):
-    """All status commands show the time and reason of a rollback.
+    """All status commands show when and why a canary was rolled back.
 
-    Redeploying the canary prints them once more, and both workers then serve the version again.
+    The command that redeploys the canary also prints this information. Both workers then serve the canary again.
     """
     version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
     await fail_in_one_process(operator, version)

@@ -92,7 +92,10 @@ async def test_invalid_direct_reply_address_does_not_disconnect_the_worker(
 
 
 async def test_reply_to_a_full_queue_is_counted_as_undeliverable(shared_station: Station) -> None:
-    """A reply rejected by a full queue counts as undeliverable. Its result is stored and other jobs continue."""
+    """A reply that a full queue rejects counts as undeliverable.
+
+    The job's result is still stored, and other jobs are not affected.
+    """
     [worker] = shared_station.workers
     async with publisher(shared_station.amqp_url) as jobs:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -120,7 +123,7 @@ async def test_full_event_subscriber_queue_does_not_block_jobs(shared_station: S
 
 
 @pytest.mark.parametrize("kind", ["garbage", "list"])
-async def test_foreign_value_under_a_result_key_gives_a_conflict(kind: str, shared_station: Station) -> None:
+async def test_job_gets_a_conflict_if_its_redis_key_holds_unrelated_data(kind: str, shared_station: Station) -> None:
     """If a job's Redis key holds unrelated data, the job gets a conflict error and the data is kept."""
     [worker] = shared_station.workers
     key = f"heimdall:result:{kind}"

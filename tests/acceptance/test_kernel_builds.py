@@ -62,7 +62,10 @@ def test_wheel_built_from_the_sdist_works_with_or_without_a_compiler(sdist, tmp_
 
 
 def test_build_that_requires_compiled_kernels_fails_without_a_compiler(tmp_path):
-    """With `HEIMDALL_KERNELS=compiled`, a missing compiler fails the build. CI and the image rely on this."""
+    """With `HEIMDALL_KERNELS=compiled`, the build fails if there is no compiler.
+
+    CI and the Docker image rely on this.
+    """
     built = python("-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path, CC="no-cc", HEIMDALL_KERNELS="compiled")
     assert (built.returncode, "cannot run no-cc" in built.stderr) == (1, True)
 

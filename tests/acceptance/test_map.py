@@ -470,9 +470,9 @@ def test_place_name_search_works_offline(page: Page) -> None:
 async def test_map_warns_of_missing_results_and_broker_failures(
     driver: webdriver.Chrome, amqp_url: str, tmp_path: Path
 ) -> None:
-    """The map warns of a long silence, an unresponsive broker and a deleted exchange.
+    """The map shows a warning if results stop arriving, the broker hangs or the exchange is deleted.
 
-    It resubscribes automatically once the exchange exists again.
+    The map resubscribes automatically once the exchange exists again.
     """
 
     def is_ready() -> bool:
@@ -612,7 +612,10 @@ def test_html_report_is_self_contained_responsive_and_accessible(driver: webdriv
 def test_memory_use_stays_bounded_under_continuous_results(
     shared_station: Station, driver: webdriver.Chrome, tmp_path: Path
 ) -> None:
-    """At ten results per second with changing sessions, all are shown while DOM size and memory stay bounded."""
+    """The page's DOM size and memory use stay bounded while results keep arriving.
+
+    The test sends ten results per second from changing sessions, and checks that every result is shown.
+    """
     figures = endure(driver, shared_station.amqp_url, 15.0, tmp_path / "map.log")
     assert figures.results == figures.published == 150
     nodes, nodes_last = figures.nodes

@@ -60,7 +60,7 @@ def serving(station: Station) -> set[str]:
 
 
 def name(station: Station, part: str, directory: Path) -> str:
-    """Register a model that mixes batch items under the alias `part`, bypassing validation."""
+    """Register a model that mixes up batch items, bypassing validation. `part` is the alias that it gets."""
     version = station.registry.register(mixing(directory / "mixing.onnx"), alias=part)
     client = MlflowClient(station.tracking_uri, registry_uri=station.tracking_uri)
     client.set_model_version_tag("heimdall", version, WEIGHT_TAG, "100")
@@ -68,7 +68,10 @@ def name(station: Station, part: str, directory: Path) -> str:
 
 
 async def test_running_worker_rejects_a_model_that_mixes_batch_items(own_station: Station, tmp_path: Path) -> None:
-    """A model that mixes batch items is rejected as canary, shadow or production, and the old version serves."""
+    """A worker rejects a model that mixes up batch items, and keeps serving the old version.
+
+    This applies whether the model is deployed as the canary, shadow or production version.
+    """
     own_station.worker(**BATCHES)
     async with publisher(own_station.amqp_url) as jobs:
         for part in (CANARY, SHADOW, PRODUCTION):

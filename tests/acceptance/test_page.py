@@ -45,7 +45,7 @@ def allow_reload(driver):
 
 
 def found(name, at):
-    """Build a report entry with a fix at `at`, using `name` as both its label and its source."""
+    """Build a report entry whose fix has the position `at`. `name` is both the entry's label and its source."""
     return Found(name, timed((at, *EUROPE[1:])), name)
 
 

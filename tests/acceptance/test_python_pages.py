@@ -62,7 +62,7 @@ def test_documented_programs_pass_strict_mypy(python):
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-def test_the_retry_recipe_changes_the_id_only_after_a_stored_error():
+def test_documented_retry_loop_changes_the_job_id_only_after_a_stored_error():
     """The documented retry loop keeps the job id after a timeout, and picks a new id after a stored error."""
     recipe, local = {"__name__": "recipe"}, heimdall.testing.LocalClient()
     exec(PROGRAMS["retry"], recipe)

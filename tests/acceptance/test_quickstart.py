@@ -104,7 +104,7 @@ def follow_the_page(terminal: Terminal, chosen: list[Block]) -> None:
 
 
 def watch(terminal: Terminal, block: Block) -> tuple[int, str]:
-    """Run the `publish --watch` example, add a recording to its folder, and stop it once that is published."""
+    """Run the `publish --watch` example until it has published a recording that is added to its folder."""
     incoming, journal = terminal.folder / "incoming", terminal.folder / "incoming.journal"
 
     def published(_output: str) -> bool:

@@ -93,7 +93,10 @@ def test_kubernetes_runs_redis_as_compose_does() -> None:
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
 @pytest.mark.parametrize("where", HEALTH_CHECKS)
 def test_redis_health_check_passes_only_while_redis_is_usable(where: str) -> None:
-    """The Redis health check is accurate, even with the ACL of release 0.4.0 that an existing Secret may hold."""
+    """The Redis health check passes only while Redis is usable.
+
+    The check also works with the ACL file of Heimdall 0.4.0, which an existing Kubernetes Secret may still contain.
+    """
     with shipped_redis() as server, redis_client.Redis.from_url(server.url) as admin:
         port = urlsplit(server.url).port
         argv = [word.replace("redis-cli", f"redis-cli -p {port}") for word in HEALTH_CHECKS[where]]

@@ -62,7 +62,7 @@ async def test_session_is_always_routed_to_the_same_model_version(
 async def test_canary_that_fails_on_real_jobs_is_rolled_back(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
-    """A canary that passes validation but fails on jobs is rolled back within 100 jobs, and none is lost."""
+    """A canary that passes validation but fails on real jobs is rolled back within 100 jobs. No job is lost."""
     canary = register(own_station, tmp_path, CANARY, poison_above_db=LOUD_DB)
     registry.set_model_version_tag("heimdall", canary, WEIGHT_TAG, "50")
     worker = own_station.worker(HEIMDALL_MAX_BATCH_SIZE="8", HEIMDALL_PREFETCH_COUNT="32")
@@ -81,7 +81,7 @@ async def test_canary_that_fails_on_real_jobs_is_rolled_back(
 async def test_failing_production_model_is_rolled_back_to_the_previous_version(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
-    """When production keeps failing on jobs that the previous version can handle, that version takes over."""
+    """The previous model version takes over if it can handle jobs on which the production version keeps failing."""
     worker = own_station.worker(HEIMDALL_MAX_BATCH_SIZE="8", HEIMDALL_PREFETCH_COUNT="32")
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
     registry.set_model_version_tag("heimdall", faulty, PREVIOUS_TAG, "1")
@@ -101,7 +101,7 @@ async def test_failing_production_model_is_rolled_back_to_the_previous_version(
 
 
 @pytest.mark.slow
-async def test_worker_pauses_if_production_fails_and_there_is_no_fallback(
+async def test_worker_pauses_if_the_production_model_fails_and_there_is_no_fallback(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
     """With a failing model and no previous version, jobs wait until a working version is deployed.
@@ -132,7 +132,10 @@ async def test_worker_pauses_if_production_fails_and_there_is_no_fallback(
 
 @pytest.mark.slow
 async def test_shadow_model_is_compared_with_production_but_never_answers(own_station: Station, tmp_path: Path) -> None:
-    """Metrics report how far a shadow model's fixes are from production's. Replies come only from production."""
+    """Metrics report the distance between the fixes of the shadow model and of the production model.
+
+    Only the production model's fixes are sent as replies.
+    """
     register(own_station, tmp_path, SHADOW)
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:

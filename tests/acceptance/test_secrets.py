@@ -92,7 +92,7 @@ def assert_silent(what: str, output: str) -> None:
 
 
 async def all_answers(jobs: Publisher) -> str:
-    """Collect everything that the worker publishes for a job of every kind, and for a command."""
+    """Send the worker one job of each kind and a command, and collect everything that it publishes."""
     sent = [await jobs.publish(tone(1))]
     sent += [await jobs.publish(**make()) for make in BAD_JOBS.values()]
     replies = [await jobs.reply(correlation_id) for correlation_id in sent]

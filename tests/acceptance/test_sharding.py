@@ -26,7 +26,7 @@ JOBS = 90
 
 
 def test_each_job_reaches_one_of_three_shards(redis_url, registry_file, tmp_path):
-    """An unchanged client gets all its answers, and the workers of every shard take part."""
+    """After sharding, a client needs no changes to get all its replies, and every shard processes some jobs."""
     (script,) = blocks("docs/scaling.md")
     shutil.copy(DEFINITIONS, tmp_path)
     subprocess.run([sys.executable, "-c", script.text], cwd=tmp_path, check=True)

@@ -35,7 +35,10 @@ CLAIMS = {"claim_sources": "file:///data", "memory_budget_bytes": 2**31}
     ],
 )
 def test_constraints_between_settings_are_documented(changes: dict[str, Any]) -> None:
-    """Each variable named in an error about conflicting settings is mentioned in the page's introduction."""
+    """The introduction of docs/configuration.md mentions every variable that can conflict with another.
+
+    The test takes the variable names from the error messages about conflicting settings.
+    """
     with pytest.raises(ValidationError) as caught:
         Settings.model_validate(changes)
     (problem,) = caught.value.errors()

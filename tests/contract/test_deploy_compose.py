@@ -68,7 +68,7 @@ def test_heimdall_images_use_known_build_targets_and_the_current_version() -> No
 
 
 def test_each_heimdall_image_is_built_by_exactly_one_service() -> None:
-    """One service builds each image and the others reuse it, because two builds of one tag would race."""
+    """Each image is built by one service and reused by the rest, because two builds of one tag would race."""
     built = [service["image"] for service in SERVICES.values() if "build" in service]
     assert len(built) == len(set(built))
     others = [service for service in SERVICES.values() if service["image"] in built and "build" not in service]
@@ -252,7 +252,10 @@ def test_local_brokers_use_the_deployed_raft_log_settings() -> None:
 
 
 def test_raft_log_size_setting_matches_the_rabbitmq_version() -> None:
-    """The WAL size uses the right key: RabbitMQ 4.3 ignores the old one, and older versions reject the new one."""
+    """The setting for the size of the write-ahead log has the name that the RabbitMQ version expects.
+
+    RabbitMQ 4.3 ignores the old name, and older versions reject the new name.
+    """
     broker = SERVICES["rabbitmq"]
     release = tuple(map(int, re.search(r":(\d+)\.(\d+)", broker["image"]).groups()))
     files = [volume.split(":")[0] for volume in broker["volumes"] if "/conf.d/" in volume]

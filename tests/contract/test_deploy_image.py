@@ -31,7 +31,10 @@ def test_every_package_is_copied() -> None:
 
 
 def test_all_dependencies_are_installed_with_pinned_hashes() -> None:
-    """Each `pip install` uses either a lock file with hashes or Heimdall's own wheel, and resolves nothing."""
+    """Each `pip install` installs either a lock file with hashes or Heimdall's own wheel.
+
+    No step lets pip resolve dependencies.
+    """
     installs = re.findall(r"pip install ([^&\n]+)", TEXT)
     assert installs
     assert all(re.match(r".*--no-deps (--require-hashes -r /locks/|--no-index )", words) for words in installs)

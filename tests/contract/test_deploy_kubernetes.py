@@ -142,7 +142,7 @@ def test_worker_environment_variables_are_valid_settings(
 
 
 def test_worker_has_time_to_drain_before_its_pod_is_killed(manifests: tuple[Manifest, ...]) -> None:
-    """Kubernetes waits longer than the worker's own grace period, and not much longer."""
+    """Kubernetes waits slightly longer than the worker's grace period before it kills the pod."""
     grace_s = float(environment(manifests)["HEIMDALL_GRACE_S"])
     pod, _ = worker(manifests)
     assert grace_s < pod["terminationGracePeriodSeconds"] <= grace_s + LONGEST_LATE_S
@@ -373,7 +373,7 @@ def test_cluster_configuration_matches_the_single_broker_configuration() -> None
 
 
 def test_autoscaler_counts_unacknowledged_jobs(manifests: tuple[Manifest, ...]) -> None:
-    """KEDA scales on ready plus unacknowledged jobs, with a target above one worker's prefetch count."""
+    """KEDA scales on the sum of ready and unacknowledged jobs. Its target exceeds a worker's prefetch count."""
     (trigger,) = only(manifests, "ScaledObject", "heimdall-worker")["spec"]["triggers"]
     assert trigger["metricType"] == "AverageValue", "KEDA 2.17.0 refuses `fallback` without it"
     metadata = trigger["metadata"]

@@ -27,7 +27,10 @@ def make(*arguments):
 
 @pytest.mark.parametrize("name", COMMANDS.list_commands(None))
 def test_options_show_a_metavar_instead_of_a_python_type(name):
-    """An option that takes a value has a metavar. A switch has an empty one, or typer would print `<bool>`."""
+    """In `--help`, every option that takes a value shows a metavar.
+
+    A Boolean flag needs an empty metavar, because Typer would otherwise print `<bool>`.
+    """
     for option in visible_options(COMMANDS.load(name)):
         assert option.metavar is not None, option.opts
         assert (option.metavar == "") == option.is_flag, option.opts

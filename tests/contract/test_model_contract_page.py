@@ -22,7 +22,10 @@ EXAMPLE = ROOT / "docs/example-contract.json"
 
 
 def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> None:
-    """The example contract loads with a matching graph, and both its IQ and its tensor golden vectors pass."""
+    """The example contract loads with a matching ONNX graph, and its golden vectors pass.
+
+    The example has golden vectors of both kinds: with IQ samples as input, and with tensors as input.
+    """
     document = json.loads(EXAMPLE.read_text())
     assert by_schema("model-contract", document)
     assert {"body" in golden for golden in document["golden"]} == {True, False}
@@ -32,7 +35,7 @@ def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("index", [0, 1])
 def test_golden_vector_with_the_wrong_axes_is_rejected(tmp_path: Path, index: int) -> None:
-    """Expected outputs must have a batch axis for a tensor golden vector, and none for an IQ golden vector."""
+    """A golden vector's expected outputs must have a batch axis if its input is a tensor, but not if it is IQ."""
     document = json.loads(EXAMPLE.read_text())
     golden = document["golden"][index]
     batched = "tensors" in golden

@@ -123,7 +123,10 @@ async def test_bindings_in_definitions_json_match_those_the_worker_declares() ->
 
 
 async def test_worker_declares_only_passively_when_declaring_is_disabled() -> None:
-    """With declaring disabled, a worker creates nothing and checks only names that are in definitions.json."""
+    """With topology declaration disabled, a worker creates no exchanges or queues.
+
+    It only checks that they exist, and everything that it checks is listed in definitions.json.
+    """
     channel = await declared(declare=False)
     assert not channel.exchanges
     assert not channel.queues

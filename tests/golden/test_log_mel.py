@@ -6,7 +6,7 @@ from tests.golden.regenerate import GOLDEN, SPECS, golden_log_mel
 
 @pytest.mark.parametrize("name", SPECS)
 def test_log_mel_matches_the_golden_file(name):
-    """Features of a fixed signal agree within 1e-4 with those that models were trained on."""
+    """The log-mel features of a test signal stay within 1e-4 of the saved values, on which trained models rely."""
     with np.load(GOLDEN) as golden:
         np.testing.assert_allclose(golden_log_mel()[name], golden[name], rtol=0, atol=1e-4)
 

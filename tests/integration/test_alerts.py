@@ -29,7 +29,7 @@ def test_promtool_accepts_the_alert_rules() -> None:
     assert f"{len(RULES)} rules found" in promtool(["check", "rules", "alerts.yml"], FOLDER)
 
 
-def test_each_alert_fires_when_it_should_and_is_quiet_before() -> None:
+def test_each_alert_fires_at_the_expected_time_and_not_earlier() -> None:
     """The rule tests pass, and cover every alert."""
     assert "SUCCESS" in promtool(["test", "rules", "alerts.test.yml"], FOLDER)
     names = {rule["alert"] for rule in RULES}
@@ -48,7 +48,7 @@ def test_rule_tests_fail_when_a_rule_is_broken(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])
 def test_each_alert_has_its_runbook(rule: dict[str, Any]) -> None:
-    """The annotation links to a section with meaning, diagnosis and remedy."""
+    """Each alert links to a runbook section that explains what it means and how to diagnose and resolve it."""
     page, _, anchor = rule["annotations"]["runbook"].partition("#")
     assert (ROOT / page).samefile(ROOT / "docs/runbook.md")
     assert anchor == rule["alert"].lower()

@@ -105,7 +105,10 @@ async def test_each_model_version_is_scored_once_per_recording(own_station, tmp_
 
 @pytest.mark.slow
 async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_station, tmp_path):
-    """A shadow model is scored on jobs that production rejects. Expired jobs count for neither model."""
+    """A shadow model is scored even on jobs that the production model rejects.
+
+    Expired jobs are not counted for either model.
+    """
     own_station.registry.register(write_model(tmp_path / "lenient.onnx", min_samples=256), alias=SHADOW)
     expired = {"headers": stating()["headers"] | {"deadline_ms": 1}, "properties": GUEST}
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
@@ -128,9 +131,9 @@ async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_statio
 @pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "coverage"), [("", 0), (",sigma=5km", 1)])
 async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_path, suffix, coverage):
-    """Ground truth 9 km from the fix counts as covered only if its sigma is large.
+    """A true position 9 km from the fix counts as inside the ellipse only if that position is very uncertain.
 
-    The worker's live coverage agrees with a later evaluation of the archived job.
+    The coverage that the worker reports agrees with a later evaluation of the archived job.
     """
     kept, file = tmp_path / "kept", tmp_path / "beacon.sigmf-meta"
     file.write_text(json.dumps(metadata()))
@@ -182,7 +185,7 @@ async def test_ground_truth_from_an_untrusted_publisher_is_ignored(own_station, 
 
 
 @pytest.mark.slow
-async def test_a_shifted_canary_is_rolled_back_within_50_jobs(own_station, tmp_path):
+async def test_canary_with_biased_positions_is_rolled_back_within_50_jobs(own_station, tmp_path):
     """Two workers pool their scores to detect a canary that is biased by three times its median error."""
     own_station.registry.register(DEMO_MODEL)
     shifted = Path(shutil.copy(DEMO_MODEL, tmp_path))
@@ -202,7 +205,10 @@ async def test_a_shifted_canary_is_rolled_back_within_50_jobs(own_station, tmp_p
 
 
 async def test_single_beacon_is_enough_to_fail_an_inaccurate_canary(own_station, tmp_path):
-    """The canary fails even though the jobs arrive together and production answers nearly all of them."""
+    """Jobs from a single beacon are enough to mark an inaccurate canary as failed.
+
+    This works even though the jobs arrive together and the production model answers nearly all of them.
+    """
     reason = make_canary(own_station, write_model(tmp_path / "far.onnx", latitude=LATITUDE + 0.5))
     async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
         fix = (await jobs.locate(tone(0), headers={"session_id": "a"})).json["position"]
@@ -213,7 +219,10 @@ async def test_single_beacon_is_enough_to_fail_an_inaccurate_canary(own_station,
 
 
 async def test_evaluating_archived_jobs_reproduces_the_live_error(own_station, tmp_path):
-    """`evaluate` on the archive gives the worker's median error, and skips jobs without ground truth."""
+    """Running `evaluate` on the archived jobs reproduces the median position error that the worker reported.
+
+    Jobs without ground truth are skipped.
+    """
     kept, file = tmp_path / "kept here", tmp_path / "beacon.sigmf-meta"
     file.write_text(json.dumps(metadata(2)))
     file.with_suffix(".sigmf-data").write_bytes(tone(n=4800, channels=2))
@@ -331,7 +340,7 @@ async def test_hanging_object_store_does_not_fail_jobs(own_station, monkeypatch)
 
 @pytest.mark.slow
 async def test_jobs_are_archived_to_s3_and_still_answered_when_s3_is_down(own_station, tmp_path, monkeypatch):
-    """A download of the archive bucket is a usable data set, and losing the store fails no job."""
+    """Jobs archived to S3 can be downloaded and used as a data set. No job fails when S3 goes down."""
     settings = {"truth_users": "guest", "keep_to": "s3://kept/site-1"}
     monkeypatch.setattr("worker.jobs.claim_stores.ATTEMPTS", 1)
     async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:

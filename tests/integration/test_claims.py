@@ -122,7 +122,7 @@ async def test_job_with_its_body_in_a_file_is_located(claims: Publisher, disk: P
 async def test_forbidden_or_missing_claim_url_is_dead_lettered(
     url: str, code: str, claims: Publisher, disk: Path
 ) -> None:
-    """A claim on a forbidden or missing object gets the matching error code and is dead-lettered."""
+    """A job that refers to a forbidden or missing object gets the matching error code and is dead-lettered."""
     job_id = f"refused-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
     headers = claim(url.format(disk=disk), tone())
     answer = await claims.locate(b"", job_id=job_id, headers=headers)
@@ -204,7 +204,7 @@ async def test_claim_with_one_file_per_receiver_is_located(claims: Publisher, st
 
 
 async def test_size_and_digest_are_optional_under_an_immutable_prefix(claims: Publisher, store: ObjectStore) -> None:
-    """A claim that gives only URLs is accepted under an immutable prefix and rejected elsewhere."""
+    """A claim check may omit the size and digest only if its URLs have a prefix that is configured as immutable."""
     for name, code in (("kept", None), ("mutable", "claim_refused")):
         stated = json.loads(listed(store, name, arrays(14, receivers=7))["claim"])
         headers = {"claim": json.dumps([{"url": entry["url"]} for entry in stated])}

@@ -22,7 +22,7 @@ Locate = Callable[..., Awaitable[Result]]
 
 @pytest.fixture
 async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
-    """Start a worker that locates everything in Torino."""
+    """Start a fake worker that answers every job with a position in Torino."""
     async with fake_worker(amqp_url) as running:
         yield running
 
@@ -48,7 +48,7 @@ def recording(tmp_path: Path) -> Path:
 
 
 async def test_prints_a_readable_answer(locate: Locate, worker: FakeWorker, recording: Path) -> None:
-    """Position, ellipse, model, receivers and flags go to standard output, messages to standard error."""
+    """Standard output shows the position, ellipse, model, receivers and flags. Messages go to standard error."""
     ran = await locate(recording, "--rate", "2.4M", "--freq", "433.92M", "--rx", "Torino=45.044,7.672,250")
     assert ran.exit_code == 0, ran.output
     for shown in ("45.044000° N 7.672000° E", "45°02\u203238.4\u2033 N", "2.41 km", "95 %", "31°", "demo version 3"):
@@ -115,7 +115,7 @@ async def test_batch_recording_prints_a_result_for_every_window(
 async def test_recording_is_resampled_after_a_sample_rate_mismatch(
     locate: Locate, worker: FakeWorker, tmp_path: Path
 ) -> None:
-    """The recording is resampled to the model's rate, with a message."""
+    """The command resamples the recording to the model's sample rate and tells the user."""
     worker.answer = lambda message: (
         rate_mismatch(message.message_id or "", 48e3) if len(worker.jobs) == 1 else result(message.message_id or "")
     )
@@ -127,7 +127,7 @@ async def test_recording_is_resampled_after_a_sample_rate_mismatch(
 
 
 async def test_missing_reply_is_reported_as_a_timeout(locate: Locate, worker: FakeWorker, recording: Path) -> None:
-    """Without a reply the exit code is 3, and the message has the job id."""
+    """If no reply arrives, the exit code is 3 and the error message includes the job id."""
     worker.answer = lambda _: None
     ran = await locate(recording, "--rate", "2.4M", "--timeout", 0.3, "--job-id", "lost")
     assert (ran.exit_code, ran.stdout) == (3, "")
@@ -135,7 +135,7 @@ async def test_missing_reply_is_reported_as_a_timeout(locate: Locate, worker: Fa
 
 
 async def test_unreachable_broker_is_reported_without_the_password(locate: Locate, recording: Path) -> None:
-    """The exit code is 3, and the message has the URL without its password."""
+    """If the broker is unreachable, the exit code is 3 and the error shows the URL without its password."""
     ran = await locate(recording, "--rate", "1M", "--url", "amqp://me:s3cret@localhost:1/", "--timeout", 0.5)
     assert ran.exit_code == 3
     assert "amqp://me@localhost:1/" in ran.stderr

@@ -29,7 +29,7 @@ from tests.unit.client.fakes import (
 
 @pytest.fixture
 async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
-    """Start a worker that locates everything in Torino."""
+    """Start a fake worker that answers every job with a position in Torino."""
     async with fake_worker(amqp_url) as running:
         yield running
 
@@ -99,7 +99,7 @@ async def test_missing_exchange_raises_publish_refused(amqp_url: str) -> None:
 
 
 async def test_unroutable_job_raises_publish_refused(amqp_url: str) -> None:
-    """If the exchange has no binding, the job is returned, which is an error."""
+    """If no queue is bound to the exchange, the broker returns the job and the client raises `PublishRefused`."""
     async with await aio_pika.connect(amqp_url) as connection:
         queue = await declare_topology(await connection.channel())
         await queue.unbind(EXCHANGE, "localize")

@@ -37,7 +37,7 @@ from tests.unit.client.fakes import (
 
 @pytest.fixture
 async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
-    """Start a worker that locates everything in Torino."""
+    """Start a fake worker that answers every job with a position in Torino."""
     async with fake_worker(amqp_url) as running:
         yield running
 
@@ -99,7 +99,7 @@ async def test_locate_many_returns_errors_in_place(amqp_url: str, worker: FakeWo
 
 
 async def test_error_reply_is_raised_with_its_code(amqp_url: str, worker: FakeWorker) -> None:
-    """An error reply raises LocalizationError with the remedy."""
+    """An error reply raises a `LocalizationError` that includes advice on how to solve the problem."""
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.EXPIRED)
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(LocalizationError, match="deadline") as caught:
@@ -142,7 +142,7 @@ async def test_resamples_to_the_models_rate_once(amqp_url: str, worker: FakeWork
 
 
 async def test_second_sample_rate_mismatch_raises_an_error(amqp_url: str, worker: FakeWorker) -> None:
-    """The client gives up if the worker also rejects the sample rate that it asked for."""
+    """The client gives up if the worker requests a sample rate and then rejects that rate too."""
     worker.answer = lambda message: rate_mismatch(message.message_id or "", 48e3)
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(LocalizationError):

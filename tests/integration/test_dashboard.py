@@ -251,7 +251,7 @@ def test_alert_rules_query_only_existing_metrics(server: str) -> None:
 
 @pytest.mark.usefixtures("span")
 def test_dead_letters_fire_their_alert(server: str) -> None:
-    """The alert fires with a real worker as in the rule tests, and no other alert does."""
+    """Dead letters from a real worker trigger the dead-letter alert and no other alert."""
     firing = wait_until(lambda: [a for a in ask(server, "alerts")["alerts"] if a["state"] == "firing"], timeout=120)
     assert {(alert["labels"]["alertname"], alert["labels"].get("code")) for alert in firing} == {
         ("HeimdallDeadLetters", "malformed_iq")
@@ -259,7 +259,7 @@ def test_dead_letters_fire_their_alert(server: str) -> None:
 
 
 @pytest.mark.usefixtures("span")
-async def test_the_panels_of_queues_show_waiting_jobs(server: str, world: Station) -> None:
+async def test_queue_panels_show_waiting_jobs(server: str, world: Station) -> None:
     """The queue panels show three waiting jobs. The byte count is approximate, as it may include headers."""
 
     def shows(title: str) -> bool:
@@ -276,7 +276,7 @@ async def test_the_panels_of_queues_show_waiting_jobs(server: str, world: Statio
 
 @pytest.mark.usefixtures("span")
 def test_dashboard_instance_variable_lists_the_workers(server: str, world: Station) -> None:
-    """Metric and label in `label_values(metric, label)` exist."""
+    """The dashboard's `label_values(metric, label)` query names a metric and a label that exist."""
     requested = VARIABLES["instance"]["query"]["query"]
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", requested).groups()
     values = ask(server, f"label/{label}/values", **{"match[]": metric})

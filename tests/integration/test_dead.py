@@ -191,7 +191,7 @@ async def test_replay_never_deletes_a_stored_result(world: World) -> None:
 
 
 async def test_replay_keeps_a_stored_error_that_belongs_to_different_input(world: World) -> None:
-    """If the id was used again with another body, the stored outcome belongs to that job."""
+    """A replay does not delete a stored error that belongs to another job with the same id but a different body."""
     await world.die("a")
     stored = world.store("a", body=b"another", code="malformed_iq")
     assert (await world.json("replay", "--all", code=1))["counts"]["kept"] == 1
@@ -218,7 +218,10 @@ async def test_replay_into_a_full_queue_loses_no_dead_letters(world: World) -> N
 async def test_replaying_another_users_job_needs_the_impersonator_tag(
     tags: str, code: int, world: World, broker: BrokerServer
 ) -> None:
-    """An impersonator replays a job as its original publisher. Other users get an error with a remedy."""
+    """A user with the `impersonator` tag can replay a job under the name of its original publisher.
+
+    Other users get an error that says what to do.
+    """
     vhost = urlsplit(world.amqp_url).path
     user = f"op-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "secret", "tags": tags})

@@ -142,7 +142,7 @@ def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagn
 def test_host_name_rejected_by_mlflow_is_reported_with_a_remedy(
     examine: Callable[..., Diagnosis], tmp_path: Path
 ) -> None:
-    """The remedy says to add the host to MLflow's allowed hosts, instead of quoting MLflow's error."""
+    """The doctor suggests adding the host to MLflow's allowed hosts, instead of quoting MLflow's error."""
     with mlflow_server(tmp_path, str(tmp_path / "files"), {"MLFLOW_SERVER_ALLOWED_HOSTS": "mlflow"}) as url:
         fault = examine("--only", "models", MLFLOW_TRACKING_URI=url).one_fault("registry: answer")
     assert fault["cure"].startswith("add the host and port")
@@ -170,7 +170,7 @@ def test_invalid_settings_exit_with_code_2(examine: Callable[..., Diagnosis], ow
 def test_broker_connection_failure_gets_a_specific_remedy(
     examine: Callable[..., Diagnosis], broker: BrokerServer, url: str, cure: str
 ) -> None:
-    """An unreachable host, wrong credentials and a missing virtual host each get their own remedy."""
+    """The doctor gives different advice for an unreachable host, wrong credentials and a missing virtual host."""
     diagnosis = examine(
         "--only", "rabbitmq", AMQP_URL=url.replace("HOST", urlsplit(broker.url).netloc.rpartition("@")[2])
     )
@@ -183,7 +183,7 @@ def test_broker_connection_failure_gets_a_specific_remedy(
 def test_broker_connection_limit_is_reported(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
 ) -> None:
-    """The remedy points to the connection limit instead of the credentials or the virtual host."""
+    """The doctor blames the broker's connection limit, not the credentials or the virtual host."""
     management(broker, "PUT", f"/vhost-limits/{vhost}/max-connections", {"value": 0})
     assert "limit" in examine("--only", "rabbitmq").one_fault("RabbitMQ: connection")["cure"]
 
@@ -198,7 +198,7 @@ async def declared(amqp_url: str) -> None:
 def test_the_doctor_changes_nothing(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, tmp_path: Path
 ) -> None:
-    """Queues and folders that the first worker will create are neither created nor reported as missing."""
+    """The doctor neither creates nor reports missing queues and folders that a worker creates on startup."""
     assert examine("--only", "rabbitmq", "--only", "machine", STATE_DIR=str(tmp_path / "new")).code == 0
     assert not (tmp_path / "new").exists()
     for kind in ("exchanges", "queues"):
@@ -210,7 +210,7 @@ def test_the_doctor_changes_nothing(
 def test_missing_configure_permission_is_reported(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
 ) -> None:
-    """The doctor detects that the user may not declare the topology, without declaring anything."""
+    """Without declaring anything, the doctor detects that the user lacks permission to declare the topology."""
     own = {"configure": "^amq\\.gen.*$", "write": ".*", "read": ".*"}
     management(broker, "PUT", f"/permissions/{vhost}/{urlsplit(broker.url).username}", own)
     wrong = examine("--only", "rabbitmq").wrong()
@@ -291,7 +291,10 @@ def test_missing_broker_permission_is_reported(
 
 @pytest.mark.slow
 def test_duplicate_worker_names_are_reported(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """Two workers with the configured name are an error. One is a note, as it may be the worker under test."""
+    """The doctor reports an error if two running workers have the configured instance name.
+
+    A single such worker causes only a note, because it may be the worker whose settings are being checked.
+    """
     assert examine("--only", "name", INSTANCE="twin").of("well")["name: another worker of this name"]
     own_station.worker(HEIMDALL_INSTANCE="twin")
     noted = examine("--only", "name", INSTANCE="twin")
@@ -307,13 +310,13 @@ def test_duplicate_worker_names_are_reported(own_station: Station, examine: Call
 
 
 def test_unreachable_redis_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy for a failed Redis connection names HEIMDALL_REDIS_URL."""
+    """If Redis is unreachable, the doctor's advice mentions HEIMDALL_REDIS_URL."""
     diagnosis = examine("--only", "redis", REDIS_URL=f"redis://{NOBODY}/0")
     assert "HEIMDALL_REDIS_URL" in diagnosis.one_fault("Redis: connection")["cure"]
 
 
 def test_redis_connection_limit_is_reported(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """When all Redis connections are in use, the remedy points to `maxclients` instead of the URL."""
+    """When all Redis connections are in use, the doctor's advice points to `maxclients` instead of the URL."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.config_set("maxclients", 1)
@@ -324,7 +327,7 @@ def test_redis_connection_limit_is_reported(examine: Callable[..., Diagnosis], s
 def test_read_only_redis_replica_is_reported(
     examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
 ) -> None:
-    """A replica rejects writes, so the remedy says to connect to the primary."""
+    """A Redis replica rejects writes, so the doctor suggests connecting to the primary."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.replicaof("127.0.0.1", 9)
@@ -350,7 +353,7 @@ def test_redis_cluster_is_reported_as_unsupported(
 def test_missing_redis_command_permission_is_reported(
     examine: Callable[..., Diagnosis], start_redis: Callable[..., Any], missing: str
 ) -> None:
-    """The finding names the denied command, and the remedy points to users.acl."""
+    """The doctor names the Redis command that was denied, and refers the user to users.acl."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.execute_command("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@all", f"-{missing}")
@@ -371,7 +374,7 @@ def test_redis_without_the_info_command_passes_with_a_note(
 
 
 def test_evicting_redis_policy_is_reported(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
-    """`allkeys-lru` can evict results that are still needed, so the remedy is `noeviction`."""
+    """The `allkeys-lru` policy can evict results that are still needed, so the doctor suggests `noeviction`."""
     fault = examine("--only", "redis", REDIS_URL=start_redis(maxmemory_policy="allkeys-lru").url).one_fault(
         "Redis: eviction policy"
     )
@@ -411,14 +414,14 @@ def test_redis_acl_that_loses_results_on_restart_causes_a_warning(
 
 
 def test_unreachable_registry_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy for an unreachable registry names HEIMDALL_MLFLOW_TRACKING_URI."""
+    """If the registry is unreachable, the doctor's advice mentions HEIMDALL_MLFLOW_TRACKING_URI."""
     fault = examine("--only", "models", MLFLOW_TRACKING_URI=f"http://{NOBODY}").one_fault("registry: answer")
     assert "HEIMDALL_MLFLOW_TRACKING_URI" in fault["cure"]
 
 
 @pytest.mark.slow
 def test_unresponsive_registry_times_out(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The doctor applies the worker's registry timeout, and the remedy names that setting."""
+    """The doctor uses the worker's registry timeout, and names that setting when the timeout expires."""
     use_real_children(monkeypatch)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -429,12 +432,12 @@ def test_unresponsive_registry_times_out(examine: Callable[..., Diagnosis], monk
 
 
 def test_unregistered_model_name_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy quotes the model name that the registry does not know."""
+    """If the registry does not know the model, the doctor's advice quotes the model name."""
     assert "'elsewhere'" in examine("--only", "models", MODEL_NAME="elsewhere").one_fault("registry: answer")["cure"]
 
 
 def test_missing_production_alias_is_reported(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
-    """If no version has the production alias, the remedy says to promote one."""
+    """If no version has the production alias, the doctor suggests promoting a version."""
     own_station.registry._client().delete_registered_model_alias("heimdall", "production")
     assert "promote" in examine("--only", "models").one_fault("registry: aliases")["cure"]
 
@@ -466,7 +469,7 @@ def second_version(station: Station, source: str, **tags: str) -> None:
 def test_unusable_artifact_store_gets_a_specific_remedy(
     own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch, source: str, cure: str
 ) -> None:
-    """Missing credentials, a missing client library and an unsupported URL each get their own remedy."""
+    """The doctor gives different advice for missing credentials, a missing library and an unsupported URL."""
     for name in LOGIN:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -480,7 +483,7 @@ def test_unusable_artifact_store_gets_a_specific_remedy(
 def test_unreachable_artifact_store_is_reported(
     own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the S3 endpoint is down, the remedy points to the artifact store."""
+    """If the S3 endpoint is down, the doctor's advice points to the artifact store."""
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}", "AWS_MAX_ATTEMPTS": "1"}).items():
         monkeypatch.setenv(name, value)
     second_version(own_station, "s3://models/one")
@@ -514,7 +517,7 @@ def test_inaccessible_claim_sources_are_reported(
 def test_unresponsive_trace_collector_is_reported(
     examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A collector that accepts connections but never replies would delay every shutdown."""
+    """The doctor reports a trace collector that never replies, because it would delay every worker shutdown."""
     monkeypatch.setattr("worker.commands.doctor.host._ANSWER_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{silent.getsockname()[1]}")
@@ -533,19 +536,19 @@ def few_descriptors() -> Iterator[None]:
 
 
 def test_low_open_file_limit_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy shows how to raise the limit with `ulimit -n`."""
+    """The doctor shows how to raise the open-file limit with `ulimit -n`."""
     with few_descriptors():
         assert "ulimit -n" in examine("--only", "machine").one_fault("machine: open files")["cure"]
 
 
 def test_memory_budget_above_available_memory_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy for an excessive budget names HEIMDALL_MEMORY_BUDGET_BYTES."""
+    """If the memory budget is too large, the doctor's advice mentions HEIMDALL_MEMORY_BUDGET_BYTES."""
     fault = examine("--only", "machine", MEMORY_BUDGET_BYTES=str(1 << 50)).one_fault("machine: memory")
     assert "HEIMDALL_MEMORY_BUDGET_BYTES" in fault["cure"]
 
 
 def test_missing_onnx_provider_is_reported(examine: Callable[..., Diagnosis]) -> None:
-    """The remedy lists the execution providers that are installed."""
+    """If an ONNX execution provider is missing, the doctor lists the providers that are installed."""
     diagnosis = examine("--only", "machine", PROVIDERS="CUDAExecutionProvider")
     assert "CPUExecutionProvider" in diagnosis.wrong()["machine: ONNX Runtime providers"]["cure"]
     assert diagnosis.code == 1
@@ -617,7 +620,7 @@ def test_client_check_reports_missing_topology(amqp_url: str) -> None:
 
 @pytest.mark.usefixtures("declared")
 def test_client_check_reports_that_no_worker_replies(amqp_url: str) -> None:
-    """If the job is queued but not answered, the remedy says to start a worker."""
+    """If its test job is queued but not answered, the doctor suggests starting a worker."""
     assert (
         "start a worker" in doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("worker: answer")["cure"]
     )

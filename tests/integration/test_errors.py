@@ -23,7 +23,10 @@ UNDELIVERABLE = "heimdall_undeliverable_replies_total"
 async def test_invalid_job_gets_an_error_reply_and_is_dead_lettered(
     kind: str, jobs: Publisher, shared_station: Station
 ) -> None:
-    """Reply and stored error have the same bytes, and the original is dead-lettered with code and reason."""
+    """An invalid job gets an error reply that is byte-identical to the stored error.
+
+    The job's message is dead-lettered with the error code and the reason.
+    """
     job = BAD_JOBS[kind]()
     job_id = uuid4().hex
     answer = await jobs.locate(job_id=job_id, **job)
@@ -49,7 +52,7 @@ async def test_every_error_code_is_covered_by_a_test() -> None:
 
 
 async def test_a_job_without_a_valid_id_is_answered_and_dead_lettered(jobs: Publisher) -> None:
-    """Without a valid message_id nothing can be stored, but publisher and operator are informed."""
+    """A job without a valid `message_id` gets an error reply and is dead-lettered, but no outcome is stored."""
     answer = await jobs.locate(properties={"message_id": "no id"})
     assert (answer.code, answer.json["job_id"]) == ("malformed_envelope", None)
     await jobs.until(lambda: any(letter.correlation_id == answer.correlation_id for letter in jobs.dead))
@@ -68,7 +71,10 @@ async def test_sample_rate_error_includes_the_expected_rate(jobs: Publisher) -> 
 
 
 async def test_the_same_id_with_another_body_is_a_conflict(jobs: Publisher, shared_station: Station) -> None:
-    """The second job gets job_id_conflict and a dead letter, and the stored result stays."""
+    """A job that reuses an id with a different body gets `job_id_conflict` and is dead-lettered.
+
+    The first job's stored result is kept.
+    """
     job_id = uuid4().hex
     first = await jobs.locate(tone(1), job_id=job_id)
     second = await jobs.locate(tone(2), job_id=job_id)
@@ -116,7 +122,7 @@ async def test_the_same_id_from_another_user_is_a_conflict(
 async def test_forbidden_reply_address_is_rejected_before_inference(
     reply_to: str, jobs: Publisher, shared_station: Station
 ) -> None:
-    """Nothing is published to the address, and the job is not computed."""
+    """A job with a forbidden reply address is not computed, and nothing is published to that address."""
     job_id = uuid4().hex
     await jobs.publish(job_id=job_id, properties={"reply_to": reply_to, "user_id": "guest"})
     await jobs.until(lambda: any(letter.headers["heimdall-job-id"] == job_id for letter in jobs.dead))
@@ -148,7 +154,10 @@ async def test_undeliverable_reply_does_not_block_the_worker(jobs: Publisher, sh
 
 
 async def test_direct_reply_is_not_counted_as_undeliverable(jobs: Publisher, shared_station: Station) -> None:
-    """RabbitMQ returns mandatory messages sent via direct reply-to even when it has delivered them."""
+    """A direct reply is not counted as undeliverable.
+
+    RabbitMQ returns a mandatory message sent via direct reply-to even when it has delivered the message.
+    """
     before = value(shared_station.workers[0], UNDELIVERABLE)
     replies: asyncio.Queue[AbstractIncomingMessage] = asyncio.Queue()
     direct = await jobs.channel.get_queue("amq.rabbitmq.reply-to", ensure=False)

@@ -36,7 +36,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/evaluation.md"
 
 @pytest.fixture
 async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
-    """Start a worker that locates everything 111 m north of Torino, with a sigma of 100 m."""
+    """Start a fake worker that answers every job with a position 111 m north of Torino and a sigma of 100 m."""
 
     def answer(message: AbstractIncomingMessage) -> LocalizationResult:
         place = {"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]}
@@ -106,7 +106,7 @@ async def test_evaluate_writes_a_summary_report_and_plots(
 
 
 async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:
-    """Reports can be combined, and nothing is published for them."""
+    """Saved reports can be evaluated together without publishing any jobs."""
     fix = result("job", position={"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]})
     label = Label(Point(coordinates=(TURIN[0], TURIN[1])), None)
     write_report(score([located("drive", 0, label, fix, fix.model)] * 4), ["drives"], tmp_path / "report.json")
@@ -121,8 +121,13 @@ async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluat
     assert document["figures"]["median_m"]["value"] == pytest.approx(111.1, abs=0.1)
 
 
-async def test_met_fail_if_condition_exits_with_code_1(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
-    """The exit code is 1, with condition and value on standard error; false conditions are ignored."""
+async def test_exit_code_is_1_when_a_failure_condition_is_met(
+    evaluate: Evaluate, worker: FakeWorker, dataset: Path
+) -> None:
+    """A `--fail-if` condition that is met gives exit code 1.
+
+    The condition and the measured value are printed on standard error. Conditions that are not met are not printed.
+    """
     ran = await evaluate(dataset, "--fail-if", "coverage90<0.8", "--fail-if", "median_m > 100")
     assert ran.exit_code == 1
     assert "failed: median_m>100: median_m is 111.1" in ran.stderr
@@ -132,7 +137,10 @@ async def test_met_fail_if_condition_exits_with_code_1(evaluate: Evaluate, worke
 async def test_recording_without_a_fix_fails_the_evaluation(
     evaluate: Evaluate, worker: FakeWorker, dataset: Path
 ) -> None:
-    """Recordings without a fix are listed and give exit code 1, so a model cannot gain by rejecting them."""
+    """Recordings without a fix are listed and give exit code 1.
+
+    Otherwise a model could improve its score by rejecting difficult recordings.
+    """
     fine = worker.answer
     worker.answer = lambda message: (
         problem(message.message_id or "", ErrorCode.TOO_FEW_SAMPLES) if len(worker.jobs) == 2 else fine(message)

@@ -112,14 +112,14 @@ async def test_follow_filters_by_session(followed: Run, teller: Teller) -> None:
 
 
 async def test_follow_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller) -> None:
-    """With fewer than `--count` events within `--timeout`, the exit code is 3, and the message has their number."""
+    """If fewer than `--count` events arrive within `--timeout`, `follow` says how many arrived and exits with 3."""
     ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
     assert ran.exit_code == 3
     assert "0 of 5 results within 0.5 s" in ran.stderr
 
 
 async def test_batch_event_carries_its_sample_index(amqp_url: str, teller: Teller) -> None:
-    """An event for a sample of a batch job has its index."""
+    """Each event of a batch job includes the index of the batch item that it describes."""
     batch = batch_result("batch", 2).model_dump(mode="json")
     sample = {name: value for name, value in batch.items() if name not in ("predictions", "timings_ms")}
     heard: list[Any] = []

@@ -440,7 +440,7 @@ async def test_token_role_determines_the_allowed_endpoints(secured: RunningGatew
 
 
 async def test_reload_by_a_user_unknown_to_the_workers_is_forbidden(secured: RunningGateway) -> None:
-    """If the workers do not list the user as an operator, the gateway returns 403 with their message."""
+    """If the workers do not know the user as an operator, the gateway returns 403 with the workers' message."""
     async with secured.client(STRANGER) as stranger:
         refused = await stranger.post("/model/reload")
     assert (refused.status_code, refused.json()["code"]) == (403, "forbidden")
@@ -475,7 +475,10 @@ async def test_results_are_hidden_from_other_users(secured: RunningGateway) -> N
 
 @pytest.mark.slow
 async def test_arrival_times_are_located_at_the_requested_height(own_station: Station) -> None:
-    """The built-in model locates arrival times. Its error for single-receiver IQ describes a valid body."""
+    """The gateway locates a transmitter from arrival times with the built-in model.
+
+    IQ samples from a single receiver are rejected with an error that describes a valid request body.
+    """
     own_station.registry.register(BUILTIN)
     own_station.worker()
     network = (*EUROPE, (48.0, 2.0))

@@ -81,10 +81,10 @@ async def publish(channel: AbstractChannel, count: int, *, prefix: str) -> async
     return replies
 
 
-async def test_a_worker_that_may_not_publish_takes_no_jobs(
+async def test_worker_without_permission_to_publish_takes_no_jobs(
     secured: Secured, world: Station, channel: AbstractChannel
 ) -> None:
-    """A worker checks its write permission before consuming, so jobs stay queued until it is restored."""
+    """A worker that has lost its write permission leaves jobs in the queue until the permission is restored."""
     with worker_may_write(secured, r"^heimdall\.(events|dead)$"):
         replies = await publish(channel, JOBS, prefix="denied")
         worker = world.unready_worker()
@@ -107,7 +107,7 @@ def top(secured: Secured, *arguments: str) -> Result:
 
 
 def test_top_distinguishes_a_forbidden_queue_from_a_missing_one(secured: Secured, world: Station) -> None:
-    """If the operator may not inspect the job queue over AMQP, `top` uses the management API."""
+    """If the operator lacks permission to inspect the job queue over AMQP, `top` uses the management API."""
     world.worker(HEIMDALL_CONTROL_USERS="operator")
     api = ("--management-url", secured.broker.management_url.replace("guest:guest", "operator:operator"))
 
@@ -143,7 +143,7 @@ def test_doctor_passes_with_the_deployed_worker_credentials(
 
 
 def test_client_doctor_reflects_each_deployed_users_permissions(secured: Secured) -> None:
-    """`client` may follow events, `acquisition` may not, and `monitor` may not publish jobs."""
+    """The doctor reports that `client` can follow events, `acquisition` cannot, and `monitor` cannot publish jobs."""
     where = ("--client", "--timeout", "1", "--url")
     diagnosis = doctor(*where, secured.amqp("acquisition"))
     assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]

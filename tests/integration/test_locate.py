@@ -63,7 +63,10 @@ async def test_json_body_may_hold_one_or_several_receivers(jobs: Publisher) -> N
 
 
 async def test_batch_job_gets_a_result_for_each_sample(jobs: Publisher) -> None:
-    """A batch job with one bad sample gets predictions and the error in order, and an event for each."""
+    """The reply to a batch job with one invalid item lists the predictions and the error in input order.
+
+    An event is published for each item.
+    """
     good = np.frombuffer(tone(6), "<f4").reshape(-1, 2).tolist()
     loud = (np.frombuffer(tone(6), "<f4").reshape(-1, 2) * 1e4).tolist()
     body = json.dumps({"iq_samples": [good, loud, good]}).encode()
@@ -124,7 +127,7 @@ async def test_result_is_flagged_for_few_receivers_clipping_and_age(jobs: Publis
 
 
 async def test_weakest_receiver_is_ignored_when_there_are_too_many(jobs: Publisher) -> None:
-    """The strongest four of five are used, and the reply names the ignored one with the reason."""
+    """The four strongest of five receivers are used, and the reply says which receiver was ignored and why."""
     body = np.frombuffer(tone(11, channels=5), "<c8").reshape(-1, 5) * np.array([1, 1, 0.01, 1, 1])
     answer = await jobs.locate(body.astype("<c8").tobytes(), sigmf=metadata(5))
     assert [ignored["id"] for ignored in answer.json["receivers_ignored"]] == ["rx2"]
@@ -133,7 +136,7 @@ async def test_weakest_receiver_is_ignored_when_there_are_too_many(jobs: Publish
 
 
 async def test_identical_input_is_computed_once(jobs: Publisher) -> None:
-    """The same body with a new id is a cache hit with the same position; with cache_enabled false it is computed."""
+    """A body that is sent again under a new job id is answered from the cache, unless `cache_enabled` is false."""
     body = tone(12, channels=2)
     first = (await jobs.locate(body, sigmf=metadata(2))).json
     second = (await jobs.locate(body, sigmf=metadata(2))).json

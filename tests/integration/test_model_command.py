@@ -96,7 +96,7 @@ def test_check_passes_for_the_demo_model(run: Run) -> None:
 
 
 def test_check_exits_with_code_1_for_a_faulty_model(run: Run, bad: Path) -> None:
-    """The output has the failed check and the remedy, and the exit code is 1."""
+    """For a faulty model, the command shows which check failed and what to do about it, and exits with 1."""
     ran = run("check", bad)
     assert ran.exit_code == 1
     assert re.search(r"fail +answers +the model's covariance is not positive definite", ran.stdout)
@@ -139,7 +139,7 @@ def test_registered_version_can_be_loaded_by_a_worker(run: Run, model: Path, tra
 
 
 def test_missing_registry_file_is_reported(run: Run, model: Path, name: str, tmp_path: Path) -> None:
-    """`check` names the missing registry file. Only `register` creates it, and prints that it did."""
+    """`check` reports a missing registry file. Only `register` creates the file, and it tells the user."""
     file = tmp_path / "new" / "mlflow.db"
     there = ("--tracking-uri", f"sqlite:///{file}")
     ran = run("check", f"models:/{name}@production", *there)
@@ -216,7 +216,7 @@ def test_closed_output_pipe_prints_no_error() -> None:
 
 
 def test_model_that_fails_its_checks_is_not_registered(run: Run, bad: Path, name: str) -> None:
-    """The report gives the reason; `--no-check` registers the version anyway."""
+    """A model that fails its checks is not registered unless `--no-check` is given. The report gives the reason."""
     ran = run("register", bad, "--alias", "production")
     assert ran.exit_code == 1
     assert "Nothing was registered." in ran.stdout
@@ -297,7 +297,7 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
 def test_invalid_input_prints_one_line_and_exits_with_code_2(
     run: Run, model: Path, nobody: str, line: str, message: str
 ) -> None:
-    """The message names the fault, and nothing was done."""
+    """Invalid input gives a one-line error message, and the command changes nothing."""
     files = {"LIST": model.with_name("list.json"), "WORDS": model.with_name("words.json")}
     files["LIST"].write_text("[]")
     files["WORDS"].write_text('[{"position": "north"}]')
@@ -453,7 +453,10 @@ def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path
 
 
 def test_golden_command_compares_the_model_with_training_outputs(run: Run, tmp_path: Path) -> None:
-    """The vector gets the outputs of the training code; if the model's outputs differ, the exit code is 1."""
+    """The golden vector stores the outputs of the training code as its expected outputs.
+
+    If the model gives different outputs, the command exits with 1.
+    """
     made = json.loads(run("golden", DEMO, SCENE).stdout)["golden"][0]["expected"]
     right, wrong = tmp_path / "right.json", tmp_path / "wrong.json"
     right.write_text(json.dumps([{"position": made["position"]}]))
@@ -486,7 +489,9 @@ def test_golden_vector_is_cut_to_the_requested_length(run: Run, model: Path, tmp
         assert not {"heimdall:samples", "core:sha512"} & set(vector["sigmf"]["global"])
 
 
-def test_replacing_production_records_the_previous_version(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+def test_replacing_the_production_version_records_the_previous_version(
+    run: Run, model: Path, tracking_uri: str, name: str
+) -> None:
     """With no workers running, local validation suffices, and the old version is recorded for rollback."""
     for _ in range(2):
         ran = run("register", model, "--alias", "production", "--max-batch", 2)
@@ -499,7 +504,7 @@ def test_replacing_production_records_the_previous_version(run: Run, model: Path
 def test_production_is_not_replaced_by_a_model_that_fails_validation(
     run: Run, model: Path, tracking_uri: str, name: str
 ) -> None:
-    """Even with `--no-check`, a model that fails its golden vectors cannot replace production."""
+    """Even with `--no-check`, a model that fails its golden vectors cannot replace the production version."""
     run("register", model, "--alias", "production", "--no-check")
     write(model.parent, Shape(position=(45.1, 7.6)), inside=proven())
     ran = run("register", model, "--alias", "production", "--no-check")

@@ -40,7 +40,7 @@ Publish = Callable[..., Awaitable[Result]]
 
 @pytest.fixture
 async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
-    """Start a worker that locates everything in Torino."""
+    """Start a fake worker that answers every job with a position in Torino."""
     async with fake_worker(amqp_url) as running:
         yield running
 
@@ -201,7 +201,7 @@ async def test_large_body_is_sent_as_a_claim_check(publish: Publish, worker: Fak
 
 
 async def test_publish_sends_a_persistent_job_without_reply_address(amqp_url: str, worker: FakeWorker) -> None:
-    """The job is persistent, without reply address or deadline, and has the returned id."""
+    """`publish` sends a persistent job that has no reply address or deadline, and returns the job's id."""
     async with HeimdallClient(amqp_url) as client:
         job_id = await client.publish(capture(), session_id="s1")
     await until(lambda: bool(worker.jobs))
@@ -320,7 +320,7 @@ async def test_publishing_fails_after_the_retry_timeout(amqp_url: str) -> None:
 async def test_publish_command_retries_the_initial_connection(
     amqp_url: str, worker: FakeWorker, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the broker is down at the start, the command waits, with a message."""
+    """If the broker is down when the command starts, the command prints a notice and waits."""
     monkeypatch.setattr("heimdall.commands.publish.DEFAULT_TIMEOUT_S", 1.0)
     proxy = Proxy(amqp_url)
     proxy.thawed.clear()

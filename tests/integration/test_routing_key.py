@@ -40,7 +40,7 @@ def recording(tmp_path):
 
 
 def run(station, *words):
-    """Run a command in the environment of the second model's workers, which must not affect it."""
+    """Run a command with the environment variables of the second model's workers, which it should ignore."""
     env = {"HEIMDALL_AMQP_URL": station.amqp_url, "HEIMDALL_REDIS_URL": station.redis_url, "HEIMDALL_ROUTING_KEY": KEY}
     return CliRunner().invoke(app, list(map(str, words)), env=env)
 
@@ -83,7 +83,10 @@ def test_locate_and_doctor_use_the_routing_key_option(station, recording):
 
 @pytest.mark.slow
 def test_recording_can_be_published_to_two_models_with_one_journal(station, recording, tmp_path):
-    """Publishing to a second model is neither skipped by the journal nor answered with the first's result."""
+    """A recording that was published to one model can then be published to a second model.
+
+    The journal does not cause it to be skipped, and it does not get the first model's stored result.
+    """
     for options in [(), ("--routing-key", KEY)]:
         ran = run(station, "publish", recording, "--journal", tmp_path / "journal", "--ask", PATIENCE_S, *options)
         assert ran.exit_code == 0, ran.output

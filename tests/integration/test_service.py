@@ -149,7 +149,7 @@ async def _fail(error, when=None):
     raise error
 
 
-async def test_worker_is_unready_when_production_and_canary_both_fail(by_hand):
+async def test_worker_is_unready_when_the_production_and_canary_models_both_fail(by_hand):
     """Without a registry, the failed production version stays listed, but `model_loaded` drops to 0."""
     async with running_service(without_servers(), ready=False) as worker:
         assert await worker.metric("model_loaded") == 0

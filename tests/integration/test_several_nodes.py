@@ -70,7 +70,10 @@ async def test_gateway_fails_over_from_a_dead_node(shared_station, broker, tmp_p
 
 
 async def test_worker_replies_arrive_even_if_the_broker_nacks_the_command(shared_station, jobs):
-    """A dead node's control queue makes the broker nack commands. A full queue simulates that here."""
+    """The workers' replies to a command arrive even if the broker nacks the command.
+
+    The broker does so when a control queue is on a dead node. The test uses a full queue to get the same effect.
+    """
     queue = await jobs.channel.declare_queue(
         exclusive=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"}
     )
@@ -81,7 +84,7 @@ async def test_worker_replies_arrive_even_if_the_broker_nacks_the_command(shared
 
 
 async def test_a_dead_node_causes_no_runtime_warning(shared_station):
-    """The garbage collector may find the failed connection in a thread that has no event loop."""
+    """A failed connection causes no warning, even if it is garbage-collected in a thread without an event loop."""
     gc.disable()
     try:
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
@@ -132,7 +135,10 @@ async def test_errors_name_every_node_and_no_password(own_station):
 
 @pytest.mark.parametrize("joint", [",amqp://", ";amqp://", "/,amqp://", "/ ", " http://"])
 def test_url_list_with_a_wrong_separator_is_rejected(joint):
-    """If such a list were accepted, the second password would be printed as part of the first URL's path."""
+    """A list of broker URLs with the wrong separator is rejected.
+
+    If it were accepted, the second URL's password would be printed as part of the first URL's path.
+    """
     urls = f"amqp://u:p@a{joint}u:{SECRET}@b"
     with pytest.raises(heimdall.CaptureError) as of_client:
         nodes_of(urls)

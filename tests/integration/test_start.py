@@ -102,7 +102,7 @@ def test_log_stays_json_while_broker_authentication_fails(broker: BrokerServer) 
 
 
 async def test_missing_virtual_host_is_named_in_the_log(broker: BrokerServer) -> None:
-    """The message is RabbitMQ's, not the library's exception for an unexpected frame."""
+    """The log shows RabbitMQ's own error message instead of the AMQP library's "unexpected frame" exception."""
     url = urlunsplit(urlsplit(broker.url)._replace(path="/nowhere"))
     async with running_service(without_servers(), ready=False, amqp_url=url) as worker:
         refused, *_ = await until(lambda: worker.logged("broker.unavailable"))
@@ -112,7 +112,7 @@ async def test_missing_virtual_host_is_named_in_the_log(broker: BrokerServer) ->
 
 @pytest.mark.slow
 def test_worker_runs_as_a_user_without_a_home_directory(own_station: Station) -> None:
-    """Worker and commands can read the registry under an arbitrary user id, as containers may assign."""
+    """The worker and the commands can read the registry under an arbitrary user id, as is common in containers."""
     someone = ["unshare", "--user", "--map-user=12345", "--map-group=12345", "env", "-u", "HOME"]
     if subprocess.run([*someone, "true"], check=False, capture_output=True).returncode:
         pytest.skip("no user namespaces here")

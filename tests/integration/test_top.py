@@ -66,7 +66,10 @@ async def test_top_shows_the_rates_of_a_busy_worker(
 
 
 def test_top_works_without_metrics_and_management_api(shared_station: Station) -> None:
-    """AMQP alone gives depth, consumers, states and versions, and the output says how to see more."""
+    """With only AMQP access, `top` shows the queue depth, consumers, worker states and model versions.
+
+    The output also says how to get the remaining statistics.
+    """
     text = top(shared_station)
     assert "production 1" in text
     assert "serving" in text
@@ -120,7 +123,7 @@ def test_top_accepts_a_non_ascii_password(shared_station: Station, broker: Broke
     ],
 )
 def test_top_reports_an_invalid_or_unreachable_broker(url: str, code: int, message: str) -> None:
-    """There is one line on standard error, without the password."""
+    """An invalid or unreachable broker URL gives a one-line error that omits the password."""
     text = top(Station(url, "", ""), code=code)
     assert message in text
     assert "secret" not in text

@@ -24,7 +24,7 @@ from worker.amqp.topology import Topology
 
 @pytest.fixture(autouse=True)
 def _quick_checks(monkeypatch):
-    """Look for deleted exchanges often."""
+    """Shorten the interval between checks for deleted exchanges."""
     monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0.05)
     monkeypatch.setattr(subscriber, "BINDING_CHECK_S", 0.2)
 
@@ -92,7 +92,7 @@ async def test_a_binding_that_raced_with_the_deletion_is_repaired(own_station, c
             await until(is_routed, "a command to reach the worker's queue")
 
 
-async def test_a_worker_that_may_not_declare_reports_a_deleted_exchange(own_station, channel):
+async def test_worker_that_cannot_declare_exchanges_reports_a_deleted_exchange(own_station, channel):
     """The worker is unready until the exchange is restored, but keeps consuming queued jobs."""
     async with await aio_pika.connect(own_station.amqp_url) as connection:
         await Topology("heimdall.inference", "localize", 2**20, 2**20, declare=True).establish(connection.channel, 15)

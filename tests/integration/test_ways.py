@@ -180,7 +180,7 @@ async def test_follow_shows_the_fix_in_every_format(run, scene, output, broker, 
     check_output(output, await following, scene)
 
 
-async def test_sharing_one_session_between_several_sources_warns(run, scene):
+async def test_warning_is_shown_when_several_sources_share_one_session(run, scene):
     """`--session` causes a warning because subscribers would join all the sources into one track."""
     header, *rows = Path("stamps.csv").read_text().splitlines()
     Path("two.csv").write_text("\n".join([header, *rows, *(row.replace("van", "bus") for row in rows)]))
@@ -357,7 +357,7 @@ def elsewhere(scene):
 
 
 def check_circle(fix):
-    """Assert that the fix warns of lying about 1,500 m outside the search circle."""
+    """Assert that the fix has a warning that it lies about 1,500 m outside the search circle."""
     (detail,) = (warning["detail"] for warning in fix["warnings"] if warning["code"] == "outside_within")
     assert float(re.search(r"lies ([\d,.]+) m", detail)[1].replace(",", "")) == pytest.approx(1500, abs=40)
 
@@ -366,7 +366,7 @@ def check_circle(fix):
 @pytest.mark.parametrize("way", [way for way in LOCATE if way != "uplinks"])
 @pytest.mark.slow
 async def test_locate_applies_the_search_area_to_every_input_type(run, scene, way, where):
-    """`--within` takes effect even if the worker has cached a result for the same input without it."""
+    """`--within` takes effect even if the same input was located earlier without that option and is cached."""
     await run(f"locate {where} --json {LOCATE[way]}")
     ran = await run(f"locate {where} --json --within {','.join(map(str, elsewhere(scene)))} {LOCATE[way]}")
     check_circle(next(outcome for outcome in map(json.loads, ran.stdout.splitlines()) if "position" in outcome))

@@ -83,7 +83,7 @@ def test_local_commands_give_the_same_answers_as_past_releases(release):
 
 @pytest.mark.slow
 def test_worker_gives_the_same_answers_as_past_releases(release, amqp_url, redis_url, registry_file, tmp_path):
-    """A current worker can serve an old release's model and return the outcomes that release stored in Redis."""
+    """A current worker can serve an old release's model, and can return outcomes stored by that release."""
     with redis.Redis.from_url(redis_url) as store:
         for job_id, outcome in recorded(release, "outcomes.json").items():
             store.set(RESULT_KEY.format(job_id), json.dumps(outcome))
@@ -97,7 +97,10 @@ def test_worker_gives_the_same_answers_as_past_releases(release, amqp_url, redis
 
 
 def test_every_corpus_case_was_accepted_by_at_least_one_release():
-    """Some release accepted each case. A mistyped case would be rejected by all, and so never be compared."""
+    """Every test case was accepted by at least one release.
+
+    A case with a typo would be rejected by every release, so its answers would never be compared.
+    """
     records = [json.loads(file.read_bytes()) for file in RELEASED.glob("*/corpus/answers.json")]
     accepted = {case for answers in records for case, answer in answers.items() if answer["exit_code"] != REFUSED}
     assert accepted == {f"{group}: {name}" for group, cases in CASES.items() for name in cases}

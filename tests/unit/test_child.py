@@ -70,7 +70,10 @@ def test_child_is_killed_at_its_time_limit(monkeypatch, code, share, death):
 
 
 def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
-    """Imports can be slow on a busy machine, so a startup timeout raises `Unavailable` instead."""
+    """A child's time limit excludes its imports, which can be slow on a busy machine.
+
+    Startup has a separate timeout, which raises `Unavailable`.
+    """
     (modules / "stuck.py").write_text("import signal\nsignal.pause()\n")
     monkeypatch.setattr(child, "START_S", 0.2)
     with closing(Child("stuck")) as stuck, pytest.raises(Unavailable, match=r"did not start within 0\.2 s"):
@@ -92,7 +95,10 @@ def test_child_runs_at_low_priority_while_jobs_are_served():
 
 
 def test_the_child_keeps_its_priority_until_jobs_are_served():
-    """A low priority at the worker's start would delay it for minutes on a busy machine."""
+    """A child process runs at normal priority until the worker starts serving jobs.
+
+    On a busy machine, a low-priority child would delay the worker's startup by minutes.
+    """
     seen = []
     code = "import time\ntell({'nice': os.nice(0)})\nwhile os.nice(0) < 10: time.sleep(0.01)"
     with giving_way(lambda: bool(seen)):

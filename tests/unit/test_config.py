@@ -181,7 +181,10 @@ def test_supported_registry_uris_are_accepted(uri):
     ],
 )
 def test_unsupported_registry_uri_is_rejected(uri, message):
-    """An empty URL would create a database in the working directory; others would be retried for ever."""
+    """An empty or unsupported registry URI is rejected at startup.
+
+    An empty URI would create a database in the working directory, and an unsupported URI would be retried for ever.
+    """
     (error,) = refusal(mlflow_tracking_uri=uri).errors()
     assert error["loc"] == ("mlflow_tracking_uri",)
     assert re.search(message, error["msg"])
@@ -333,7 +336,10 @@ def test_a_slash_is_part_of_a_virtual_hosts_name(monkeypatch, vhost, path):
     ("name", "scheme"), [("amqp_url", "amqp"), ("redis_url", "redis"), ("mlflow_tracking_uri", "http")]
 )
 def test_unescaped_slash_in_a_password_is_rejected_without_showing_it(name, scheme):
-    """Such a password would be parsed as port and path, and would leak into logs and `/health/ready`."""
+    """A URL whose password contains an unescaped slash is rejected without showing the password.
+
+    The password would be parsed as a port and a path, and would leak into logs and `/health/ready`.
+    """
     (explained,) = refusals(refusal(**{name: f"{scheme}://me:12345/{SECRET}@h/"}))
     assert "percent-encoded" in explained
     assert not [part for part in ("12345", SECRET) if part in explained]

@@ -12,7 +12,7 @@ JOB_ERRORS = [value for value in vars(errors).values() if isinstance(value, type
 
 
 def test_every_code_has_its_exception():
-    """Exactly one class raises each code; only the base class shares its code."""
+    """Each error code has exactly one exception class, not counting `JobError` and classes with a `reason`."""
     codes = [error.code for error in JOB_ERRORS if error is not JobError and error.reason is None]
     assert sorted(codes) == sorted(ErrorCode)
 

@@ -32,20 +32,26 @@ def test_urls_with_and_without_certificates_pass(authority: Path) -> None:
     "query", ["no_verify_ssl=1", "no_verify_ssl=false", "ssl_cert_reqs=none", "ssl_check_hostname=false"]
 )
 def test_disabling_certificate_verification_is_rejected(query: str) -> None:
-    """TLS without verification does not protect; `no_verify_ssl=false` disables verification, too."""
+    """URL options that disable certificate verification are rejected.
+
+    These include `no_verify_ssl=false`, which disables verification despite its value.
+    """
     with pytest.raises(ValueError, match=f"^{query.partition('=')[0]} would trust any server"):
         check_url(f"amqps://u:p@host/?{query}")
 
 
 @pytest.mark.parametrize(("scheme", "name"), [("amqp", "cafile"), ("redis", "ssl_ca_certs")])
 def test_certificate_options_without_tls_are_rejected(scheme: str, name: str, authority: Path) -> None:
-    """With a missing s in the scheme, the password would be sent in plain text."""
+    """Certificate options are rejected in a URL that does not use TLS.
+
+    If the user forgot the final "s" of `amqps` or `rediss`, the password would be sent in plain text.
+    """
     with pytest.raises(ValueError, match=f"^{name} has no effect without TLS"):
         check_url(f"{scheme}://u:p@host/?{name}={authority}")
 
 
 def test_a_missing_file_is_named() -> None:
-    """The library's own message does not name the file."""
+    """The error names a missing certificate file, which the TLS library's own message does not do."""
     with pytest.raises(ValueError, match=r"^cafile: /nowhere/ca\.crt does not exist"):
         check_url("amqps://u:p@host/?cafile=/nowhere/ca.crt")
 

@@ -40,7 +40,11 @@ class Session:
 
 @pytest.mark.parametrize("steps", range(6))
 async def test_a_session_lost_while_the_broker_replies_is_replaced(steps, monkeypatch):
-    """In Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives just after a reply."""
+    """A session is replaced even if it is lost at the moment when a reply from the broker arrives.
+
+    This case needs care because in Python 3.11, `asyncio.wait_for` ignores a cancellation that comes just after a
+    result.
+    """
     monkeypatch.setattr(reconnecting, "_FIRST_PAUSE_S", 0.0)
     sessions = []
 

@@ -4,7 +4,7 @@ from worker.amqp.flow import Flow
 
 
 def test_flow_is_open_only_when_all_stop_reasons_are_cleared():
-    """Each stop reason stays active until it is cleared, and active reasons are listed in sorted order."""
+    """Consumption resumes only when every reason for stopping is cleared. Active reasons are listed sorted."""
     flow = Flow()
     assert flow.open
     flow.stop("store")
@@ -19,8 +19,8 @@ def test_flow_is_open_only_when_all_stop_reasons_are_cleared():
     assert flow.reasons == ()
 
 
-async def test_waiters_wake_only_when_the_flow_reaches_their_state():
-    """A waiting task is not woken by a change of stop reasons that leaves the flow closed."""
+async def test_waiting_task_wakes_only_when_the_flow_reaches_the_requested_state():
+    """A task that waits for consumption to resume is not woken while any reason for stopping remains."""
     flow = Flow()
     closed = asyncio.create_task(flow.wait(open_=False))
     await asyncio.sleep(0)

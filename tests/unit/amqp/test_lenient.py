@@ -32,7 +32,10 @@ def test_valid_utf8_properties_are_decoded_unchanged():
 
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "reply_to", "content_type", "user_id"])
 def test_invalid_utf8_property_does_not_close_the_connection(name):
-    """A decoding error would close the connection on every redelivery, interrupting all jobs in progress."""
+    """A message property with invalid UTF-8 is decoded without an error.
+
+    An error would close the connection on every redelivery and interrupt all jobs in progress.
+    """
     frame = header_frame(**{name: "abc"}).replace(b"\x03abc", b"\x03\xff\xfe\xfd")
     _, _, header = pamqp.frame.unmarshal(frame)
     value = getattr(header.properties, name)

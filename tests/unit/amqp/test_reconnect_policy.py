@@ -7,7 +7,7 @@ PREFETCH = 128
 
 
 def test_reconnect_after_a_healthy_session_is_immediate():
-    """There is no delay after a long-lived session, but there is after a session that ended at once."""
+    """The worker reconnects at once after a long-lived session, but waits if the session ended immediately."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=990)) == 0
     assert caution.after(SessionEnd(600)) == 0
@@ -16,7 +16,7 @@ def test_reconnect_after_a_healthy_session_is_immediate():
 
 
 def test_undeliverable_message_switches_to_one_job_at_a_time():
-    """The worker isolates the undeliverable message, and reaches its delivery limit within seconds."""
+    """The worker takes one job at a time, so the undeliverable message reaches its delivery limit within seconds."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, undeliverable=True)) < 1
     assert caution.one_by_one == PREFETCH
@@ -32,7 +32,10 @@ def test_reconnects_back_off_if_the_queue_has_no_delivery_limit():
 
 
 def test_backoff_grows_while_sessions_settle_no_jobs():
-    """Growing delays keep valid jobs below the delivery limit, and a successful session resets them."""
+    """Reconnect delays grow, so that valid jobs do not reach the delivery limit.
+
+    A successful session resets the delay.
+    """
     caution = ReconnectPolicy(PREFETCH)
     pauses = [caution.after(SessionEnd(1, delivered=1)) for _ in range(DELIVERY_LIMIT)]
     assert pauses == sorted(pauses)
@@ -44,7 +47,7 @@ def test_backoff_grows_while_sessions_settle_no_jobs():
 
 
 def test_rejected_publish_triggers_backoff_even_after_settled_jobs():
-    """The next session takes one job at a time until one is settled."""
+    """After a rejected publish, the next session takes jobs one at a time until it has settled a job."""
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, refused=True)) > 0.5
     assert caution.one_by_one == 1

@@ -121,7 +121,7 @@ async def test_pausing_and_resuming_does_not_exceed_the_prefetch_limit(broker):
 
 
 async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, monkeypatch):
-    """Megabytes may be unsent when the session ends, because the broker does not read them."""
+    """A session can close even if megabytes of data remain unsent because the broker has stopped reading."""
     monkeypatch.setattr(connecting, "CLOSE_TIMEOUT_S", 0.5)
     proxy = Proxy(broker.url)
     async with asyncio.timeout(60), proxy.running() as url:
@@ -235,7 +235,7 @@ async def test_publish_routes_are_checked_before_consuming(broker):
 
 
 async def test_disconnect_right_after_the_handshake_raises_unavailable():
-    """EOF together with the last frame must raise `Unavailable`, as other errors would stop the worker."""
+    """A disconnect right after the handshake raises `Unavailable`. Any other exception would stop the worker."""
     start = commands.Connection.Start(mechanisms="PLAIN", locales="en_US")
     start.server_properties = {"capabilities": {"publisher_confirms": True}}
     greeting = (start, commands.Connection.Tune(0, 131072, 10), commands.Connection.OpenOk())

@@ -103,7 +103,7 @@ def test_deliveries_are_intercepted_and_other_frames_forwarded(conversation, cut
 
 @given(st.lists(st.integers(0, 2000), max_size=8))
 def test_confirms_and_returns_are_intercepted(cuts):
-    """Confirms have no content; a return has the returned message."""
+    """The reader intercepts publisher confirms, which have no content, and returned messages with their content."""
     returned = content(pamqp.commands.Basic.Return(312, "NO_ROUTE", "", "q"), b"body", 3, message_id="m-1")
     ack, nack = frame(pamqp.commands.Basic.Ack(7, True)), frame(pamqp.commands.Basic.Nack(8))
     others = [frame(pamqp.commands.Basic.Ack(1), OTHER), frame(pamqp.commands.Basic.CancelOk("ctag"))]

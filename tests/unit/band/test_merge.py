@@ -83,9 +83,10 @@ def test_merged_ellipse_stays_calibrated_when_errors_are_correlated(common_share
 
 
 def test_merged_fix_inherits_warnings_only_from_significant_emissions():
-    """A warning is kept if its emission affects the position or accounts for most of the time on air.
+    """A merged fix inherits an emission's warning only if the emission is significant.
 
-    A short collision neither moves nor flags a transmitter, but a long one may hide a second transmitter.
+    An emission is significant if it affects the position or accounts for most of the time on air. A short collision
+    therefore causes no warning. A long collision does, because it may hide a second transmitter.
     """
     (clean,) = transmitters(seen(), seen(300, span_s=(0.5, 0.6), sigma_m=20, **MIXED))
     assert (clean.flags, clean.warnings, abs(clean.position.longitude)) == ([], [], pytest.approx(180, abs=1e-6))

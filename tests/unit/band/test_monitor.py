@@ -239,7 +239,7 @@ def test_watched_folder_forgets_deleted_files(tmp_path):
 
 
 def test_processing_lag_is_logged_when_it_starts_doubles_and_ends(tmp_path, monkeypatch, caplog):
-    """The monitor warns once a 30 s recording has waited over 72 s, and again when the lag has doubled."""
+    """The monitor warns when it falls behind, warns again when the delay doubles, and reports catching up."""
     (file := tmp_path / "a.wav").touch()
     clock = SimpleNamespace(time=lambda: 0.0)
     monkeypatch.setattr(pace, "time", clock)

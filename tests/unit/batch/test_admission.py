@@ -34,14 +34,17 @@ def json_job(version, headers, **members):
 
 
 def test_input_digest_is_the_same_for_rejected_and_admitted_jobs(version):
-    """If the digests differed, a duplicate that arrives late would conflict with its own stored result."""
+    """A job has the same input digest whether it is admitted or rejected.
+
+    Otherwise a duplicate that arrives too late would conflict with the stored result of the original job.
+    """
     plain = sigmf_message()
     packed = sigmf_message(body=gzip.compress(plain.body), content_encoding="gzip")
     assert job_of(packed) == job_of(plain) == admitted(version, packed)[0].identity
 
 
 def test_cache_keys_are_computed_only_if_job_and_worker_allow_caching(version):
-    """Either side can disable the cache. Each sample of a batch job gets its own key."""
+    """Both the job and the worker can disable caching. Each item of a batch job gets its own cache key."""
 
     def keys(*, caching=True, **message):
         return list(admitted(version, sigmf_message(1, **message), caching=caching)[0].front_keys)
@@ -96,7 +99,7 @@ def test_the_same_input_delivered_again_has_the_same_digest():
 
 
 def test_metadata_as_bytes_or_text_gives_the_same_digest():
-    """Some clients send text as byte arrays."""
+    """Metadata has the same digest whether it is sent as text or, as some clients do, as a byte array."""
     assert (
         job_of(Message(headers={"sigmf": "é"})).input_digest
         == job_of(Message(headers={"sigmf": "é".encode()})).input_digest
@@ -127,6 +130,6 @@ def test_sigmf_capture_time_overrides_the_header(version):
 
 
 def test_results_and_errors_have_different_content_types():
-    """Problem details have their own media type."""
+    """A result and an error (a problem details document) are sent with different content types."""
     assert Outcome(b"", None).content_type == "application/json"
     assert Outcome(b"", "expired").content_type == "application/problem+json"

@@ -159,7 +159,7 @@ async def test_finished_batch_releases_the_feature_stage_implicitly():
 
 
 async def test_concurrent_batches_are_limited_to_max_in_flight():
-    """A free stage does not start a third batch if two are allowed."""
+    """With a limit of two concurrent batches, a third batch does not start even if the feature stage is free."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=2) as batcher:
         for arrival in "abc":
@@ -219,7 +219,10 @@ async def test_batcher_continues_after_a_batch_raises():
 
 
 async def test_batcher_continues_after_a_suspected_poison_message_raises():
-    """An exception from an isolated job, which the dispatcher awaits directly, does not stop it."""
+    """The batcher keeps running if a job that runs in isolation raises an exception.
+
+    This is a separate case because the dispatcher awaits such a job directly.
+    """
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
         stage.error = ValueError("a bug")
@@ -324,7 +327,10 @@ async def test_progress_is_noted_when_batches_start_and_end():
 
 
 async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
-    """A batch takes the first item and later ones that fit its size; skipped items keep their place."""
+    """A batch takes the first waiting item, plus any later items that fit within its byte limit.
+
+    Items that do not fit keep their place in the queue.
+    """
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True, max_bytes=16)) as batcher:
         for arrival in ("a", "B" * 12, "C" * 10, "D" * 11, "e", "f"):
@@ -336,7 +342,10 @@ async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
 
 
 async def test_low_priority_batch_frees_its_slot_but_still_counts_as_running():
-    """A large job that yields its slot lets other batches start, but drains and isolated jobs wait for it."""
+    """When a large job gives up its slot, other batches can start.
+
+    A drain, or a job that must run in isolation, still waits for the large job to finish.
+    """
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=1) as batcher:
         for arrival in ("a", "b"):
@@ -365,7 +374,10 @@ async def test_drop_removes_matching_waiting_items():
 
 
 async def test_first_item_after_an_idle_period_resets_the_progress_time():
-    """Without the reset, an idle worker would look stalled while a batch fills. Later items do not reset it."""
+    """The first item after an idle period resets the time of last progress, but later items do not.
+
+    Without the reset, a worker that had been idle would look stalled while its next batch fills.
+    """
     async with running(Stage(), FOREVER) as batcher:
         batcher.progress_at = 0.0
         batcher.put("a")

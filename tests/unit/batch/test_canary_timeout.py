@@ -61,8 +61,8 @@ async def test_process_stall_does_not_count_towards_the_timeout(stage):
     assert await stage.run(release.wait, 1.0)
 
 
-async def test_canary_timeout_scales_with_production_speed(stage):
-    """A canary's timeout is not counted as a failure if production is also slow on the same input."""
+async def test_canary_timeout_scales_with_the_speed_of_the_production_model(stage):
+    """A canary's timeout does not count as a failure if the production model is also slow on the same input."""
     production = SimpleNamespace(model=SimpleNamespace(session=SimpleNamespace(full_batch_s=0.01)))
     runner, release = CanaryRunner(stage, Rollout(production), timeout_s=0.001), threading.Event()
     try:

@@ -109,7 +109,7 @@ async def test_merged_run_does_not_exceed_the_maximum_batch_size(queue):
 
 
 async def test_runs_of_different_model_versions_are_not_merged(queue):
-    """Production and canary each process only their own samples."""
+    """The production model and the canary each process only their own samples."""
     production, canary = queue.version(), queue.version(Shape(position=(10.0, 20.0)), "8")
     runs = [queue.run(version, 0.1) for version in (production, canary, production, canary)]
     assert await queue.infer(*runs) == [2, 2]

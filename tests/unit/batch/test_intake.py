@@ -94,7 +94,7 @@ async def test_queue_age_is_measured_from_the_publish_timestamp(desk, stamp, cou
 
 
 async def test_drain_waits_for_claim_downloads_in_progress(desk):
-    """A job whose dataset is being fetched is in progress, though the batcher does not know it yet."""
+    """A drain waits for a job whose data is still downloading, although the job has not reached the batcher."""
     running = asyncio.create_task(desk.intake.run())
     desk.take("a")
     desk.take_claim("b")
@@ -121,7 +121,10 @@ async def test_release_requeues_jobs_that_are_not_yet_in_a_batch(desk):
 
 @pytest.mark.parametrize("end", ["run", "released", "lost"])
 async def test_claim_memory_is_freed_when_a_job_is_run_requeued_or_lost(desk, end):
-    """The budget fits one download, so the second job can be fetched only after the first is freed."""
+    """A downloaded job frees its memory when it is run, requeued or lost.
+
+    The budget has room for only one download, so the second job can be fetched only if the first has freed its memory.
+    """
     desk.claims.gate.set()
     for name in "ab":
         desk.take_claim(name)

@@ -95,7 +95,10 @@ def test_no_reply_is_sent_to_a_missing_or_forbidden_address(reply_to):
     ],
 )
 def test_error_is_dead_lettered_again_only_after_a_redelivery(error, fresh, redelivered, dead):
-    """A redelivery means that the first dead letter may be missing, whereas a duplicate job does not."""
+    """A failed job is dead-lettered again if the broker redelivers it, but not if a client sends it again.
+
+    After a redelivery, the first dead letter may never have been published.
+    """
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
         job = stored_answer(job, job.outcome.body) if error else replace(job, outcome=stored(RESULT))
@@ -155,7 +158,10 @@ def test_dead_letter_includes_an_invalid_job_id():
 
 @pytest.mark.parametrize("name", ["CC", "BCC", "x-delay", "x-death", "x-match", "heimdall-code", "user_id", "other"])
 def test_dead_letter_omits_unknown_headers(name):
-    """CC and BCC would add routes, and other headers could imitate those of the worker."""
+    """A dead letter omits the job's unknown headers.
+
+    CC and BCC would route it to extra queues, and other headers could imitate the worker's diagnostic headers.
+    """
     letter = dead_letter(job_of(MalformedIq("x"), headers={name: ["heimdall.inference"]}), "w")
     assert name not in letter.headers or letter.headers[name] == "malformed_iq"
 
@@ -196,7 +202,10 @@ def test_sigmf_size_limit_counts_unescaped_bytes(text):
     ],
 )
 def test_a_dead_letter_always_fits_a_frame(headers):
-    """An oversized header frame would make the broker close the connection on every redelivery."""
+    """A dead letter's headers always fit in one AMQP frame.
+
+    An oversized frame would make the broker close the connection each time the job is redelivered.
+    """
     assert header_bytes(dead_letter(job_of(MalformedIq("x"), headers=headers), "worker-1")) <= FRAME_MAX
 
 

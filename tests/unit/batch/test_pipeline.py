@@ -138,7 +138,7 @@ class Line:
         )
 
     async def load_previous(self):
-        """Return the version that would replace production in a rollback."""
+        """Return the version that would replace the production version in a rollback."""
         return self.previous
 
     async def fail(self, version, reason):
@@ -147,7 +147,7 @@ class Line:
         self.models.drop(version)
 
     async def run(self, *names, deliveries=0):
-        """Run one high-amplitude job per name as a micro-batch, marked as delivered `deliveries` times before."""
+        """Run a micro-batch with one high-amplitude job per name. `deliveries` counts earlier deliveries."""
         headers = {"x-delivery-count": deliveries} if deliveries else {}
         messages = [
             sigmf_message(1, message_id=name, body=LOUD, headers=headers, redelivered=deliveries > 0) for name in names
@@ -155,7 +155,7 @@ class Line:
         await self.pipeline.run([delivered(m, self.session) for m in messages], NOWHERE)
 
     async def run_large(self, name, samples=20):
-        """Run a job of many samples, each of which is the whole recording."""
+        """Run a batch job with `samples` windows, each of which covers the whole recording."""
         everything = [{"sample_start": 0, "sample_count": len(LOUD) // 8}] * samples
         message = sigmf_message(1, message_id=name, body=LOUD, info={"heimdall:samples": everything})
         await self.pipeline.run([delivered(message, self.session)], NOWHERE)
@@ -203,8 +203,8 @@ def names(count, start=0):
     return [f"j{start + number}" for number in range(count)]
 
 
-async def test_production_answers_the_jobs_that_the_canary_fails_on(line, good, bad):
-    """Every job gets a result from production, and the failing canary is rolled back."""
+async def test_production_model_answers_the_jobs_that_the_canary_fails_on(line, good, bad):
+    """Every job gets a result from the production model, and the failing canary is rolled back."""
     line.models.replace(Rollout(good, replace(bad, record=replace(bad.record, alias="canary")), 100.0))
     await line.run(*names(4))
     assert {line.result(name).model_version for name in names(4)} == {"7"}
@@ -218,7 +218,7 @@ async def test_production_answers_the_jobs_that_the_canary_fails_on(line, good, 
 
 
 @pytest.mark.parametrize("step", ["admission", "features", "run", "read"])
-async def test_production_answers_if_any_canary_step_raises(line, good, folder, monkeypatch, step):
+async def test_production_model_answers_if_any_canary_step_raises(line, good, folder, monkeypatch, step):
     """No job gets an error, and the canary is rolled back."""
     canary = load(folder(), version="9")
     model = canary.model
@@ -244,7 +244,10 @@ async def test_production_answers_if_any_canary_step_raises(line, good, folder, 
 
 @pytest.mark.parametrize("role", ["production", "canary"])
 async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad, role):
-    """Bytes misread as floats overflow even a correct model, so such failures are not held against it."""
+    """Failures on absurdly large samples do not count against the model.
+
+    Such samples come from bytes misread as floats, and would overflow even a correct model.
+    """
     line.models.replace(Rollout(bad) if role == "production" else Rollout(good, bad, 100.0))
     for name in names(12):
         message = sigmf_message(1, message_id=name, body=tone(0, amplitude=1e12))
@@ -255,7 +258,7 @@ async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad,
 
 @pytest.mark.parametrize("previous", ["fails too", "refuses them", "does not exist"])
 async def test_production_is_not_rolled_back_if_the_previous_version_also_fails(line, bad, folder, previous):
-    """Jobs that the previous version cannot locate either just get errors, however many there are."""
+    """Failing jobs never trigger a rollback if the previous model version fails on them too."""
     line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
     line.models.replace(Rollout(bad))
     await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 40, 4))), 60)
@@ -283,7 +286,7 @@ async def test_job_is_answered_by_production_when_the_canary_hangs(line, good, f
 
 
 async def test_job_rejected_by_both_versions_gets_the_production_error(line, folder):
-    """Jobs that production also rejects do not count as canary failures."""
+    """A job that the production model also rejects does not count as a canary failure."""
     production, canary = load(folder(), min_samples=100_000), load(folder(), min_samples=200_000, version="9")
     line.models.replace(Rollout(production, canary, 100.0))
     await line.run(*names(20))
@@ -293,7 +296,9 @@ async def test_job_rejected_by_both_versions_gets_the_production_error(line, fol
 
 
 @pytest.mark.parametrize(("crashes", "answered_by", "failed"), [(0, "9", []), (1, "7", ["9"])])
-async def test_a_job_that_crashed_on_the_canary_goes_to_production(line, good, folder, crashes, answered_by, failed):
+async def test_job_that_crashed_the_canary_is_run_on_the_production_model(
+    line, good, folder, crashes, answered_by, failed
+):
     """The canary is blamed only if the process died while the job ran alone, not for a mere redelivery."""
     line.models.replace(Rollout(good, load(folder(), version="9"), 100.0))
     line.outcomes.starts["j0"] = crashes
@@ -322,7 +327,7 @@ async def test_canary_is_not_blamed_when_production_also_fails(line, bad, folder
 
 
 async def test_input_rejected_by_the_contract_is_not_a_model_failure(line, bad, folder):
-    """Recordings that are too short for production's contract do not trigger a rollback."""
+    """Recordings that are too short for the production model's contract do not trigger a rollback."""
     strict = load(folder(), min_samples=1_000_000)
     line.models.replace(Rollout(strict, bad, 100.0))
     async with asyncio.timeout(60):
@@ -382,7 +387,10 @@ async def test_cancellation_at_shutdown_is_not_counted_as_a_crash(line, good):
 
 
 async def test_held_jobs_are_dropped_when_their_session_is_lost(line, bad):
-    """RabbitMQ requeues such jobs, so holding on to them would only block a drain and use memory."""
+    """The worker drops the jobs that it holds when their broker session is lost.
+
+    RabbitMQ requeues these jobs, so keeping them would only block a drain and use memory.
+    """
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -497,7 +505,10 @@ async def test_a_small_job_overtakes_large_ones(line, good):
 
 
 async def test_total_length_of_overlapping_windows_is_limited(line, good):
-    """Windows may total at most four times the recording, so that a small job cannot cause unbounded work."""
+    """A job's windows may add up to at most four times the length of its recording.
+
+    This keeps a small job from causing unbounded work.
+    """
     line.models.replace(Rollout(good))
     await line.run_large("four", 4)
     await line.run_large("five", 5)
@@ -535,7 +546,7 @@ async def test_large_job_is_abandoned_when_its_session_is_lost(line, good):
 
 
 async def test_canary_is_not_blamed_when_production_finds_no_signal(line, bad, folder, monkeypatch):
-    """A canary failure counts only if production can locate the same job."""
+    """A canary failure counts only if the production model can locate the same job."""
 
     def silent(*_):
         raise NoCommonSignal("nobody hears")

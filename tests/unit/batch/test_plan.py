@@ -13,7 +13,7 @@ times = st.floats(0, 1e9)
 
 @given(policies, st.integers(0, 2000), times, times, st.booleans())
 def test_batch_is_due_only_with_waiting_items_and_a_free_stage(policy, waiting, first, now, stage_free):
-    """A batch is due only with a waiting item and a free stage, and then within max_wait."""
+    """A batch is scheduled only if an item is waiting and the stage is free. It then starts within `max_wait`."""
     due = policy.due_in(waiting=waiting, first_arrival=first, now=max(first, now), stage_free=stage_free)
     if not waiting or not stage_free:
         assert due is None
@@ -32,8 +32,8 @@ def test_a_full_batch_is_due_at_once(policy, waiting, first, later):
 
 
 @given(st.floats(0.001, 10), times, st.floats(0, 20))
-def test_partial_batch_is_due_max_wait_after_its_oldest_item(max_wait, first, later):
-    """The wait counts from the oldest item."""
+def test_partial_batch_starts_when_its_oldest_item_has_waited_the_maximum_time(max_wait, first, later):
+    """The waiting time of a partial batch is measured from the arrival of its oldest item."""
     policy = BatchPolicy(8, max_wait, eager=False)
     due = policy.due_in(waiting=1, first_arrival=first, now=first + later, stage_free=True)
     assert due == pytest.approx(max(0.0, max_wait - later), abs=1e-6)
@@ -65,7 +65,10 @@ def test_cached_samples_are_excluded_from_runs(version):
 
 
 def test_runs_that_exceed_the_memory_budget_together_run_sequentially(version):
-    """Such a group is treated as large, because reserving all its memory at once would block for ever."""
+    """Inference runs are executed one after another if together they would exceed the memory budget.
+
+    They are treated like a large job, because reserving all their memory at once would block for ever.
+    """
     run_bytes = 16 * 200 + 2 * version.model.plan.item_bytes(200)
     assert planned(version, 1, 1, memory_bytes=2 * run_bytes) == [(2, [1, 1], False)]
     assert planned(version, 1, 1, memory_bytes=2 * run_bytes - 1) == [(2, [1, 1], True)]

@@ -23,7 +23,7 @@ def production(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def candidate(tmp_path_factory):
-    """Load a version that predicts 0.01° north of production, with twice the latitude sigma."""
+    """Load a version whose fix is 0.01° north of the production model's fix, with twice the latitude sigma."""
     shape = Shape(position=(45.01, 7.6), uncertainty=(0.02, 0.02))
     return load(tmp_path_factory.mktemp("candidate"), shape, version="8")
 
@@ -75,7 +75,7 @@ async def test_divergence_from_production_is_measured(desk, production, candidat
 
 
 async def test_shadow_identical_to_production_shows_no_divergence(desk, production):
-    """For the same model, the distance is zero and the area the same."""
+    """If the shadow and production models are identical, their fixes have the same position and ellipse area."""
     messages = [sigmf_message(1, seed=seed, message_id=f"j{seed}") for seed in range(4)]
     await desk.compare(answered(production, *messages), production)
     assert desk.counts() == (4, 0, 0)
@@ -108,7 +108,7 @@ async def test_shadow_drops_batches_when_busy_or_under_load(desk, production, ca
 
 
 async def test_jobs_without_a_fix_are_not_compared(desk, production, candidate):
-    """A job that production could not locate starts no shadow run."""
+    """The shadow model does not run on a job that the production model could not locate."""
     jobs = answered(production, sigmf_message(1, body=np.full(256, np.nan, "<c8").tobytes()))
     assert jobs[0].error is not None
     desk.shadow.offer(jobs, candidate)

@@ -48,7 +48,7 @@ class Desk:
         return [job(self.rollout.primary, error) for error in errors]
 
     def canary(self, samples, rescued):
-        """Report a canary batch of `samples` jobs, of which `rescued` had to be rerun on production."""
+        """Report a canary batch of `samples` jobs. `rescued` of them had to be rerun on the production model."""
         canary = self.rollout.canary
         handed_over = job(self.rollout.primary, canary_attempt=CanaryAttempt(canary, [bad()]))
         self.monitor.judge_canary(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
@@ -74,7 +74,7 @@ def bad():
     return InferenceFailed("NaN")
 
 
-async def test_three_failed_batches_roll_production_back(desk):
+async def test_three_failed_batches_roll_back_the_production_version(desk):
     """The third failed batch raises `VersionAtFault` with the current rollout, and a rollback starts."""
     batch = desk.production(*[bad()] * 4)
     await desk.monitor.judge_production(batch, desk.rollout)
@@ -107,7 +107,7 @@ async def test_only_one_rollback_runs_at_a_time(desk):
 
 
 async def test_invalid_input_and_canary_errors_do_not_count_against_production(desk):
-    """Errors caused by the jobs, and jobs of the canary, do not count."""
+    """Errors from invalid input or from the canary do not count as failures of the production version."""
     jobs = desk.production(*[NonFiniteIq("NaN")] * 20) + [job(desk.rollout.canary, bad()) for _ in range(20)]
     for _ in range(10):
         await desk.monitor.judge_production(jobs, desk.rollout)
@@ -117,7 +117,10 @@ async def test_invalid_input_and_canary_errors_do_not_count_against_production(d
 
 
 async def test_a_canary_that_fails_is_rolled_back_once(desk):
-    """Only canary failures that production could locate are counted, and the batch is not interrupted."""
+    """A failing canary is rolled back only once, without interrupting the current batch.
+
+    A job counts as a canary failure only if the production model could locate it.
+    """
     desk.canary(10, 4)
     assert desk.failed == []
     desk.canary(10, 1)
@@ -154,7 +157,10 @@ async def test_close_does_not_wait_for_a_rollback(desk):
 
 
 async def test_jobs_without_a_signal_do_not_affect_the_failure_streak(desk):
-    """A model that fails on every transmission is at fault, however quiet the channel is between them."""
+    """Jobs without a signal neither extend nor reset a model's streak of failures.
+
+    A model that fails on every transmission is therefore detected even if the channel is mostly silent.
+    """
     silence = desk.production(*[NoCommonSignal("nobody hears")] * 20)
     for _ in range(2):
         await desk.monitor.judge_production(desk.production(*[bad()] * 4), desk.rollout)
@@ -174,10 +180,13 @@ async def test_jobs_without_a_signal_do_not_affect_the_failure_streak(desk):
         (False, [], (), 0),
     ],
 )
-async def test_canary_missed_detection_counts_only_if_production_detects_noise(
+async def test_canary_is_blamed_for_a_missed_signal_only_if_production_model_recognises_noise(
     desk, needs_arrivals, checks, flags, failures
 ):
-    """If production would also locate pure noise, its fix does not show that the canary missed a signal."""
+    """A canary that finds no signal is blamed only if the production model can tell a signal from noise.
+
+    If the production model gives a fix even for pure noise, its fix does not show that there was a signal to find.
+    """
     production, canary = desk.rollout.versions
     contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
     production.model = SimpleNamespace(contract=contract)

@@ -79,7 +79,7 @@ def test_await_rest_waits_until_processes_are_idle_or_the_timeout_expires() -> N
 
 
 def test_throughput_and_cpu_time_are_measured_over_the_steady_state() -> None:
-    """Throughput and CPU time per job are computed between the 15 % and 95 % marks of the replies."""
+    """Throughput and CPU time per job are measured without the first 15 % and the last 5 % of the replies."""
     answers = Drained(at=[0.1 * n for n in range(100)])
     seconds = np.arange(0.0, 10.0, 0.02)
     samples = np.column_stack([seconds, 0.5 * seconds, 0.2 * seconds, 0.1 * seconds])

@@ -152,7 +152,11 @@ def test_clock_table_round_trips_and_escapes_spreadsheet_formulas(tmp_path):
 
 @pytest.mark.parametrize(("places", "lasting_ns"), [(1, 100), (25, 20)])
 def test_clock_sigma_shrinks_with_more_reference_positions_but_not_with_repeats(places, lasting_ns):
-    """If timestamps scatter by 5 ns, a specified sigma of 100 ns is treated as a fixed bias per position."""
+    """The clock uncertainty shrinks with more reference positions, but not with repeats from one position.
+
+    The user specifies a sigma of 100 ns, but the timestamps scatter by only 5 ns. The difference is treated as a fixed
+    bias for each reference position, which repeats cannot average out.
+    """
     heard = references([0] * 5, [0] * 5, range(200), noise_ns=5)
     placed = [replace(found, place=Point(coordinates=(7, 45 + n % places / 100))) for n, found in enumerate(heard)]
     _, sigma_ns = fit_clocks(placed, sigma_ns=100, gnss=NAMES)["A"].clock.at(NOON_NS)

@@ -59,7 +59,11 @@ def test_fm_reference_calibrates_clocks_with_30_ppm_error():
 
 
 def test_recording_with_ten_lost_samples_is_rejected(heimdall, parts, tmp_path):
-    """Ten lost samples look like a plausible 50 ppm drift, but disagree with the drift within each reference."""
+    """A recording is rejected if ten samples were lost between its reference transmissions.
+
+    The loss looks like a plausible clock drift of 50 ppm, but the drift measured within each transmission contradicts
+    it.
+    """
     late = parts[2].array().copy()
     late[3] = np.roll(late[3], -10)
     clocks.write_stream(tmp_path / "stream", [*parts[:2], replace(parts[2], samples=late)])
@@ -69,7 +73,11 @@ def test_recording_with_ten_lost_samples_is_rejected(heimdall, parts, tmp_path):
 
 
 def test_single_lost_sample_is_detected_by_comparing_drift_with_frequency_offset(heimdall, parts, tmp_path):
-    """One lost sample changes the apparent drift by 5 ppm but not the carrier frequency, which gives a warning."""
+    """A single lost sample causes a warning.
+
+    The loss changes the apparent clock drift by 5 ppm. Real drift would also shift the carrier frequency, which is
+    unchanged.
+    """
     late = parts[2].array().copy()
     late[3] = np.roll(late[3], -1)
     clocks.write_stream(tmp_path / "stream", [*parts[:2], replace(parts[2], samples=late)])

@@ -59,7 +59,11 @@ def test_constant_delays_without_multipath_leave_a_small_ellipse():
 
 
 def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
-    """A +1,000 Hz tone, recorded at +800 Hz by a receiver that is 2 ppm high at 100 MHz, is shifted back."""
+    """A receiver's tuning error is corrected by shifting its signal in frequency.
+
+    At 100 MHz, an error of +2 ppm tunes the receiver 200 Hz too high. A tone at +1,000 Hz is therefore recorded at +800
+    Hz, and must be shifted back up.
+    """
     times = {"epoch_ns": NOON_NS, "from_ns": NOON_NS, "until_ns": NOON_NS + 10**9}
     capture = Capture(
         samples=np.exp(2j * np.pi * 800 * np.arange(1000) / RATE),

@@ -57,14 +57,22 @@ def left_ns(clocks, reference):
 
 
 def test_sigma_grows_linearly_when_extrapolating_from_two_close_references():
-    """Two references 0.1 s apart, each with a sigma of 100 ns, leave a drift uncertainty of 1.4 µs per second."""
+    """The timing uncertainty grows linearly when the drift is extrapolated from two references.
+
+    Each reference has a sigma of 100 ns, so their difference has a sigma of 140 ns. They are 0.1 s apart, so the drift
+    is uncertain by 1.4 µs per second.
+    """
     fitted = fit_clocks(references(*FREE, [0, 0.1], names="ABC"))
     assert sigma_ns(fitted, 0.05) < 100
     assert 28_000 < sigma_ns(fitted, 20) < 42_000
 
 
 def test_long_gap_between_references_is_rejected_and_a_short_gap_interpolated():
-    """Midway through a gap of length T, the sigma is √(q·T³/48), as for a frequency random walk of intensity q."""
+    """Clocks are interpolated across a 70 s gap between references, but not across a 1,200 s gap.
+
+    The clock frequency is modelled as a random walk whose variance grows by q per second. In the middle of a gap of T
+    seconds, the timing sigma is then √(q·T³/48).
+    """
     fitted = fit_clocks(references(*FREE, [0, 1200], names="ABC"))
     with pytest.raises(CaptureError, match="long gap between references at 2026-03-04T12:10"):
         sigma_ns(fitted, 600)
@@ -74,9 +82,11 @@ def test_long_gap_between_references_is_rejected_and_a_short_gap_interpolated():
 
 
 def test_uncertainty_is_inflated_when_wander_is_estimated_from_few_references():
-    """The uncertainty is inflated according to Student's t, here with 4 + 6 degrees of freedom.
+    """A clock's variance is inflated if its wander was estimated from only a few references.
 
-    The linear fit accounts for a third, so two thirds of the inflation apply.
+    The inflation factor comes from Student's t distribution with 10 degrees of freedom: 4 from the data and 6 from the
+    prior. The factor applies only to the part of the variance that wander causes. The linear fit has another 2 degrees
+    of freedom, so that part is 4 / (4 + 2), or two thirds.
     """
     seen = Observations.of(references(*FREE, range(10), names="ABC"), "ABC", NOON_NS, 100.0)
     fitted = fit_wander(seen, fit_lines(seen, np.ones(3, bool)), np.ones(3, bool), 10.0)
@@ -135,13 +145,20 @@ def test_ellipses_keep_their_coverage_as_the_calibration_ages(wander_ppb):
 
 
 def test_scatter_estimate_accounts_for_the_fitted_transmit_times():
-    """The scatter is unbiased, although with three receivers the fitted times absorb a third of the variance."""
+    """The estimate of the timestamp scatter is unbiased.
+
+    Fitting one transmit time to three timestamps removes a third of their variance, and the estimate must allow for
+    that.
+    """
     fitted = fit_clocks(references([0] * 3, [0] * 3, range(600), noise_ns=2700, names="ABC"))
     assert [fit.clock.scatter_ns for fit in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
 
 
 def test_specified_sigma_is_a_lower_bound_on_the_measured_scatter():
-    """The specified sigma is a floor, because multipath of a stationary reference does not show in residuals."""
+    """The estimated timestamp scatter is never less than the sigma that the user specified.
+
+    The residuals alone could understate the error, because they do not show the multipath of a stationary reference.
+    """
     found = references(*FREE, range(200), noise_ns=20, names="ABC")
     assert fit_clocks(found, sigma_ns=50)["A"].clock.scatter_ns == 50
     assert fit_clocks(found, sigma_ns=0)["A"].clock.scatter_ns == pytest.approx(20, rel=0.2)

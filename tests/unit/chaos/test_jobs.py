@@ -18,7 +18,10 @@ def test_every_job_has_a_distinct_body() -> None:
 
 
 def test_every_job_has_distinct_features() -> None:
-    """With identical features, cache hits would look like results that no model had computed."""
+    """Every generated job has different input features.
+
+    Otherwise some jobs would hit the cache, and the fault suite would report results that have no matching model run.
+    """
     log_mel = LogMel(ModelContract.model_validate(contract()).inputs["mel"].spec)
     for base in make_bodies().raw():
         iq = np.array([np.frombuffer(stamp(base, number), "<c8") for number in range(600)])

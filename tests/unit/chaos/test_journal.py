@@ -39,7 +39,10 @@ def test_redelivered_reply_is_counted_once(tmp_path: Path) -> None:
 
 
 def test_redelivered_reply_with_different_content_is_kept(tmp_path: Path) -> None:
-    """The first delivery of a second reply may have been lost with the recorder's connection."""
+    """A redelivered reply is recorded if it differs from the reply already recorded for the job.
+
+    It may be a second reply whose first delivery was lost when the recorder's connection dropped.
+    """
     other = replace(ANSWER, digest="other")
     journal = Journal(tmp_path)
     journal.reply("a-1", 1.0, ANSWER, again=False)

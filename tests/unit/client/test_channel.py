@@ -50,7 +50,10 @@ def link(publish: Any) -> JobChannel:
 async def test_channel_on_which_every_publish_is_rejected_is_replaced(
     monkeypatch: pytest.MonkeyPatch, *, accepted: bool
 ) -> None:
-    """A channel is replaced only if it has accepted no job. Otherwise it stays open for pending replies."""
+    """After a rejected publish, the channel is replaced only if the broker has never accepted a job on it.
+
+    A channel with accepted jobs stays open to receive their replies.
+    """
     monkeypatch.setattr("heimdall.amqp.channel.REFUSES_ALL_S", -1.0)
     answers = iter([None] if accepted else [])
 

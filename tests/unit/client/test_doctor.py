@@ -18,7 +18,7 @@ from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeou
 async def test_queue_check_passes_only_if_the_broker_confirms_the_job(
     error: HeimdallError, states: list[State], cure: str
 ) -> None:
-    """An unconfirmed job points to a broker problem, such as an alarm, rather than to a missing worker."""
+    """If the broker does not confirm the test job, the doctor blames the broker rather than a missing worker."""
     asker = Mock(ask=AsyncMock(side_effect=error))
     found = [finding async for finding in checks._sent(asker, Mock(), Mock(), 1.0)]
     assert [finding.state for finding in found] == states

@@ -66,7 +66,11 @@ def test_calibrated_ellipses_have_their_nominal_coverage(scores: Scores) -> None
 
 
 def test_undersized_ellipses_are_detected(scores: Scores) -> None:
-    """With sigmas half their true size, the 99 % ellipse covers only 1 - exp(-ln(100)/4) = 68 %."""
+    """If the reported sigmas are half their true size, the 99 % ellipse covers only 68 % of the errors.
+
+    An ellipse of k sigmas covers 1 - exp(-k²/2), so the 99 % ellipse has k²/2 = ln(100). Halving k gives a coverage of
+    1 - exp(-ln(100)/4) = 68 %.
+    """
     small = Scores(scores.offset_m, scores.covariance_m2 / 4)
     assert small.covered(0.99).mean() == pytest.approx(1 - 0.01**0.25, abs=0.015)
     assert pit_distance(small.pit) > 0.2
@@ -86,7 +90,7 @@ def test_pit_distance_equals_the_kolmogorov_smirnov_statistic() -> None:
 
 
 def test_wilson_interval_matches_published_values() -> None:
-    """The intervals for 81 of 263 and 0 of 20 match table I of Newcombe (1998)."""
+    """The Wilson intervals for the proportions 81/263 and 0/20 match table I of Newcombe (1998)."""
     assert wilson(81, 263) == pytest.approx((0.2553, 0.3662), abs=5e-5)
     assert wilson(0, 20) == pytest.approx((0.0, 0.1611), abs=5e-5)
     with pytest.raises(ValueError, match="one scene"):

@@ -92,7 +92,10 @@ def other_rate(rate: float) -> LocalizationError:
 async def test_recording_is_still_published_if_the_sample_rate_probe_cannot_be_sent(
     tmp_path: Path, error: Exception
 ) -> None:
-    """A probe that fails at the broker is repeated only for the next recording. The sender does its own retries."""
+    """A recording is still published if the job that asks for the model's sample rate cannot be sent.
+
+    That probe job is not tried again until the next recording. The sender retries the ordinary jobs itself.
+    """
     desk = Desk([error, None])
     assert await desk.publish(recording(tmp_path, "one")) == [RATE] * 5
     assert await desk.publish(recording(tmp_path, "two")) == [RATE] * 4
@@ -117,7 +120,10 @@ async def test_unanswered_sample_rate_probe_is_repeated_after_a_pause(
 async def test_window_sent_by_claim_check_is_probed_with_a_separate_job(
     tmp_path: Path, above: int, *, trial: bool
 ) -> None:
-    """The probe is a separate job, because sending one job id both inline and by claim check would be a conflict."""
+    """If windows are sent by claim check, the model's sample rate is probed with a separate job.
+
+    Sending the same job id once with an inline body and once by claim check would cause a conflict.
+    """
     desk = Desk([None], {"store": SimpleNamespace(above_bytes=above)})
     sent = await desk.publish(recording(tmp_path, "one"))
     assert (desk.client.requested == [TRIAL_SESSION]) == trial

@@ -62,7 +62,7 @@ def test_replacement_option_names_are_not_themselves_deprecated(name: str) -> No
 
 @pytest.mark.parametrize("line", ["--rate 10 --sample-rate 48k", "--sample-rate=48k --rate=10"])
 def test_rate_means_windows_per_second_when_sample_rate_is_also_given(line, monkeypatch):
-    """When both `--rate` and `--sample-rate` are given, each keeps its old meaning."""
+    """If `--sample-rate` is also given, `--rate` keeps its old meaning of windows per second."""
     tasks = []
     monkeypatch.setattr("heimdall.commands.publish._run", lambda _, reading, how, *__: tasks.append((reading, how)))
     CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "50", *line.split()], env=NOBODY)

@@ -7,7 +7,7 @@ from deploy.local import apt
 
 
 def test_service_startup_is_blocked_only_during_installation(tmp_path: Path) -> None:
-    """policy-rc.d returns 101 inside the block, and is removed afterwards."""
+    """During installation, a policy-rc.d script blocks service startup by returning 101. It is removed afterwards."""
     policy = tmp_path / "policy-rc.d"
     with apt.services_denied(policy):
         assert policy.stat().st_mode & stat.S_IXUSR

@@ -95,7 +95,10 @@ HOLED = {"name": "yarl", "version": "1.0", "vulns": [{"id": "PYSEC-0000-1", "fix
     [([SOUND], "clean"), ([SOUND, SKIPPED], "unchecked(1-of-2)"), ([SOUND, SKIPPED, HOLED], "1-vulnerable")],
 )
 def test_package_skipped_by_pip_audit_counts_as_unchecked(packages: list[dict[str, object]], message: str) -> None:
-    """pip-audit exits with 0 and `No known vulnerabilities` even if the database did not respond."""
+    """A package that pip-audit skipped counts as unchecked, not as safe.
+
+    pip-audit exits with 0 and prints `No known vulnerabilities` even if its database did not respond.
+    """
     found = Advisories()
     read_advisories(json.dumps({"dependencies": packages, "fixes": []}), found)
     assert str(found) == message

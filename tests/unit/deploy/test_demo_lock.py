@@ -1,4 +1,7 @@
-"""Tests of the lock file that `make demo` installs, without resolving, into the test environment."""
+"""Tests of the lock file that `make demo` installs.
+
+The packages go into the same environment that the tests use, and their dependencies are not resolved.
+"""
 
 import tomllib
 from pathlib import Path

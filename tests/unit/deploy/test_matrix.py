@@ -1,4 +1,7 @@
-"""Tests of `make matrix`, which runs the test suite on several Debian releases, without building them."""
+"""Tests of `make matrix`, which runs the test suite on several Debian releases.
+
+These tests do not build the releases' root file systems.
+"""
 
 import json
 import os
@@ -83,7 +86,7 @@ def test_fault_scenarios_are_counted_from_their_report(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("code", "failed"), [(0, 0), (2, 1), (None, 1)])
-def test_without_a_report_the_exit_code_decides(tmp_path: Path, code: int | None, failed: int) -> None:
+def test_step_without_a_report_is_judged_by_its_exit_code(tmp_path: Path, code: int | None, failed: int) -> None:
     """A step that wrote no report counts as one failure if it exited with an error or timed out."""
     assert step_result("test", code, 0.0, tmp_path / "missing.xml").failed == failed
 

@@ -68,7 +68,10 @@ def errors_s(found: ArrivalEstimates, truth: Scene) -> Floats:
 @pytest.mark.parametrize("window", ["hann", "tukey", "boxcar"])
 @pytest.mark.parametrize("bands", [((-6_250.0, 6_250.0),), ((-6_000.0, -200.0), (150.0, 5_000.0))])
 def test_lags_and_sigmas_match_the_float64_reference(weighting: str, window: str, bands: tuple) -> None:
-    """Summing bins, single precision and the grid search together change a lag by less than 1 % of its sigma."""
+    """Each lag matches the float64 reference to within 1 % of its sigma.
+
+    This bounds the combined error of three approximations: summed FFT bins, single precision and the grid search.
+    """
     spec = replace(SPEC, weighting=weighting, window=window, bands=bands)
     for seed in range(6):
         iq = scene(seed, snr_db=[26, 19, 18, 15, 12, 10]).iq
@@ -119,7 +122,10 @@ def test_sigma_of_a_filtered_noisy_receiver_is_not_underestimated() -> None:
 
 
 def test_filtered_receiver_without_signal_does_not_block_detection() -> None:
-    """Detection recovers when a receiver without signal is first chosen as reference for its low noise floor."""
+    """The signal is detected even if the first choice of reference receiver has recorded no signal.
+
+    That receiver is chosen first because its filter gives it a low noise floor.
+    """
     truth = scene(1, receivers=5, snr_db=[20, 20, -60, 20, 20])
     truth.iq[2] = filtered(truth.iq[2], 7_000)
     assert SNR.clearest(truth.iq[:, SNR.part])[0] == 2
@@ -307,7 +313,10 @@ def test_band_that_contains_no_fft_bin_is_rejected() -> None:
 
 @pytest.mark.parametrize("snr_db", [30.0, -12.0])
 def test_widely_separated_bands_give_the_right_peak_or_a_large_sigma(snr_db: float) -> None:
-    """Of correlation peaks 56 µs apart, the right one is chosen at high SNR. At low SNR, sigma covers the error."""
+    """Widely separated bands give several correlation peaks, here 56 µs apart.
+
+    At high SNR the right peak is chosen. At low SNR the sigma is large enough to cover a wrong choice.
+    """
     bands, rate, length, errors, sigmas = ((-10e3, -8e3), (8e3, 10e3)), 48e3, 2048, [], []
     frequency_hz = np.fft.fftfreq(length, 1 / rate)
     inside = (abs(frequency_hz) > 8e3) & (abs(frequency_hz) < 10e3)

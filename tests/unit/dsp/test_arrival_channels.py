@@ -100,7 +100,10 @@ def test_ellipse_of_an_aircraft_covers_its_movement_during_the_recording():
 
 
 def test_unexplained_delay_drift_increases_the_sigmas():
-    """Without a centre frequency, clock drift cannot be inferred from frequency offsets, so the sigmas cover it."""
+    """The sigmas grow to allow for clock drift if the job has no centre frequency.
+
+    The centre frequency is needed to infer the drift from the measured frequency offsets.
+    """
     job, truth_ns = scene(**LONG, crystal_ppm=0.5, snr_db=35)
     error_ns, in_sigmas = errors(measure(job, center_frequency_hz=None), truth_ns)
     assert 0 < np.abs(in_sigmas[np.abs(error_ns) > 150]).max() < 3
@@ -167,9 +170,10 @@ def test_strong_short_pulse_is_rejected_as_too_short_to_correlate(pulse, words):
 
 
 def test_undetermined_sample_clock_offset_increases_the_lag_variances(monkeypatch):
-    """If the data cannot confirm a time scaling, its prior probability of 1/3 is used.
+    """The lag variances grow if the data cannot show whether the sample clocks are offset.
 
-    The lags then shift by a third of the full correction, and their variance grows by 2/9 of its square.
+    Let c be the lag correction that an offset would require. The prior probability of an offset is p = 1/3. The lag is
+    therefore shifted by p·c = c/3, and its variance grows by p·(1 - p)·c² = 2c²/9.
     """
     parts = record_parts(monkeypatch)
     measure(scene()[0])

@@ -68,7 +68,10 @@ def test_periodic_signal_is_flagged_as_ambiguous(signal):
 
 @pytest.mark.parametrize(("at", "lost"), [(2_000, 3), (6_000, 1), (10_000, 10)])
 def test_only_the_signal_before_lost_samples_is_used(at, lost):
-    """The part before lost samples is used even if it is shorter, because the timestamp refers to the start."""
+    """If samples were lost, only the part of the recording before the loss is used, even if it is the shorter part.
+
+    The recording's timestamp is valid only for that part.
+    """
     job, truth = scene()
     job.samples[1, at:] = np.roll(job.samples[1, at:], -lost)
     measured = measure(job)

@@ -42,7 +42,7 @@ SITUATIONS = [
 TOLERANCE = 1e-3
 """Allowed difference between a kernel and its NumPy implementation, relative to the array's largest value.
 
-Weights such as g²/(1 - g²) magnify single-precision rounding errors a thousandfold.
+Weights such as g²/(1 - g²), where g is close to 1, magnify single-precision rounding errors a thousandfold.
 """
 
 

@@ -92,7 +92,7 @@ def test_slaney_norm_gives_unit_area(sides):
 @pytest.mark.filterwarnings("ignore:Empty filters")
 @pytest.mark.slow
 def test_empty_filters_match_librosa(scale, empty):
-    """At RF rates, low mel filters may fall between two bins."""
+    """Mel filters that fall between two FFT bins are empty, as in librosa. This happens at RF sample rates."""
     band = {"sample_rate_hz": 2_400_000, "fmin_hz": 0, "fmax_hz": 1_200_000}
     filters = mel_filterbank(**band, n_fft=1024, n_mels=128, scale=scale, norm="none", sides="one")
     expected = librosa.filters.mel(sr=2_400_000, n_fft=1024, n_mels=128, htk=scale == "htk", norm=None)

@@ -200,7 +200,10 @@ def test_training_is_reproducible() -> None:
 
 
 def test_synthesised_iq_has_the_measured_power() -> None:
-    """The IQ has the measured power in the 6 kHz filter, and is pure noise if that power is below the floor."""
+    """Synthesised IQ samples have the surveyed power within a 6 kHz bandwidth.
+
+    If the surveyed power is below the noise floor, the samples are pure noise.
+    """
     power_db = np.array([-30.0, -80.0, -97.0, -99.0])
     iq = receive(power_db, np.full(4, -97.0), np.random.default_rng(8))
     assert np.allclose(10 * np.log10(band_power(iq)), power_db, atol=1e-6)
@@ -217,7 +220,9 @@ def test_model_passes_worker_validation(model: Path, tmp_path: Path) -> None:
     assert len(load_version(tmp_path, record, LoadOptions(2)).model.contract.golden) == 2
 
 
-def test_exported_model_on_iq_matches_the_locator_on_powers(trained: SimpleNamespace, model: Path) -> None:
+def test_onnx_model_given_iq_agrees_with_the_trained_locator_given_powers(
+    trained: SimpleNamespace, model: Path
+) -> None:
     """The ONNX model gives nearly the same fix from quantised IQ as the trained locator does from the powers."""
     samples = trained.samples.rows(np.arange(60))
     rng, scenes = np.random.default_rng(9), []
@@ -248,7 +253,10 @@ def test_recordings_are_labelled_with_ground_truth_and_grid_cell(tmp_path: Path)
 
 
 def test_each_committed_model_records_its_held_out_fold() -> None:
-    """All models were trained on the same file. Each fold's model omits its fold, and the final model omits none."""
+    """Each cross-validation model records which fold it was not trained on.
+
+    All models use the same data file, and the final model is trained on every fold.
+    """
     final = read_contract(FINAL)["card"]
     cards = {part: read_contract(part.model)["card"] for part in PARTS}
     assert final["held_out"] is None

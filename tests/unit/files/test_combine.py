@@ -99,7 +99,10 @@ def test_multi_channel_raw_files_are_not_combined(tmp_path: Path) -> None:
 
 
 def test_reading_raw_files_as_one_channel_each_gives_a_note(tmp_path: Path) -> None:
-    """As many raw files as receivers could also be multi-channel files, so a note reports the assumption."""
+    """If there are as many raw files as receivers, each file is assumed to hold one channel.
+
+    A note reports this assumption, because the files could also be multi-channel recordings.
+    """
     options = ReadOptions(receivers=STATIONS, sample_rate=48e3, capture_time="2025-06-01T12:00:00Z")
     paths = raw(tmp_path, "1", "2", "3")
     assert is_one_scene(paths, options)

@@ -409,7 +409,10 @@ def test_kiwisdr_timestamps_without_a_gnss_fix_are_ignored(tmp_path: Path, age_s
 def test_kiwisdr_time_sigma_grows_with_the_age_of_the_gnss_fix(
     tmp_path: Path, age_s: int, least_ns: float, limit_ns: float
 ) -> None:
-    """The sigma reflects the age of the fix, because timestamps extrapolated from it show no scatter."""
+    """A KiwiSDR's timing sigma grows with the time since its last GNSS fix.
+
+    The scatter of the timestamps cannot reveal this error, because they are extrapolated from that fix.
+    """
     place = receiver("NAME", latitude=45, longitude=7)
     capture = load(kiwi(tmp_path, age_s), ReadOptions(receivers=(place,))).capture
     assert least_ns < (capture.receivers[0].time_sigma_ns or 0) < limit_ns

@@ -81,7 +81,10 @@ def test_vector_valued_gnu_radio_tag_is_skipped(tmp_path, floats):
 
 
 def test_sample_rate_of_a_gnu_radio_sink_with_relative_rate_is_inferred(tmp_path):
-    """The rate is inferred from the segment times, unless time tags mean that the segments could be bursts."""
+    """If a GNU Radio file was written with `relative_rate`, its sample rate is inferred from the segment times.
+
+    The rate is not inferred if the segments have time tags, because they could then be separate bursts.
+    """
     loaded = load(gnu_radio(tmp_path, *((1200, {"dated": False, "after_s": index / 10}) for index in range(4))))
     assert (loaded.capture.length, loaded.capture.sample_rate) == (4800, 12_000)
     assert "give 12000 S/s, as with relative_rate" in loaded.notes[0]

@@ -52,7 +52,11 @@ def test_file_in_local_or_gps_time_is_rejected_with_the_likely_cause(tmp_path, o
 
 
 def test_time_scale_mismatch_is_reported_even_if_a_fix_is_still_possible(tmp_path):
-    """A fourth receiver in local time is excluded. An 18 s offset between long recordings gives a GPS-time note."""
+    """A receiver that does not use UTC is reported even if a fix is still possible.
+
+    A fourth receiver that uses local time is excluded. If long recordings start 18 s apart, a note suggests GPS time as
+    the cause.
+    """
     (left_out,) = scene(placed(tmp_path, [0, 0, 7200, 0])).ignored
     assert "2 h apart: is one in local time" in left_out.reason
     notes = scene(placed(tmp_path, [0, 18, 0], count=round(20 * RATE))).notes

@@ -121,7 +121,7 @@ def test_empty_capture_segments_are_skipped_with_a_note(
 
 
 def test_incomplete_last_sample_is_dropped_with_a_note(tmp_path: Path) -> None:
-    """An interrupted recorder may leave a partial sample."""
+    """A partial last sample, as left by an interrupted recorder, is dropped with a note."""
     meta = write(tmp_path)
     data = meta.with_suffix(".sigmf-data")
     data.write_bytes(data.read_bytes()[:-3])
@@ -169,7 +169,7 @@ def test_options_that_contradict_the_metadata_are_rejected(tmp_path: Path) -> No
 
 
 def test_hashes_are_checked(tmp_path: Path) -> None:
-    """A wrong hash gives a note, or an error with `--verify`. With `--verify`, a missing hash gives a note."""
+    """A wrong hash normally causes a note. With `--verify` it is an error, and a missing hash causes a note."""
     right = hashlib.sha512(SAMPLES.tobytes()).hexdigest()
     assert load(write(tmp_path, core__sha512=right), ReadOptions(verify=True)).notes == ()
     wrong = write(tmp_path, core__sha512="0" * 128)

@@ -59,7 +59,10 @@ def test_conversion_to_16_bits_is_preferred_to_truncation(read):
 
 @pytest.mark.parametrize("gain", [1e-4, 1e4])
 def test_samples_unsuited_to_16_bits_are_rescaled_only_for_timing_models(read, gain):
-    """Very weak or strong samples are rescaled for TDOA, with `full_scale_dbm` adjusted, and otherwise truncated."""
+    """Samples that are too weak or strong for 16 bits are rescaled only if the model uses TDOA.
+
+    `full_scale_dbm` is adjusted to match. For other models, the recording is shortened instead.
+    """
     capture, _ = read(gain * NOISE, TIMED, CI16_BYTES)
     to_original = np.array([[10 ** ((rx.full_scale_dbm + 30) / 20)] for rx in capture.receivers])
     assert np.abs(capture.array() * to_original / gain - NOISE).max() < 2e-6

@@ -39,7 +39,10 @@ async def test_stream_opened_before_the_broker_connects_gets_a_gap_event() -> No
 
 
 async def test_stream_resumes_after_the_first_occurrence_of_a_duplicated_event() -> None:
-    """A redelivered job repeats its event, and the client may have seen only the first occurrence."""
+    """If an event occurs twice, a stream that resumes from its id continues after the first occurrence.
+
+    A redelivered job repeats its event, and the client may have seen only the first occurrence.
+    """
     hub = EventHub("amqp://localhost", 10)
     for job_id in (b"a", b"b", b"a", b"c"):
         hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "%s"}}' % job_id))

@@ -110,7 +110,11 @@ async def test_unexpected_exception_gives_status_500_and_is_re_raised(monkeypatc
 
 
 def test_keep_alive_timeout_is_configurable(started_with: list[GatewayOptions]) -> None:
-    """The keep-alive timeout can be raised above a load balancer's, which would otherwise reuse closed connections."""
+    """The gateway's keep-alive timeout is configurable.
+
+    It must exceed the load balancer's timeout, or the load balancer would reuse connections that the gateway has
+    closed.
+    """
     CliRunner().invoke(app, ["gateway"], env={"HEIMDALL_GATEWAY_KEEP_ALIVE_S": "75"})
     assert started_with[0].limits.idle_s == 75
 

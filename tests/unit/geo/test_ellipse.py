@@ -160,7 +160,10 @@ def test_ellipse_axes_are_scaled_for_each_confidence_level():
 @given(st.floats(), st.floats(), st.floats())
 @example(5e-324, 0.0, 5e-324)
 def test_principal_axes_never_raises_for_a_positive_definite_matrix(ee, en, nn):
-    """Any matrix accepted as positive definite has valid axes, although Python floats raise where NumPy only warns."""
+    """`principal_axes` returns valid axes for any matrix that is accepted as positive definite.
+
+    This needs testing because Python float arithmetic raises exceptions in cases where NumPy only warns.
+    """
     matrix = ((ee, en), (en, nn))
     if is_positive_definite(matrix):
         assert principal_axes(matrix).sigma_major_m > 0

@@ -31,8 +31,9 @@ def plain(collections):
 def polygon_coverage(confidence):
     """Return the probability that a Gaussian error lies within the polygon inscribed in the confidence ellipse.
 
-    For n vertices on a circle of radius k, an edge lies at radius k·cos(π/n)/cos φ. The probability is integrated over
-    half an edge with the midpoint rule.
+    In units of sigma, the ellipse is a circle of radius k, and the polygon is regular with n vertices. At an angle φ
+    from the middle of an edge, the edge lies at radius r = k·cos(π/n)/cos φ. An error in that direction is inside with
+    probability 1 - exp(-r²/2). By symmetry, it is enough to average this probability over half an edge.
     """
     half_edge = math.pi / RING_POINTS
     phi = (np.arange(1000) + 0.5) / 1000 * half_edge

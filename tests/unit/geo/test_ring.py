@@ -72,7 +72,10 @@ def test_rounded_ring_stays_simple_and_counter_clockwise(latitude, longitude, mi
     ("semi_minor_m", "expected"), [(1e4, 6), (5.6, 6), (5.5, 7), (0.56, 7), (0.01, 9), (1e-6, 13), (0.0, 13)]
 )
 def test_small_ellipses_get_more_decimals(semi_minor_m, expected):
-    """Six decimals suffice down to 5.6 m. Smaller ellipses are resolved to at least 1/50 of the semi-minor axis."""
+    """Coordinates get enough decimals to resolve 1/50 of the ellipse's semi-minor axis.
+
+    The usual six decimals resolve about 0.11 m, which is enough for a semi-minor axis of 5.6 m or more.
+    """
     assert coordinate_decimals(semi_minor_m) == expected
 
 

@@ -59,7 +59,7 @@ def test_inexact_or_non_numeric_timestamp_is_rejected(stamp, cause):
 
 
 def test_clock_error_too_large_for_a_float_is_rejected():
-    """A clock offset as large as Unix time would be rounded to a multiple of 256 ns."""
+    """A clock offset as large as a Unix timestamp is rejected, because a float would round it to 256 ns steps."""
     job = document(UNIX_NS, 5, UNIX_NS)
     job["receivers"][1]["time_error_ns"] = -UNIX_NS
     with pytest.raises(MalformedMetadata, match="subtract it from arrival_ns"):
@@ -122,7 +122,7 @@ def test_band_outside_the_recording_is_rejected():
 
 
 def test_the_transmitter_is_part_of_the_cache_key():
-    """Each set of transmitter options has its own key, and jobs without them keep their earlier key."""
+    """Transmitter options are part of the cache key. A job without them has the same key as in earlier releases."""
     statements = [None, {"height_m": 5}, {"height_m": 6}, {"propagation": "sky"}, {"band_hz": [1, 2]}]
     keys = [sigmf(transmitter=stated).describe() for stated in statements]
     assert len(set(keys)) == len(keys)

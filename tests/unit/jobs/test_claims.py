@@ -318,7 +318,10 @@ async def test_unresponsive_s3_server_times_out_as_unavailable(monkeypatch: pyte
 
 
 async def test_size_lookup_counts_as_progress() -> None:
-    """A claim without a size needs two requests, each of which may use the full timeout."""
+    """Looking up an object's size counts as progress for the liveness check.
+
+    A claim without a size needs two requests, and each of them may take the full timeout.
+    """
     store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
     stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
     under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
@@ -445,7 +448,10 @@ def test_invalid_claim_settings_are_rejected(changes: dict[str, object], message
 
 
 async def test_first_fetch_after_an_idle_period_resets_the_progress_time() -> None:
-    """Without the reset, a worker that had been idle for an hour would look stalled while it fetches."""
+    """The first download after an idle period resets the time of last progress.
+
+    Without the reset, a worker that had been idle for an hour would look stalled during the download.
+    """
     under_test, order = claims(SlowStore(delay_s=0.1)), list[Delivery]()
     under_test.progress_at -= 3600
     under_test.take(referring(), order.append)

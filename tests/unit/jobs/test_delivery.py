@@ -296,7 +296,10 @@ def test_valid_reply_addresses_are_accepted(address, user):
     ],
 )
 def test_job_delivered_twice_before_is_a_suspected_poison_message(redelivered, headers, crashes, suspect):
-    """The broker's delivery count is used if present. Otherwise the redelivered flag counts as one."""
+    """Earlier deliveries are read from the broker's delivery count.
+
+    If the broker sends no count, a message with the redelivered flag is taken to have had one earlier delivery.
+    """
     job = read(Message(redelivered=redelivered, headers=headers))
     assert (earlier_deliveries(job.message), job.suspect, job.message.redelivered) == (crashes, suspect, redelivered)
 

@@ -14,7 +14,10 @@ def body(arrival_ns=5, **fields):
 
 
 def test_legacy_digest_ignores_only_newly_added_fields():
-    """Adding a centre frequency keeps a job's legacy digest. Another user, time or session changes it."""
+    """A job still matches the digest from an earlier release if only a centre frequency has been added.
+
+    It does not match if the user, a timestamp or the session differs.
+    """
     stored = input_digest("me", JSON_CONTENT_TYPE, None, blake3(body(session_id="van")).digest())
     assert stored in earlier_digests("me", body(session_id="van", center_frequency=868e6))
     assert stored not in earlier_digests("you", body(session_id="van", center_frequency=868e6))

@@ -33,7 +33,7 @@ def read(header: str | bytes) -> object:
     ],
 )
 def test_the_cache_changes_no_result(rest: str, time: str) -> None:
-    """Headers given as bytes bypass the cache, and serve as the reference."""
+    """A cached header gives the same result as the same header passed as bytes, which bypasses the cache."""
     header = f"{{{GLOBAL}, {rest}}}".replace("TIME", time)
     assert read(header) == read(header.encode())
 

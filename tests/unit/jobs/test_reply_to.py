@@ -46,8 +46,8 @@ def test_only_private_reply_addresses_are_allowed(address, user):
     assert taken or not own or len(address) > 255
 
 
-def test_user_cannot_reply_to_the_queue_of_a_dotted_user_name():
-    """`heimdall.reply.alice.admin.q` belongs to the user `alice.admin`, so `alice` may not send there."""
+def test_user_cannot_reply_to_the_queue_of_a_user_whose_name_has_the_same_prefix():
+    """`alice` cannot have replies sent to `heimdall.reply.alice.admin.q`, which belongs to the user `alice.admin`."""
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice.admin") is None
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice") is not None
 
@@ -62,7 +62,7 @@ def test_user_cannot_reply_to_the_queue_of_a_dotted_user_name():
     ],
 )
 def test_mandatory_flag_is_set_except_on_direct_replies(address, mandatory):
-    """A mandatory direct reply would be returned although the requester receives it."""
+    """Direct replies are not marked mandatory, because RabbitMQ would return them even after delivering them."""
     publication = reply_publication(address, b"{}", "application/json", "c")
     assert (publication.exchange, publication.routing_key, publication.body) == ("", address, b"{}")
     assert (publication.content_type, publication.correlation_id) == ("application/json", "c")

@@ -17,7 +17,11 @@ def test_default_confidence_is_the_probability_of_an_error_within_the_radius(rat
 
 
 def test_default_confidence_stays_between_0_and_1():
-    """Extreme covariances give exactly 0 or 1, and a sigma equal to the radius gives 0.3935."""
+    """The confidence is exactly 0 or 1 for extreme covariances.
+
+    It is the probability of an error within a given radius, so a sigma equal to that radius gives 1 - exp(-1/2) =
+    0.3935.
+    """
     assert (default_confidence(1.5e-154, 1.5e-154), default_confidence(2e7, 2e7)) == (1.0, 0.0)
     assert math.copysign(1, default_confidence(2e7, 2e7)) == 1
     assert default_confidence(1000, 1000) == 0.3935

@@ -360,7 +360,7 @@ def test_unresponsive_worker_is_marked_silent_and_later_removed() -> None:
 
 
 def test_denied_info_command_is_explained_in_the_worker_panel() -> None:
-    """If the user may not send commands, the panel lists no workers and gives the reason."""
+    """If the user lacks permission to send commands, the panel lists no workers and gives the reason."""
     workers = Workers()
     workers.add(reply("one", ok=False), now_s=0.0)
     assert worker_rows(workers, 0.0) == []

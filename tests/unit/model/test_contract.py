@@ -364,6 +364,6 @@ def test_receiver_positions_are_required_only_if_the_model_uses_them(document, n
 
 
 def test_non_finite_numbers_are_rejected():
-    """A contract may not contain NaN or infinity."""
+    """A contract that contains NaN or infinity is rejected."""
     assert "fmin" in refusal(changed("inputs/mel/fmin", math.nan))
     assert "fill" in refusal(changed("inputs/mel/fill", math.inf))

@@ -306,7 +306,7 @@ def test_sigma_in_degrees_is_converted_to_metres_at_the_latitude_of_the_fix():
 
 
 def test_standardised_flat_plane_output_is_converted_to_wgs84():
-    """Outputs are converted to metres as z·std + mean, and each axis gets half of the total variance.
+    """Standardised outputs are converted to metres, and each axis gets half of the total variance.
 
     The plane is centred on the receivers and has 111,000 m per degree of latitude and 78,000 m per degree of longitude.
     """

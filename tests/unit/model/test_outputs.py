@@ -250,7 +250,10 @@ def test_confidence_output_is_passed_to_the_fix():
     st.lists(st.floats(width=32), min_size=5, max_size=5),
 )
 def test_decoding_never_raises_for_any_output_values(position, kind, numbers):
-    """Any outputs give an error reason or a finite fix, although Python floats raise where NumPy only warns."""
+    """Decoding any model output gives either a finite fix or an error reason, and never raises.
+
+    This needs testing because Python float arithmetic raises exceptions in cases where NumPy only warns.
+    """
     fixes = read(position, {"kind": kind}, [numbers[:2]], [numbers[2 : 5 if kind in {"cholesky", "sigma_rho"} else 4]])
     assert fixes.faults[0] or np.isfinite([*fixes.items[0][:2], *fixes.covariance_m2.ravel()]).all()
 
@@ -310,7 +313,7 @@ def test_sigmas_in_a_different_axis_order_use_the_matching_position_scale():
     ],
 )
 def test_sigma_angle_output_gives_the_axes_and_azimuth_of_the_ellipse(changes, uncertain, azimuth_deg):
-    """The angle is counter-clockwise from east if east is the first axis, and an azimuth if north is."""
+    """The ellipse angle is measured from the first axis: counter-clockwise from east, or clockwise from north."""
     (fix,) = read(ABSOLUTE, {"kind": "sigma_angle"} | X_Y | changes, [[45, 7]], [uncertain]).items
     assert principal_axes(fix.covariance_m2)[:3] == pytest.approx((200, 50, azimuth_deg))
 
@@ -334,6 +337,6 @@ def test_non_finite_angle_fails_only_its_own_batch_item(angle):
     ],
 )
 def test_ambiguous_uncertainty_specification_is_rejected(stated, message):
-    """A contract must give the axis order if it gives a unit for the sigmas, and the unit of any angle."""
+    """A contract that gives a unit for the sigmas must also give their axis order. An angle always needs a unit."""
     with pytest.raises(ValueError, match=message):
         covariance_of(stated, [1, 1])

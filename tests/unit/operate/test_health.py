@@ -7,7 +7,7 @@ from worker.operate.health import LOOP_TIMEOUT_S, Probes, Readiness
 
 
 def probes(*, beat_s=0.0, progress_s=0.0, busy=False, obstacles=(), troubles=None, started=True):
-    """Build health probes whose last loop heartbeat and progress were `beat_s` and `progress_s` ago."""
+    """Build health probes whose last heartbeat was `beat_s` seconds ago and last progress `progress_s` ago."""
     now = time.monotonic()
     return Probes(
         loop_beat_at=lambda: now - beat_s,
@@ -46,7 +46,7 @@ def test_unavailable_dependency_fails_readiness_but_not_liveness():
 
 
 def test_readiness_blocker_is_shown_with_its_last_error():
-    """A last error is shown only if it belongs to a current readiness blocker."""
+    """A component's most recent error is shown only while that component keeps the worker from being ready."""
     troubles = {"no valid model": "the registry does not answer", "no connection to RabbitMQ": "it was closed"}
     away = probes(obstacles=["no valid model", "draining"], troubles=troubles, started=False)
     assert away.ready() == ["no valid model: the registry does not answer", "draining"]

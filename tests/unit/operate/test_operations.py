@@ -90,7 +90,7 @@ async def test_every_stop_reason_has_a_readable_description(parts, reason, text)
 
 
 async def test_state_lists_all_readiness_blockers(parts):
-    """The state joins all stop reasons, followed by a missing broker connection."""
+    """The reported state lists every reason why the worker takes no jobs. A missing broker connection comes last."""
     parts.flow.stop("paused")
     parts.flow.stop("model")
     parts.connected = False

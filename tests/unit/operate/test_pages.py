@@ -42,7 +42,7 @@ def test_model_endpoints_are_empty_before_a_model_is_loaded(pages):
 
 
 def test_model_endpoints_describe_the_served_versions(pages, models, performance, tmp_path):
-    """The endpoints show production's contract and model card, and statistics for every version."""
+    """The endpoints show the production version's contract and model card, and statistics for every version."""
     first, second = tmp_path / "1", tmp_path / "2"
     first.mkdir()
     second.mkdir()

@@ -37,8 +37,8 @@ def test_startup_hook_runs_once_before_the_first_job():
     assert seen == [("model",)]
 
 
-def test_each_stop_reason_is_cleared_by_its_matching_event():
-    """Recovery, unpausing and a new model each clear the stop reason that their counterpart set."""
+def test_worker_takes_jobs_again_when_the_reason_for_stopping_is_gone():
+    """A stopped worker takes jobs again when Redis recovers, a pause ends or a failed model is replaced."""
     readiness = serving()
     for begin, end in (
         (lambda: readiness.on_store(False), lambda: readiness.on_store(True)),

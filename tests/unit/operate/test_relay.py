@@ -81,7 +81,7 @@ async def test_worker_follows_the_registry_after_a_rollback_notice_expires(site)
 
 
 @pytest.mark.parametrize(("previous", "serving"), [("1", "1"), ("none", "2")])
-async def test_no_jobs_are_taken_while_a_failed_production_is_replaced(site, previous, serving):
+async def test_no_jobs_are_taken_while_a_failed_production_version_is_replaced(site, previous, serving):
     """The second worker pauses during the rollback, and keeps its version if there is no predecessor."""
     site.mlflow.tags["2"][PREVIOUS_TAG] = previous
     follower = await fail(site, "production")
@@ -91,7 +91,10 @@ async def test_no_jobs_are_taken_while_a_failed_production_is_replaced(site, pre
 
 
 async def test_failure_tag_from_an_older_release_has_no_timestamp(site):
-    """Older releases overwrite the reason but not the time tag, so that stale time must be ignored."""
+    """A failure recorded by an older release is reported without a time.
+
+    Older releases update the reason tag but not the time tag, so the stored time may belong to an earlier failure.
+    """
     await fail(site, "canary")
     tags = site.mlflow.tags["3"]
     assert rollback_of("3", tags).at is not None

@@ -30,14 +30,17 @@ def test_event_has_all_required_cot_fields() -> None:
 
 
 def test_the_error_circle_is_one_sigma() -> None:
-    """`ce` is the sigma of a circle with the same mean variance."""
+    """The circular error `ce` is the square root of the mean of the variances along the two ellipse axes."""
     point = event(covariance_m2=[[9e4, 0.0], [0.0, 1e4]]).find("point")
     assert point is not None
     assert float(point.attrib["ce"]) == pytest.approx(math.sqrt(5e4), abs=0.1)
 
 
 def test_event_contains_the_largest_ellipse() -> None:
-    """The largest ellipse is exported with its azimuth and its full axis lengths in metres, which ATAK halves."""
+    """The largest ellipse is exported with its azimuth and axis lengths in metres.
+
+    The lengths are full axes, because ATAK halves them to get the semi-axes.
+    """
     ellipse = event(ellipses=[SMALL, FIX["ellipse"], SMALL]).find("detail/shape/ellipse")
     assert ellipse is not None
     assert dict(ellipse.attrib) == {"major": "4820.0", "minor": "1700.0", "angle": "31.0"}

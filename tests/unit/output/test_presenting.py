@@ -57,7 +57,10 @@ def test_geo_interface_is_compatible_with_shapely():
 
 
 def test_html_report_says_whether_known_sites_are_inside_the_ellipse(tmp_path):
-    """A mark 30 m away along the 40 m semi-major axis is inside, and one along the 15 m semi-minor axis is not."""
+    """The report says whether each known site lies inside the ellipse, whose semi-axes are 40 m and 15 m.
+
+    A site 30 m from the fix is inside if it lies along the major axis, and outside if it lies along the minor axis.
+    """
     (latitude, longitude), page = EUROPE[0], tmp_path / "fix.html"
     marks = {"along": (latitude + 2.31e-4, longitude + 2.16e-4), MARKUP: (latitude - 1.39e-4, longitude + 3.59e-4)}
     DOUBTFUL.write_map(str(page), marks=marks)

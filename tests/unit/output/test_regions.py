@@ -35,7 +35,7 @@ def located(at, sites, sigmas_ns, **options):
 
 
 @pytest.mark.slow
-def test_regions_cover_a_transmitter_far_outside_three_receivers():
+def test_region_covers_a_transmitter_far_outside_a_three_receiver_network():
     """Far outside the network, the drawn region contains the transmitter much more often than the ellipse does."""
     _, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)
     assert (ellipse < 0.7, page >= 0.88) == (True, True)
@@ -43,7 +43,10 @@ def test_regions_cover_a_transmitter_far_outside_three_receivers():
 
 @pytest.mark.parametrize("east", [9.0, 179.9], ids=["Europe", "antimeridian"])
 def test_region_outline_follows_the_chi_square_contour(east):
-    """The outline matches an independently computed cost, with unequal sigmas that the result does not include."""
+    """The region's outline follows a contour of the independently computed chi-square cost.
+
+    The receivers have unequal sigmas, which the result does not report.
+    """
     sites = [(50 + north, (east + by + 180) % 360 - 180) for north, by in TRIANGLE]
     at, sigmas_ns = (50.2, east + 0.2 - 1.2), np.array([300.0, 900.0, 1500.0])
     middle = np.mean(TRIANGLE, axis=0) + np.array([50, east])

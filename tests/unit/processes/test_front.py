@@ -77,7 +77,7 @@ async def test_unresponsive_process_fails_liveness(monkeypatch):
         assert await aggregator.live() == ["stuck: no answer within 0.2 s"]
 
 
-async def test_front_without_processes_is_live_but_not_ready():
+async def test_http_front_end_without_worker_processes_is_live_but_not_ready():
     """With no process running, the worker is unready and reports no model."""
     async with answered(dead=None) as aggregator:
         assert (await aggregator.live(), await aggregator.ready()) == ([], ["no process has started"])

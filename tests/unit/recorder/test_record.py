@@ -127,7 +127,10 @@ STEP_S = kiwis.BLOCK / kiwis.RATE
     ],
 )
 def test_failing_receiver_is_reported_and_recording_continues_without_it(record, out, fault, cause):
-    """A failing receiver is excluded with its reason. If its status page rules it out, no stream is opened."""
+    """A failing receiver is excluded, and the reason is reported.
+
+    If a receiver's status page already shows that it is unusable, no stream is opened.
+    """
     failing = kiwis.Kiwi(**{"name": "Metz", "place": kiwis.PLACES["Metz"], "blocks": SPARE} | fault)
     ran = record([failing, *kiwis.network(2)])
     assert ran.exit_code == 0, ran.output
@@ -222,7 +225,11 @@ def test_positions_in_the_table_override_those_reported_by_receivers(record, out
     ],
 )
 def test_gnss_position_overrides_a_manually_configured_one(setting, typed, shown, used):
-    """The status page's position is preferred, unless it is merely a rounded copy or not known to come from GNSS."""
+    """A GNSS position on the receiver's status page overrides the position that its owner configured.
+
+    The configured position is used if the status page shows only a rounded copy of it, or if the status page's position
+    is not known to come from GNSS.
+    """
     dialogue = Dialogue(Status(position=shown), 77.5e3, "Heimdall")
     settings = json.dumps({"rx_gps": str(typed), f"GPS_update_web_{setting}": True})
     dialogue.receive(f"MSG load_cfg={quote(settings)}".encode())

@@ -42,7 +42,7 @@ class World:
     def verdict(self, seed, jobs, *, shift=0.0, error=1.0, ellipse=1.0):
         """Simulate one canary rollout, and return the reason for its rollback, or None if it survives.
 
-        With `shift`, the canary's fixes are production's fixes moved by that multiple of the median error.
+        If `shift` is given, each canary fix is the production model's fix moved by `shift` times the median error.
         """
         rng, axes_m = np.random.default_rng(seed), SIGMA_M * np.array([self.long, 1.0])
         theirs = self.errors(rng, jobs) * axes_m
@@ -90,12 +90,16 @@ def test_canary_with_larger_errors_or_miscalibrated_ellipses_fails(canary, findi
 
 
 def test_single_beacon_detects_a_smaller_bias_within_200_jobs():
-    """Production's fixes scatter as its ellipse predicts, which rules out a site-specific bias as the cause."""
+    """With one beacon, a canary bias of 2.2 times the median error is usually detected within 200 jobs.
+
+    The production model's fixes scatter as its ellipses predict, which rules out the beacon's site as the cause of the
+    bias.
+    """
     assert share_failed(World(), 20, 200, shift=2.2) >= 0.8
 
 
 def test_biased_canary_fails_even_if_production_is_overconfident():
-    """A large bias is detected at a single beacon, even though production's ellipses are far too small."""
+    """A large canary bias is detected with one beacon, even if the production model's ellipses are far too small."""
     assert share_failed(World(overconfidence=4), 20, 50, shift=20) == 1
 
 
@@ -121,7 +125,11 @@ def test_number_of_remembered_beacon_positions_is_bounded():
 
 
 def test_one_misplaced_beacon_does_not_fail_a_far_better_canary():
-    """The ground truth is 150 m off and far outside the canary's ellipse, but production is 1.5 km off."""
+    """A far more accurate canary is not rolled back because of one beacon with a wrong position.
+
+    The beacon's given position is 150 m from the canary's fixes, far outside their ellipses. However, it is 1.5 km from
+    the production model's fixes.
+    """
     comparison = Comparison()
     pair = Pair((0.0,), Score(1500.0, 1.0, 1500.0), Score(150.0, 100.0, 15.0), 0.01, (1500.0, 0.0))
     assert not any(comparison.observe(pair) for _ in range(1000))

@@ -1,4 +1,4 @@
-"""Tests that warnings about a stricter model contract agree with the jobs that admission rejects."""
+"""Tests that a new model contract causes a warning exactly when it would reject jobs that were valid before."""
 
 import json
 
@@ -36,7 +36,7 @@ def changed(**changes):
     ],
 )
 def test_a_stricter_contract_is_reported(changes, said):
-    """Each change makes admission reject a previously valid job, and produces exactly one warning."""
+    """Each change to the contract makes the worker reject a previously valid job, and causes exactly one warning."""
     Admission(changed()).check(JOB)
     with pytest.raises(JobError):
         Admission(changed(**changes)).check(JOB)
@@ -49,7 +49,7 @@ def test_a_stricter_contract_is_reported(changes, said):
     [{}, {"min_samples": 256}, {"sample_rate": 48_010}, {"area": [6, 44, 9, 46]}, {"receivers": {"set": {"max": 2}}}],
 )
 def test_a_contract_that_accepts_the_same_jobs_is_not_reported(changes):
-    """Looser requirements, and changes within admission's tolerances, produce no warning."""
+    """There is no warning if requirements are loosened, or if they change by less than the worker's tolerances."""
     Admission(changed(**changes)).check(JOB)
     assert newly_refused(changed(), changed(**changes)) == []
 

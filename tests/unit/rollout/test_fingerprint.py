@@ -86,7 +86,10 @@ async def test_fingerprint_request_uses_the_mlflow_credentials(server, monkeypat
 
 
 async def test_fingerprint_request_uses_the_mlflow_workspace(server, monkeypatch):
-    """A model of the same name in the default workspace would otherwise hide every change."""
+    """The fingerprint is read from the configured MLflow workspace.
+
+    Otherwise it could describe a model of the same name in the default workspace, and changes would go unnoticed.
+    """
     monkeypatch.setenv("MLFLOW_WORKSPACE", "radio")
     await read_fingerprint(server)
     assert [seen.get("X-MLFLOW-WORKSPACE") for seen in server.seen] == ["radio", "radio"]

@@ -25,7 +25,7 @@ from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 
 
 def load(directory, written, *, max_batch_size=4, require_golden=True):
-    """Load the model files in `directory` as the registry version `written`."""
+    """Load the model files in `directory`. `written` is the version's registry record."""
     return load_version(directory, written, LoadOptions(max_batch_size, require_golden=require_golden))
 
 
@@ -106,7 +106,7 @@ def test_a_wrong_digest_is_rejected(tmp_path):
 
 
 def test_a_version_without_digest_is_rejected(tmp_path):
-    """Without the tag, the file cannot be verified."""
+    """A version without a digest tag is rejected, because its file cannot be verified."""
     write(tmp_path, beside=proven())
     with pytest.raises(ModelRejected, match=r"no tag heimdall\.digest"):
         load(tmp_path, record(None))

@@ -106,7 +106,7 @@ def test_caching_needs_a_directory_and_a_digest(registry, home, without):
 
 
 def test_versions_with_one_digest_keep_their_own_contracts(cache, registry):
-    """The digest does not cover a separate contract file."""
+    """Versions with the same model digest keep their own contract files, which the digest does not cover."""
     use(cache, registry.record)
     use(cache, replace(registry.record, version="8"))
     assert registry.downloads == 2

@@ -35,7 +35,10 @@ def test_raising_the_weight_keeps_sessions_on_the_canary(key, weight, other):
 
 @given(st.text(max_size=50))
 def test_canary_gets_no_sessions_at_weight_0_and_all_at_100(key):
-    """The extreme weights route every session one way. Without a canary, production gets all sessions."""
+    """A canary gets no sessions at weight 0 and all sessions at weight 100.
+
+    Without a canary, the production version gets all sessions.
+    """
     assert Rollout("p", canary="c", canary_weight=0.0).choose(key) == "p"
     assert Rollout("p", canary="c", canary_weight=100.0).choose(key) == "c"
     assert Rollout("p", canary_weight=100.0).choose(key) == "p"
@@ -108,8 +111,11 @@ def test_plan_fails_without_a_production_version(aliases):
         ((made("0"),), "NaN everywhere"),
     ],
 )
-def test_plan_fails_if_failed_production_has_no_usable_predecessor(before, reason):
-    """If the previous version is unnamed, missing or failed, nothing can serve, and the error says why."""
+def test_error_is_raised_if_a_failed_production_version_has_no_usable_predecessor(before, reason):
+    """Planning raises an error if the production version has failed and no previous version can replace it.
+
+    The previous version is unusable if none is recorded, if it no longer exists, or if it has failed too.
+    """
     with pytest.raises(ModelRejected, match=reason):
         plan_rollout(view(made("2", failed="NaN everywhere", previous="1"), *before, production="2"))
     with pytest.raises(ModelRejected):
@@ -117,7 +123,7 @@ def test_plan_fails_if_failed_production_has_no_usable_predecessor(before, reaso
 
 
 @pytest.mark.parametrize("alias", ["production", "canary", "shadow"])
-def test_previous_version_replaces_failed_production(alias):
+def test_previous_version_replaces_a_failed_production_version(alias):
     """The previous version becomes production, and loses any other role that it had."""
     plan = plan_rollout(
         view(
@@ -128,8 +134,8 @@ def test_previous_version_replaces_failed_production(alias):
     assert plan.primary.alias == "production"
 
 
-def test_healthy_production_is_not_replaced_by_its_predecessor():
-    """The tag for the previous version is ignored unless production has failed."""
+def test_healthy_production_version_is_not_replaced_by_its_predecessor():
+    """The tag that names the previous version is ignored unless the production version has failed."""
     assert versions(plan_rollout(view(made("2", previous="1"), made("1"), production="2"))) == ("2", None, None)
 
 
@@ -137,8 +143,8 @@ def test_healthy_production_is_not_replaced_by_its_predecessor():
 @pytest.mark.parametrize(
     "other", [made("1", canary_weight="10"), made("2", canary_weight="10", failed="x"), made("9", canary_weight="10")]
 )
-def test_redundant_failed_or_missing_canary_or_shadow_is_skipped(part, other):
-    """If canary or shadow equals production, has failed or is missing, production serves alone."""
+def test_canary_or_shadow_is_skipped_if_it_is_redundant_or_unusable(part, other):
+    """A canary or shadow version is skipped if it has failed, is missing, or is also the production version."""
     named = {part: "2" if other.version == "9" else other.version}
     assert versions(plan_rollout(view(made("1"), other, production="1", **named))) == ("1", None, None)
 

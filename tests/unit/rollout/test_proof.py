@@ -62,7 +62,7 @@ def test_crashing_model_kills_only_the_child_process(tmp_path, monkeypatch):
 
 
 def test_model_that_exceeds_the_memory_limit_is_rejected(tmp_path, monkeypatch):
-    """However a library fails when it runs out of memory, the result is `ModelRejected`."""
+    """A model that runs out of memory raises `ModelRejected`, regardless of how the library reports the failure."""
     use_real_children(monkeypatch)
     with pytest.raises(ModelRejected):
         prove(tmp_path, proven(tmp_path), ChildLimits(60.0, MIB))

@@ -80,7 +80,7 @@ def test_production_alias_selects_the_served_version(registry, model):
     assert record.created_ms > 1_600_000_000_000
 
 
-def test_moving_the_alias_moves_production(registry, model):
+def test_moving_the_alias_changes_the_production_version(registry, model):
     """Promotion and rollback both move the alias."""
     first, second = registry.register(model), registry.register(model)
     assert production(registry).version == second
@@ -121,7 +121,7 @@ def test_the_directory_is_removed_when_loading_fails(registry, model):
 
 
 def test_production_stage_is_used_if_there_is_no_alias(registry, model):
-    """The highest version in stage Production serves; an alias takes precedence."""
+    """If no version has the production alias, the highest version in MLflow's Production stage is served."""
     versions = [without_alias(registry, model) for _ in range(3)]
     for version in versions[:2]:
         move_to_stage(registry, version, "Production")
@@ -203,7 +203,7 @@ def test_local_write_error_is_reported_as_such(registry, model):
 
 
 def test_a_version_registered_elsewhere_has_no_digest(registry, model):
-    """Versions registered with MLflow's own tools lack the tag, and are rejected on loading."""
+    """A version registered with MLflow's own tools has no digest tag, so it is rejected when it is loaded."""
     version = registry.register(model)
     registry._client().delete_model_version_tag(registry._name, version, "heimdall.digest")
     assert production(registry).digest is None
@@ -239,7 +239,7 @@ def test_version_of_a_deleted_run_loses_only_its_metrics(registry, model):
     assert view.records["2"].metrics == {}
 
 
-def test_a_run_that_may_not_be_read_has_no_metrics(registry, model, monkeypatch):
+def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry, model, monkeypatch):
     """The registry user needs no permission to read experiments. Other errors still raise `Unavailable`."""
     registry.register(model, metrics={"accuracy": 120.5})
     error = MlflowException("Permission denied", PERMISSION_DENIED)
@@ -331,8 +331,11 @@ def test_marking_a_missing_version_as_failed_is_rejected(registry, model):
         registry.mark_failed("99", "no")
 
 
-def test_previous_version_replaces_failed_production(registry, model):
-    """The previous version is always read, because a worker may detect a failure before it is tagged."""
+def test_previous_version_replaces_a_failed_production_version(registry, model):
+    """The previous version is always read from the registry, so that it is available for a rollback.
+
+    A worker may detect that the production version has failed before the registry marks it as failed.
+    """
     first, second = registry.register(model), registry.register(model)
     registry._client().set_model_version_tag(registry._name, second, "heimdall.previous", first)
     assert set(registry.view().records) == {first, second}
@@ -342,8 +345,8 @@ def test_previous_version_replaces_failed_production(registry, model):
     assert (production(registry).version, production(registry).alias) == (first, "production")
 
 
-def test_failed_production_with_a_deleted_predecessor_is_rejected(registry, model):
-    """If `heimdall.previous` names a missing version, nothing can replace failed production."""
+def test_failed_production_version_cannot_be_replaced_by_a_deleted_predecessor(registry, model):
+    """If `heimdall.previous` names a missing version, nothing can replace a failed production version."""
     version = registry.register(model)
     registry._client().set_model_version_tag(registry._name, version, "heimdall.previous", "99")
     assert production(registry).version == version
@@ -419,7 +422,10 @@ def test_registry_token_is_not_sent_to_another_server(registry, model, monkeypat
 
 
 def test_artifacts_on_a_foreign_host_are_neither_written_nor_read(registry, model):
-    """Anyone with write access can point an experiment's artifacts at another host, so it is not trusted."""
+    """Artifacts on another host are neither written nor read.
+
+    The host is not trusted, because anyone with write access to the registry can set an experiment's artifact location.
+    """
     with web_server() as (other, asked):
         experiment = registry._client().create_experiment(registry._name, artifact_location=f"http://{other}/files")
         with pytest.raises(ModelRejected, match="only the registry itself"):

@@ -187,7 +187,7 @@ async def test_sync_switches_to_the_new_production_version():
 
 
 async def test_all_three_roles_are_served_and_saved():
-    """The result names production, the canary with its weight, and the shadow."""
+    """The result lists the production version, the canary version with its weight, and the shadow version."""
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     assert await world.swapper.sync() == "production 1, canary 2 at 10 %, shadow 3"
     assert world.serving == ("1", "2", "3")
@@ -274,7 +274,10 @@ async def test_sync_with_a_wrong_expected_version_changes_nothing():
 
 @pytest.mark.parametrize("error", [ModelRejected("golden[0]"), Unavailable("away"), OSError("disk full")])
 async def test_failed_swap_keeps_the_current_version(error):
-    """If production is rejected, or the registry or disk fails, nothing changes and no version is marked."""
+    """A failed swap keeps the current version and marks no version as failed.
+
+    The test covers a rejected production version, a registry failure and a disk failure.
+    """
     world = World(production=V1)
     await world.swapper.sync()
     world.registry.point(production=V2)
@@ -327,7 +330,7 @@ async def test_shutdown_during_validation_does_not_fail_the_canary(tmp_path, mon
 
 
 async def with_an_unmarked_canary():
-    """Return a swapper whose canary was rejected, but could not be marked in the read-only registry."""
+    """Return a swapper that has rejected its canary, but could not record that in the read-only registry."""
     world = World(production=V1, canary=CANARY)
     world.registry.takes_marks = False
     world.refused["2"] = ModelRejected("NaN")
@@ -438,7 +441,10 @@ async def test_concurrent_syncs_run_one_at_a_time():
 
 
 async def test_failed_canary_is_marked_and_unloaded():
-    """The registry gets the reason, production keeps serving, and the rollback is counted."""
+    """A failed canary's reason is written to the registry, and the rollback is counted.
+
+    The production version keeps serving.
+    """
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.canary, "5 of 5")
@@ -463,7 +469,7 @@ async def test_failed_canary_is_unloaded_during_a_registry_outage():
     assert world.cache.fetched == ["1", "2"]
 
 
-async def test_failed_production_is_replaced_by_the_previous_version():
+async def test_failed_production_version_is_replaced_by_the_previous_version():
     """The registry names the previous version, which is loaded."""
     world = World(production=V2)
     world.registry.records["1"] = V1
@@ -473,7 +479,7 @@ async def test_failed_production_is_replaced_by_the_previous_version():
     assert world.serving == ("1", None, None)
 
 
-async def test_failed_production_is_replaced_with_a_read_only_registry():
+async def test_failed_production_version_is_replaced_even_if_the_registry_is_read_only():
     """The worker rolls back even with read-only access to the registry."""
     world = World(production=V2)
     world.registry.records["1"] = V1
@@ -484,7 +490,7 @@ async def test_failed_production_is_replaced_with_a_read_only_registry():
     assert world.serving == ("1", None, None)
 
 
-async def test_failed_production_without_a_predecessor_stays_loaded():
+async def test_failed_production_version_without_a_predecessor_stays_loaded():
     """Without a replacement, the version keeps serving, and is marked as failed."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -494,7 +500,7 @@ async def test_failed_production_without_a_predecessor_stays_loaded():
     assert world.registry.marks == [("1", "most items failed")]
 
 
-async def test_production_serves_again_when_its_failure_tag_is_removed():
+async def test_production_version_serves_again_when_its_failure_tag_is_removed():
     """The version returns with a clean failure history, without being reloaded."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -507,7 +513,7 @@ async def test_production_serves_again_when_its_failure_tag_is_removed():
     assert world.cache.fetched == ["1"]
 
 
-async def test_failed_production_is_marked_when_the_registry_is_back():
+async def test_failure_of_the_production_version_is_recorded_when_the_registry_is_back():
     """A failure during a registry outage is remembered, and the rollback completes afterwards."""
     world = World(production=V2)
     world.registry.records["1"] = V1
@@ -579,7 +585,7 @@ async def test_registry_outage_is_not_reported_as_a_version_mismatch():
     assert world.metrics.registry.get_sample_value("heimdall_registry_differs") == 0
 
 
-async def test_saved_rollout_is_not_used_if_the_registry_has_no_production(monkeypatch):
+async def test_saved_rollout_is_not_used_if_the_registry_has_no_production_version(monkeypatch):
     """A reachable registry is authoritative, since operators may want no model to be served."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World()
@@ -659,7 +665,7 @@ BAD = replace(V3, tags={PREVIOUS_TAG: "2"})
 
 
 @pytest.mark.parametrize(("known", "serving"), [(Rollout(V1), "1"), (None, "2"), (Rollout(BAD), "2")])
-async def test_startup_falls_back_if_production_cannot_be_loaded(known, serving):
+async def test_startup_falls_back_if_the_production_version_cannot_be_loaded(known, serving):
     """A new worker serves its saved rollout if possible, and otherwise the previous version."""
     world = World(production=BAD)
     world.registry.records["2"] = V2
@@ -675,7 +681,7 @@ async def test_startup_falls_back_if_production_cannot_be_loaded(known, serving)
     assert world.serving == ("3", None, None)
 
 
-async def test_quick_restart_uses_the_saved_rollout_if_production_was_deleted():
+async def test_quick_restart_uses_the_saved_rollout_if_the_production_version_was_deleted():
     """The worker keeps serving, but still reports that the registry has no production version."""
     world = World(production=V2)
     world.registry.records.clear()
@@ -685,7 +691,7 @@ async def test_quick_restart_uses_the_saved_rollout_if_production_was_deleted():
     assert "names no version for production" in world.swapper.trouble
 
 
-async def test_running_worker_keeps_its_version_if_new_production_is_invalid():
+async def test_running_worker_keeps_its_model_if_the_new_production_version_is_invalid():
     """A running worker does not fall back to the rollout that is saved on disk."""
     world = World(production=V2)
     await world.swapper.sync()
@@ -724,7 +730,10 @@ async def test_version_that_fails_during_a_swap_is_not_reinstated(part):
 
 
 async def test_all_versions_are_loaded_in_one_thread():
-    """The allocator keeps freed memory per thread, so memory would grow with each thread that has loaded one."""
+    """All model versions are loaded in the same thread.
+
+    The allocator keeps freed memory per thread, so loading in several threads would use more memory.
+    """
     world = World(production=V1)
     threads = []
 
@@ -741,7 +750,10 @@ async def test_all_versions_are_loaded_in_one_thread():
 
 
 async def test_reload_succeeds_if_a_poll_already_applied_the_promotion():
-    """A canary needs no loading, so a poll may promote it before the command arrives."""
+    """A reload command succeeds even if a registry poll has already applied the promotion.
+
+    This can happen when the promoted version is the canary, which is already loaded.
+    """
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     world.registry.aliases = {"production": "2"}

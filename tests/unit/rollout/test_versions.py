@@ -32,7 +32,7 @@ A, B, C = Version("a"), Version("b"), Version("c")
 
 
 def test_no_model_is_available_initially(models):
-    """Without a valid version, there is no roll-out and no lease."""
+    """Until a valid version is loaded, there is no rollout and a batch cannot acquire a model."""
     assert models.current is None
     with pytest.raises(AssertionError, match="without a model"), models.lease():
         pass
@@ -47,7 +47,7 @@ def test_an_unused_version_retires_when_it_is_replaced(models, retired):
     assert models.current == Rollout(B)
 
 
-def test_a_leased_version_retires_when_its_last_lease_ends(models, retired):
+def test_replaced_version_is_retired_when_the_last_batch_releases_it(models, retired):
     """A batch keeps its version during a swap."""
     models.replace(Rollout(A))
     with models.lease() as outer:
@@ -61,8 +61,8 @@ def test_a_leased_version_retires_when_its_last_lease_ends(models, retired):
     assert retired == [A]
 
 
-def test_a_lease_ends_also_when_its_batch_fails(models, retired):
-    """An exception in the batch ends the lease, too."""
+def test_batch_releases_its_model_version_even_if_it_fails(models, retired):
+    """A batch releases its model version even if the batch raises an exception."""
     models.replace(Rollout(A))
 
     def fail():
@@ -110,8 +110,8 @@ def test_dropped_canary_or_shadow_is_retired(models, retired, version, left):
     assert retired == [version]
 
 
-def test_production_is_never_dropped(retired):
-    """Dropping production does nothing, and does not wake the jobs that wait for a replacement."""
+def test_production_version_is_never_dropped(retired):
+    """Trying to drop the production version has no effect, and does not wake jobs that wait for a replacement."""
     reported = []
     models = Models(retired.append, lambda: reported.append(models.current))
     models.drop(A)

@@ -22,7 +22,10 @@ def test_free_space_loss_matches_itu_r_p525() -> None:
 
 
 def test_path_loss_is_continuous_with_the_expected_slopes() -> None:
-    """Path loss grows by 20 dB per decade up to 1 km, and by 10 times the exponent per decade beyond that."""
+    """Path loss grows by 20 dB per decade of distance up to 1 km.
+
+    Beyond 1 km it grows by 10·n dB per decade, where n is the path-loss exponent.
+    """
     loss = path_loss_db(np.array([200.0, 999.999, 1000.001, 10_000.0, 100_000.0]), 433e6, exponent=3.0)
     assert loss[1] - loss[0] == pytest.approx(20 * np.log10(5), abs=1e-3)
     assert loss[2] - loss[1] == pytest.approx(0.0, abs=1e-3)
@@ -39,7 +42,7 @@ def test_noise_floor_is_ktb() -> None:
     assert thermal_noise_dbm(48e3, 6.0) == pytest.approx(-173.975 + 10 * np.log10(48e3) + 6.0, abs=0.01)
 
 
-def test_received_power_varies_both_per_receiver_and_in_common() -> None:
+def test_received_power_has_independent_and_common_variations() -> None:
     """Received power has 4 dB of independent shadowing, plus 2 dB of transmit power variation shared by all."""
     scenes = draw_scenes(TORINO, 20_000, np.random.default_rng(1))
     covariance = np.cov((scenes.received_dbm - mean_received_dbm(TORINO, scenes.truth_m)).T)

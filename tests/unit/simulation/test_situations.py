@@ -16,7 +16,10 @@ CASES = [ROWS[0], *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS[1:
 
 @pytest.mark.parametrize("row", CASES, ids=lambda row: f"{row.name}, {row.situation.receivers}")
 def test_built_in_model_meets_its_accuracy_targets(row):
-    """The median error and rejection rate meet their targets. Other rates may miss by one of the ten scenes."""
+    """The built-in model meets its targets for the median error and the rejection rate.
+
+    Only ten scenes are run, so the counts of flagged, covered and misleading fixes have a tolerance of one scene.
+    """
     figures = measure(row, SCENES)
     assert not {"median", "refused"} & set(figures.missed(row))
     if figures.refused < 1:

@@ -23,7 +23,10 @@ def _hops_m(layout, height_m, hops):
 
 
 def test_ellipses_keep_their_coverage_with_atmospheric_delay_and_precise_clocks():
-    """The model accounts for air adding 30 m per 100 km, which would otherwise ruin coverage with 20 ns clocks."""
+    """The model accounts for atmospheric delay, which adds 30 m of apparent path per 100 km.
+
+    With clocks accurate to 20 ns, ignoring this delay would put the transmitter outside the ellipse too often.
+    """
     rng, covered = np.random.default_rng(1), []
     for _ in range(100):
         layout = Layout.random(rng, 4, 100e3, distance=(0.3, 0.8))
@@ -60,7 +63,10 @@ def test_a_tag_indoors_is_located_in_line_of_sight(radius_m, altitudes_m, floor_
     ],
 )
 def test_line_of_sight_is_the_default_only_if_receiver_heights_differ_greatly(radius_m, altitudes_m, propagation):
-    """Line of sight needs height differences that are large for the network's size. Altitude 0 means unknown."""
+    """Line of sight is assumed only if receiver heights differ greatly relative to the network's size.
+
+    An altitude of 0 is treated as unknown.
+    """
     layout = Layout.random(np.random.default_rng(3), 4, radius_m, altitude_m=altitudes_m)
     assert _prior(layout).propagation == propagation
 

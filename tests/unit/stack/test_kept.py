@@ -34,7 +34,7 @@ def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
     ("marker", "message"), [('{"format_version": 3}', "format version 3, from a later release"), ("\0\0", "is damaged")]
 )
 def test_folder_with_an_unknown_or_corrupt_format_is_not_modified(tmp_path, marker, message):
-    """Generating a new password would make the folder's existing data inaccessible."""
+    """A data folder of unknown format is left unchanged, since a new password would make its data inaccessible."""
     (tmp_path / "format.json").write_text(marker)
     with pytest.raises(LocalStackError, match=message):
         open_folder(tmp_path)
@@ -106,7 +106,10 @@ def test_upgrade_interrupted_by_a_power_cut_is_reverted(tmp_path):
 
 
 def test_moved_data_folder_is_reported_with_its_original_path(tmp_path):
-    """RabbitMQ would start from a moved folder, but disconnect every client that used its queues."""
+    """A data folder that has been moved is reported, along with its original path.
+
+    RabbitMQ would start from such a folder, but would disconnect every client that used its queues.
+    """
     folder, first = first_format(tmp_path / "now", "4.2.5"), tmp_path / "first"
     config = folder / "data/heimdall@localhost/quorum/heimdall@localhost/2F_DEAD/config"
     config.parent.mkdir(parents=True)

@@ -67,7 +67,7 @@ def test_killed_process_can_be_started_again(sleeper: OwnedProcess) -> None:
 
 
 def test_starting_twice_is_rejected(sleeper: OwnedProcess) -> None:
-    """A second start would lose the first process."""
+    """Starting a running process again is rejected, because the handle of the first process would be lost."""
     with pytest.raises(LocalStackError, match="is already running"):
         sleeper.start()
 

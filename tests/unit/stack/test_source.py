@@ -34,7 +34,7 @@ def source(monkeypatch: pytest.MonkeyPatch):
     return chosen
 
 
-def test_servers_come_from_installation_then_containers_then_conda(source) -> None:
+def test_installed_servers_are_preferred_to_containers_and_containers_to_conda(source) -> None:
     """The first available source is used, unless an environment variable forces another."""
     assert source(installed=True, docker=True) == "installed"
     assert source(docker=True) == "containers"
@@ -44,7 +44,7 @@ def test_servers_come_from_installation_then_containers_then_conda(source) -> No
 
 
 @pytest.mark.parametrize(("forced", "message"), [("containers", "no Docker engine"), ("docker", "one of installed, ")])
-def test_forced_source_has_no_fallback(source, forced: str, message: str) -> None:
+def test_no_fallback_is_used_if_the_requested_server_source_is_unavailable(source, forced: str, message: str) -> None:
     """A CI job that is meant to test containers must fail if they are unavailable."""
     with pytest.raises(LocalStackError, match=message):
         source(installed=True, forced=forced)
@@ -138,7 +138,7 @@ def test_previous_source_is_preferred_while_it_is_available(tmp_path: Path, monk
 
 
 def test_container_is_cleaned_up_without_the_testcontainers_reaper(tmp_path: Path, monkeypatch) -> None:
-    """A guard process removes the container, because the reaper would listen on all interfaces."""
+    """A guard process removes the container. The Testcontainers reaper is avoided, as it listens on all interfaces."""
     from testcontainers.core import config, container  # noqa: PLC0415 - slow
 
     removed = tmp_path / "removed"

@@ -32,7 +32,10 @@ def locate(tmp_path, monkeypatch):
 
 
 def test_indoor_network_is_calibrated_without_an_explicit_time_sigma(locate):
-    """The default sigma scales with the network, since at 100 ns all anchors in a room would count as one site."""
+    """The default timing sigma scales with the size of the network.
+
+    With a sigma of 100 ns, which is 30 m of path, all the anchors in a room would count as one site.
+    """
     Path("anchors.csv").write_text(room.ANCHORS)
     Path("references.csv").write_text(room.table(room.blinks({"beacon": (2, 2)}, 40), clocks=room.FREE))
     line = "calibrate --receivers anchors.csv --arrivals references.csv --at 2,2,1 --out clocks.csv"
@@ -71,7 +74,10 @@ def error_m(result):
 
 @pytest.mark.parametrize("heard_by", [(3, 3, 4), (5,)])
 def test_far_too_small_time_sigma_is_detected_and_a_better_value_suggested(locate, heard_by):
-    """All fixes are flagged, even three-receiver ones. The estimate includes timestamps rejected as outliers."""
+    """If the timing sigma is far too small, every fix is flagged, even fixes from only three receivers.
+
+    The suggested sigma is estimated from all timestamps, including those rejected as outliers.
+    """
     results, messages = locate(table(uplinks(240, 2700, heard_by)), "--time-sigma 100ns")
     assert float(re.search(r"about ([\d.]+) µs; give --time-sigma \1us", messages)[1]) == pytest.approx(2.7, rel=0.2)
     assert all("inconsistent" in fix["flags"] and "sigma_too_small" in codes(fix) for fix in results)
@@ -96,7 +102,11 @@ def test_one_faulty_receiver_does_not_trigger_a_time_sigma_warning(locate, every
 
 
 def test_microseconds_in_a_nanosecond_column_give_a_unit_warning(locate):
-    """Relative microsecond timestamps only give a warning, since they also fit a transmitter at the centre."""
+    """Relative timestamps in microseconds cause a warning if the column is declared as nanoseconds.
+
+    They are not rejected, because a transmitter at the centre of the network would also give such small time
+    differences.
+    """
     heard = [{name: (stamp - NOON_NS) // 1000 for name, stamp in uplink.items()} for uplink in uplinks(5, 100, (3,))]
     results, messages = locate(table(heard), "--time-sigma 100ns")
     assert ["stamp_unit" in codes(fix) for fix in results] == [True] * 5

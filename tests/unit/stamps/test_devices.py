@@ -72,7 +72,7 @@ def test_tick_and_period_options_must_match_the_timestamp_column(read, column, o
 
 
 def test_counter_wrap_within_one_transmission_is_handled(read):
-    """Time differences stay correct when a counter that GNSS resets every second wraps between two arrivals."""
+    """Time differences stay correct if the counter wraps between two arrivals. GNSS resets it every second."""
     heard = [stamps(NOON_NS + index * 7 * 10**9 - 55_000) for index in range(5)]
     for found, true in zip(values(read(table(heard, lambda ns: ns % 10**9), counter_period="1s")), heard, strict=True):
         assert len({true[name] - stamp for name, stamp in found.items()}) == 1

@@ -1,4 +1,7 @@
-"""Tests that columns which earlier releases ignored never prevent a fix, whatever they contain."""
+"""Tests that extra table columns never prevent a fix, whatever they contain.
+
+Earlier releases ignored these columns.
+"""
 
 import random
 from operator import itemgetter

@@ -42,7 +42,10 @@ def test_a_height_of_zero_in_local_metres_is_the_floor():
 @pytest.mark.parametrize(("jump_ns", "anchors"), [(-8e9, [1]), (-8e9, [1, 2, 4]), (60, [1])])
 @pytest.mark.parametrize("noise_ns", [0.2, 1])
 def test_time_sigma_check_ignores_clock_jumps(jump_ns, anchors, noise_ns):
-    """With clock jumps in 40 % of transmissions, the sigma is reported as too small only if the noise exceeds it."""
+    """Clock jumps in 40 % of the transmissions do not cause a warning that the timing sigma is too small.
+
+    The warning appears only if the timestamp noise itself exceeds the sigma.
+    """
     errors_ns = np.zeros((60, 6))
     errors_ns[range(36, 60), np.resize(anchors, 24)] = jump_ns
     fixes, ran = located(errors_ns, noise_ns)

@@ -150,7 +150,11 @@ def test_faulty_clock_does_not_create_extra_transmissions():
 
 @pytest.mark.parametrize(("early", "answers", "late"), [(5, [5], 1), (3, [3], 3), (2, [2, 4], 0)])
 def test_late_rows_are_dropped_and_counted(early, answers, late):
-    """Late rows are dropped unless the earlier rows were too few for a fix. A reused number is not late."""
+    """Rows that arrive after their transmission was processed are dropped and counted.
+
+    They are kept if the earlier rows were too few for a fix. A new transmission that reuses the sequence number does
+    not count as late.
+    """
     header, *rows = room.table(room.blinks({"left": (1, 3)}, 2), wrap=1).splitlines(keepends=True)
     parts = [header + "".join(rows[:early]), "".join(rows[early:6]), "".join(rows[6:])]
     found, notes = streamed(*(piece for part in parts for piece in (part, SILENCE)))
@@ -233,7 +237,7 @@ def test_x_and_y_need_a_unit():
         ("time", lambda s: s + 7.5, "time_s", "7.5"),
     ],
 )
-def test_time_column_dates_timestamps_that_restart_for_each_transmission(names, written, column, first):
+def test_time_column_supplies_the_date_if_timestamps_restart_for_each_transmission(names, written, column, first):
     """A `time` column dates the fixes, separates reused sequence numbers, and gives tracks their speed."""
     heard = [(second, row) for second in range(12) for row in room.blinks({"left": (1, 1 + 0.3 * second)}, 1)]
     rows = (

@@ -75,7 +75,10 @@ def test_logger_names_in_the_source_column_do_not_split_matching_timestamps(read
 @pytest.mark.parametrize("logs", [("abc", "def"), ("abcd", "def")], ids=["disjoint", "overlapping"])
 @pytest.mark.parametrize("place", [(1, 3), (3.9, 0.2), (9, -4)])
 def test_logger_names_in_the_source_column_do_not_split_relative_timestamps(read_rows, logs, place):
-    """When timestamps restart for each transmission, geometry alone tells two loggers from two tags."""
+    """Rows from two loggers stay in one transmission even if timestamps restart for each transmission.
+
+    Only the geometry can then show whether two source names stand for two loggers or for two tags.
+    """
     heard = room.blinks({"tag": place}, 10)
     rows = [[row.number, log, row.anchor, row.flight_ns] for row in heard for log in logs if row.anchor in log]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)

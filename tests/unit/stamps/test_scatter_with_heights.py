@@ -10,7 +10,11 @@ from tests.support.networks import Layout, builtin
 
 @pytest.mark.parametrize(("true_ns", "contradicted"), [(100, False), (250, True)])
 def test_time_sigma_estimate_is_unbiased_when_the_height_has_a_prior(true_ns, contradicted):
-    """A height with the default sigma uses less than a full degree of freedom, so good timestamps are not flagged."""
+    """The timestamp sigma is estimated correctly when the transmitter's height is fitted with a prior.
+
+    Because of the prior, fitting the height uses up less than one degree of freedom. The estimate allows for this, so
+    that good timestamps are not flagged.
+    """
     rng, scatter = np.random.default_rng(5), Scatter()
     layouts = [Layout.random(rng, 5, 80e3) for _ in range(300)]
     lengths_m = [layout.straight_m(8e3 + rng.normal(0, 200)) + rng.normal(0, 0.3 * true_ns, 5) for layout in layouts]

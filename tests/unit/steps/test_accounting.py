@@ -164,7 +164,7 @@ def interrupted(layout):
 
 
 @pytest.mark.parametrize("layout", ["a file for each capture", "a file for each receiver", "one file"])
-def test_interrupted_recording_gives_one_fix_unless_each_capture_is_set(layout):
+def test_recording_with_gaps_gives_one_fix_unless_a_fix_per_capture_is_requested(layout):
     """A recording with gaps gives a single fix by default, as existing scripts expect."""
     files, places = interrupted(layout)
     (fix,), ran = locate(*files)
@@ -175,7 +175,7 @@ def test_interrupted_recording_gives_one_fix_unless_each_capture_is_set(layout):
     assert "--each-capture does not apply with --capture" in locate("--each-capture", "--capture=1", *files)[1].stderr
 
 
-def test_each_capture_option_skips_captures_shorter_than_the_duration():
+def test_captures_shorter_than_the_duration_are_skipped_when_locating_each_capture():
     """A capture shorter than `--duration` is reported as skipped, and the longer ones are located."""
     fixes, ran = locate("--each-capture", "--duration=0.05", *record(0, length=3000), *record(5), *record(10))
     assert (len(fixes), left_out(ran)) == (2, {"captures": 1})

@@ -46,7 +46,10 @@ def rounded(step_ns):
 
 
 def test_timestamp_rounding_widens_the_ellipse_equally_for_every_input_type(locate):
-    """A resolution of 4 µs adds 1.15 µs to the 0.1 µs sigma exactly once, whatever the input type."""
+    """The rounding error of timestamps is included in their sigma exactly once, whatever the input type.
+
+    Rounding to 4 µs has a sigma of 4/√12 = 1.15 µs, which is far above the specified sigma of 0.1 µs.
+    """
     heard = rounded(4000)
     of_table, stderr = locate(table(heard))
     expected = [fix["ellipse"]["semi_major_m"] for fix in of_table]

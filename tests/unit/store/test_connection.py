@@ -90,7 +90,10 @@ async def test_call_is_retried_until_redis_is_back(server, station, away, back):
 
 
 async def test_memory_figures_are_kept_during_an_outage(server, station):
-    """Forgetting the memory usage would lift the quotas just when the delayed writes arrive."""
+    """The last known memory usage of Redis is kept during an outage.
+
+    Forgetting it would disable the quotas just when the delayed writes arrive.
+    """
     connection = station.connection
     connection.max_memory, connection.used_memory = 1000, 500
     server.pause()
@@ -173,7 +176,10 @@ async def test_call_never_receives_the_reply_of_a_cancelled_call(server, station
 
 
 async def test_health_monitor_stops_whenever_it_is_cancelled(server):
-    """In Python 3.11, the `asyncio.wait_for` inside redis-py occasionally swallows a cancellation."""
+    """The health monitor always stops when it is cancelled.
+
+    This needs care because in Python 3.11, the `asyncio.wait_for` inside redis-py occasionally swallows a cancellation.
+    """
     for steps in range(200):
         probe = Station(server.url)
         for _ in range(steps):
@@ -280,7 +286,7 @@ async def test_store_stays_down_if_a_required_command_is_denied(start_redis, gra
 
 
 async def test_missing_info_permission_is_not_a_failure(start_redis):
-    """The permission `info` is optional: without it, the usage is unknown, which is not a failure of the store."""
+    """The store works without permission to run INFO. The memory usage of Redis is then unknown."""
     server = start_redis()
     with Redis.from_url(server.url) as admin:
         admin.execute_command("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@all", "-info")
@@ -315,7 +321,7 @@ async def test_redis_client_limit_is_reported(start_redis):
             await work.station.until(True)
 
 
-async def test_cluster_behind_a_plain_url_gets_a_hint_at_the_cluster_scheme(start_redis):
+async def test_error_suggests_the_cluster_url_scheme_if_a_plain_url_points_to_a_cluster(start_redis):
     """A plain client cannot run the store script on a cluster, because its keys span several slots."""
     server = start_redis(cluster_enabled="yes", databases="1")
     with Redis.from_url(server.url) as admin, capture_logs() as log:

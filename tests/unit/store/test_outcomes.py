@@ -10,7 +10,10 @@ from worker.store.outcomes import OutcomeStore
 
 @pytest.mark.parametrize("parameters", ["decode_responses=yes", "protocol=3&decode_responses=1", "encoding=utf-16"])
 async def test_outcomes_stay_bytes_despite_decoding_options_in_the_url(redis_url, parameters):
-    """Decoded text would not compare equal to the stored bytes, and could not be resent as a reply."""
+    """Outcomes are returned as bytes even if the Redis URL asks for decoded replies.
+
+    Decoded text would not compare equal to the stored bytes, and could not be resent as a reply.
+    """
     failures = Counter("failures", "x", registry=CollectorRegistry())
     url = f"{redis_url}?{parameters}"
     made = StoreConnection(connect(url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
@@ -54,7 +57,7 @@ async def test_save_is_idempotent(outcomes):
 
 
 async def test_flushed_lua_script_is_loaded_again(outcomes, connection, admin):
-    """A restart, or an operator, may empty Redis's scripts at any time."""
+    """The Lua script is loaded again if a restart or an operator has emptied the script cache of Redis."""
     await outcomes.save([("a", b"x")])
     await admin.script_flush()
     assert await outcomes.save([("a", b"y"), ("b", b"y")]) == [b"x", b"y"]

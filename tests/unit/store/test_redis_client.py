@@ -89,7 +89,11 @@ async def test_late_reply_is_discarded_after_a_timeout(redis_url):
 
 
 async def test_a_command_starts_no_task(commands):
-    """An extra task would cost an event-loop iteration, during which another batch may compute features."""
+    """Sending a Redis command starts no asyncio task.
+
+    A task would cost an extra event-loop iteration, in which another batch could delay the command by computing
+    features.
+    """
     loop, started = asyncio.get_running_loop(), []
 
     def record_task(loop, coroutine, **_):

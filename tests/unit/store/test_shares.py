@@ -53,9 +53,10 @@ async def test_publisher_within_its_quota_gets_the_full_lifetime(shares):
 
 
 async def test_exceeding_the_quota_shortens_lifetimes_then_rejects_large_results(shares, memory):
-    """Lifetimes reach their minimum at 1.5 times the quota, and large results are rejected at twice it.
+    """A publisher that exceeds its quota gets shorter result lifetimes, and then its large results are rejected.
 
-    Other publishers are not affected.
+    The lifetime reaches its minimum at 1.5 times the quota, and rejections start at twice the quota. Other publishers
+    are not affected.
     """
     await shares.fill(stored("eve", 125))
     assert shares.life_s("eve") == pytest.approx(LIFE_S / 2, rel=0.02)
@@ -153,7 +154,10 @@ async def test_short_lived_outcomes_are_freed_and_no_longer_counted(shares, conn
 
 
 async def test_stopping_worker_releases_the_quota_of_short_lived_outcomes(shares, connection, admin):
-    """No other worker would subtract these outcomes from the publisher's usage."""
+    """On shutdown, a worker subtracts its short-lived outcomes from the publisher's usage.
+
+    No other worker would subtract them when they expire.
+    """
     await shares.fill(stored("eve", 100) + stored("eve", 100, life_s=SHORTEST_LIFE_S))
     await shares.close()
     level = (await admin.get("heimdall:publisher:eve")).partition(b":")[0]
@@ -161,7 +165,10 @@ async def test_stopping_worker_releases_the_quota_of_short_lived_outcomes(shares
 
 
 async def test_usage_is_shared_between_workers_and_decays(shares, connection, admin):
-    """A worker sees the fleet's total usage when it stores, and usage decays to 1/e in one lifetime."""
+    """When a worker stores an outcome, it learns the publisher's total usage across all workers.
+
+    The recorded usage decays exponentially, with the result lifetime as the time constant.
+    """
     await shares.fill(stored("eve", 115))
     other = Shares(connection, SHARE, LIFE_S)
     assert other.life_s("eve") == LIFE_S

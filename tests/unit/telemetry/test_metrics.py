@@ -71,7 +71,7 @@ def test_every_metric_has_help_text(metrics):
 
 
 def test_error_counters_are_initialised_to_zero(metrics):
-    """All error codes start at zero, so that the first error has a rate."""
+    """The counter of each error code starts at zero, so that Prometheus sees the first error as an increase."""
     for name in ("heimdall_errors_total", "heimdall_dead_letters_total"):
         counted = {
             sample.labels["code"]: sample.value

@@ -77,7 +77,10 @@ def test_each_gauge_is_aggregated_according_to_its_meaning(sums):
 
 
 def test_counts_of_a_dead_process_are_kept(sums):
-    """Prometheus would treat a falling total as a restart, and would count all of it again."""
+    """The counts of a dead process stay in the totals.
+
+    If a total fell, Prometheus would assume a counter reset and count the remaining total a second time.
+    """
     other = counted(10)
     sums.render({"a": sent(counted(5), 1), "b": sent(other, 2)})
     assert read(sums.render({"b": sent(other, 2)}))["heimdall_jobs_total", "result"] == 15

@@ -76,7 +76,7 @@ def test_valid_job_ids_are_accepted(job_id):
 
 @pytest.mark.parametrize("job_id", ["", "a" * 129, "a b", "a/b", "a\n", "é", "a:b", "a*", "a\x00"])
 def test_invalid_job_ids_are_rejected(job_id):
-    """A job id may not contain characters that could address another storage key or break a line."""
+    """A job id is rejected if it contains a line break or characters that could address another storage key."""
     assert not JOB_ID.fullmatch(job_id)
 
 

@@ -11,9 +11,10 @@ CUT_LOGINS = ["me:12345/rest", "me:12345?rest", "me:12345#rest", ":12345/rest", 
 @pytest.mark.parametrize("login", CUT_LOGINS)
 @pytest.mark.parametrize(("scheme", "check"), [("amqp", check_url), ("redis", open_redis)])
 def test_credentials_with_unescaped_url_delimiters_are_rejected(scheme, check, login):
-    """An unescaped delimiter would make a password parse as an address, which logs and health checks show.
+    """Credentials with unescaped URL delimiters are rejected.
 
-    The error suggests percent-encoding and reveals no part of the password.
+    Part of the password would be parsed as the address, which logs and health checks show. The error suggests
+    percent-encoding and reveals no part of the password.
     """
     with pytest.raises(InvalidUrl, match="percent-encoded") as refusal:
         check(f"{scheme}://{login}@host:1/")

@@ -178,7 +178,10 @@ def test_rollback_restores_the_previous_version(rollouts: Rollouts) -> None:
 
 
 def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollouts) -> None:
-    """Failed versions are skipped. If workers never loaded production, the version they serve is chosen."""
+    """A rollback skips versions that are marked as failed.
+
+    If the workers never loaded the current production version, it returns to the version that they are serving.
+    """
     for version, before in (("3", "1"), ("1", "3")):
         promote(rollouts, version, before)
         rollouts.note_served(version)
@@ -282,7 +285,7 @@ def test_worker_that_differs_from_the_registry_is_reported() -> None:
     assert exit_code(requested) == ExitCode.FAILED
 
 
-def test_worker_denying_the_user_does_not_hide_other_workers() -> None:
+def test_one_worker_denying_access_does_not_hide_the_replies_of_other_workers() -> None:
     """Read-only commands report the denial and continue, while commands that change the registry stop."""
     requested = status("info", answer("a", production="2"))
     requested.called["b"] = answer("b", ok=False, production="2")
@@ -294,7 +297,10 @@ def test_worker_denying_the_user_does_not_hide_other_workers() -> None:
 
 
 def test_workers_that_do_not_reply_are_reported_as_missing() -> None:
-    """A worker is missing if it answers the ping but not the command. No replies at all means unreachable."""
+    """A worker is reported as missing if it answers the ping but not the command.
+
+    If no worker replies at all, the workers are reported as unreachable.
+    """
     partly = status("reload", answer("a", production="2"), called=("b",))
     assert (partly.missing, partly.agreed, exit_code(partly)) == (["b"], False, ExitCode.FAILED)
     assert exit_code(status("reload", called=("b",))) == ExitCode.UNREACHABLE
@@ -329,7 +335,10 @@ def test_swap_statistics_are_formatted_on_one_line() -> None:
 
 
 async def test_live_report_compares_events_before_and_after_a_promotion(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Events before the promotion give the latency baseline. Batch samples carry no latency."""
+    """The report compares the job latency after a promotion with the latency before it.
+
+    Events for the items of a batch job include no latency.
+    """
     monkeypatch.setattr("worker.commands.ctl.swap_figures.AFTERMATH_S", 0.0)
     message = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
     good = read_event("localization.complete", json.dumps(message).encode())

@@ -162,7 +162,10 @@ async def test_rollback_from_an_unloaded_version_returns_to_the_served_one():
 
 @pytest.mark.parametrize("command", ["rollback", "promote"])
 async def test_command_fails_if_another_operator_changed_production_first(command):
-    """Without this check, a second rollback would mark the freshly restored version as failed."""
+    """A command fails if another operator has changed the production version in the meantime.
+
+    Without this check, the second of two simultaneous rollbacks would mark the freshly restored version as failed.
+    """
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
     rollouts, new = site.rollouts(), site.register(bad=False)
@@ -289,9 +292,9 @@ async def test_new_worker_has_a_model_after_any_sequence_of_operations(sequences
     The test runs random registrations, promotions, rollbacks and canaries, and kills workers and commands part way. It
     starts a worker on a fresh machine after every registry write.
 
-    Production must point to a version that some worker has served, unless the command failed and left the alias
-    unchanged. Every rollback target must also have served. A killed command cannot revert its changes, so its version
-    only needs to be valid.
+    The production alias must point to a version that some worker has served, unless the command failed and left the
+    alias unchanged. Every rollback target must also have been served. A killed command cannot revert its changes, so
+    the version that it leaves in production only needs to be valid.
     """
     changed = failed = killed_half_way = in_the_middle = 0
     for seed in range(sequences):

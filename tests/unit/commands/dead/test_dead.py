@@ -41,7 +41,7 @@ def letter(body: bytes = b"iq", headers: dict[str, Any] | None = None, **propert
 
 
 def test_byte_headers_are_decoded_to_text() -> None:
-    """Some clients send text as bytes."""
+    """Headers that a client sent as byte arrays are decoded to text."""
     read = letter(headers={name: value.encode() for name, value in HEADERS.items()})
     assert (read.job_id, read.code, read.publisher) == ("a", "internal", "alice")
 
@@ -100,7 +100,10 @@ def test_replay_routing_key_prefers_option_then_original_then_default() -> None:
     ("new_id", "user", "truth"), [(False, "op", "{}"), (True, "alice", "{}"), (True, "op", "null")]
 )
 def test_replay_as_another_user_removes_the_ground_truth(*, new_id: bool, user: str, truth: str) -> None:
-    """Ground truth is removed so that it does not gain the trust of the user who replays the job."""
+    """A job loses its ground truth when a different user replays it.
+
+    Workers would otherwise trust the ground truth as if the replaying user had supplied it.
+    """
     held = SimpleNamespace(letter=letter(headers=HEADERS | {"truth": "{}"}), body=b"")
     assert ReplayOptions(new_id, user).message(held).headers["truth"] == truth
 
@@ -172,7 +175,7 @@ def test_replay_may_delete_only_a_stored_error_for_the_same_input(stored: Any, w
 
 
 def test_unparsable_redis_value_is_not_deleted() -> None:
-    """Redis may hold data of other programs."""
+    """An unparsable value in Redis is not deleted, because it may belong to another program."""
     assert judge(b"\xff", letter()) is StoredState.TAKEN
 
 

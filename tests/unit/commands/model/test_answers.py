@@ -52,8 +52,8 @@ def test_golden_recording_that_is_not_a_valid_job_fails(tmp_path):
     assert "golden[0] cannot be run: the model takes 48000 Hz" in output
 
 
-def test_the_margin_of_a_golden_vector_is_reported(tmp_path):
-    """A deviation within the tolerance is given as a fraction of it."""
+def test_deviation_from_a_golden_vector_is_reported_even_if_it_is_within_tolerance(tmp_path):
+    """If a golden vector passes, the report gives its deviation as a fraction of the tolerance."""
     vector = tensor_golden() | ABSOLUTE
     vector["expected"]["position"][0][0] += 5e-5
     finding = report_on(tmp_path, document=contract(golden=[vector])).findings[5]
@@ -118,7 +118,7 @@ def test_model_that_raises_on_loud_signals_fails(tmp_path):
 
 
 def test_model_that_supports_only_small_batches_fails(tmp_path):
-    """The message says that each item works alone."""
+    """If a model fails only on large batches, the error says that each batch item works on its own."""
     report = report_on(tmp_path, Shape(fails_from_batch=8), max_batch=32)
     finding = next(f for f in report.findings if f.what == "answers")
     assert finding.state is State.WRONG
@@ -237,7 +237,10 @@ def in_half_precision(output_type):
 @pytest.mark.parametrize("output_type", [TensorProto.FLOAT16, TensorProto.FLOAT])
 @pytest.mark.parametrize(("sigma_deg", "status"), [(0.0027, "fail"), (0.03, "warn"), (0.3, "ok")])
 def test_position_resolution_is_compared_with_sigma(tmp_path, output_type, sigma_deg, status):
-    """Float16 latitudes near 45° are 3.5 km apart, which is too coarse for a 300 m error ellipse."""
+    """The check detects output positions that are too coarsely rounded for their uncertainty.
+
+    Near latitude 45°, consecutive float16 values are 3.5 km apart, which is too coarse for a 300 m error ellipse.
+    """
     shape = Shape(uncertainty=(sigma_deg, sigma_deg))
     document = proven(shape)
     document["golden"] = [vector | {"atol": 0.05} for vector in document["golden"]]
@@ -257,8 +260,11 @@ def quantised_dynamically(model):
     )
 
 
-def test_dynamic_quantisation_gets_a_working_remedy(tmp_path):
-    """The remedy suggests static quantisation or `max_batch`, since exporting in eval mode would not help."""
+def test_dynamically_quantised_model_gets_advice_specific_to_quantisation(tmp_path):
+    """For a dynamically quantised model, the check suggests static quantisation or setting `max_batch`.
+
+    Exporting the model in eval mode would not help in this case.
+    """
     report = report_on(tmp_path, change=quantised_dynamically)
     assert [name for name, _ in failures(report)] == ["batch", "worker"]
     for text in (only(report, "batch").cure, only(report, "worker").found):
@@ -268,7 +274,10 @@ def test_dynamic_quantisation_gets_a_working_remedy(tmp_path):
 
 
 def test_batch_difference_is_judged_relative_to_the_error_ellipse(tmp_path):
-    """A shift of a few metres passes along the ellipse's long axis, but fails along its short axis."""
+    """If batching moves a fix, the shift is judged relative to the error ellipse.
+
+    A shift of a few metres is accepted along the major axis, but not along the minor axis.
+    """
     reports = {}
     for name, sigmas in {"long": (0.001, 0.5), "across": (0.5, 0.001)}.items():
 

@@ -213,7 +213,7 @@ def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature,
     ],
 )
 def test_outputs_are_guessed_by_name_and_size(outputs, kind, requested):
-    """The kind of an uncertainty follows from its name, or is asked for."""
+    """The draft infers the kind of an uncertainty output from its name, or else asks the user."""
     file = OnnxFile(
         inputs=[Tensor("mel", "float32", ("b", 4, 8, 8))],
         outputs=[Tensor(name, "float32", ("b", size)) for name, size in outputs],

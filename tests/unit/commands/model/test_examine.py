@@ -156,7 +156,7 @@ def test_contract_that_is_not_a_json_object_fails(tmp_path, text, found):
 
 
 def test_a_model_without_contract_fails(tmp_path):
-    """The remedy is `heimdall model init`."""
+    """If a model has no contract, the error message suggests running `heimdall model init`."""
     report_on(tmp_path)
     report = examined(Candidate("m", tmp_path / "model.onnx", None), 4)
     finding = only(report, "contract")
@@ -184,7 +184,7 @@ def test_every_contract_error_is_reported_with_its_json_path(tmp_path):
 
 
 def test_unfilled_draft_field_is_reported_with_its_question(tmp_path):
-    """A null is reported with the question that the draft has for it."""
+    """For a contract field that is still null, the report repeats the draft's question about that field."""
     card = {"open_questions": {"inputs/mel/hop": "distance between frames in samples"}}
     document = contract(inputs={"mel": mel_input(hop=None), "mask": mask_input()}, card=card)
     finding = only(report_on(tmp_path, document=document), "contract")
@@ -192,7 +192,7 @@ def test_unfilled_draft_field_is_reported_with_its_question(tmp_path):
 
 
 def test_open_questions_are_a_warning(tmp_path):
-    """A complete contract may serve even if it has questions."""
+    """Questions left over from a draft cause only a warning if all the contract's fields are filled in."""
     report = report_on(tmp_path, document=proven(card={"open_questions": {"area": "where?"}}))
     assert report.passed
     assert "on area" in report.findings[2].found

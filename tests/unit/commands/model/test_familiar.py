@@ -66,7 +66,7 @@ def test_out_of_distribution_check_is_added_to_the_contract(model: Path, recordi
     assert "rough" in done.output
 
 
-def test_calibration_split_keeps_each_recording_in_one_half() -> None:
+def test_no_recording_is_used_both_for_fitting_and_for_setting_the_threshold() -> None:
     """The threshold must be set on recordings that were not used to fit the statistics."""
     recordings = [[np.full(len(STATISTICS), float(number))] * count for number, count in enumerate([5, 2, 2, 1])]
     first, second = halves(recordings)

@@ -57,7 +57,7 @@ def test_file_extension_does_not_affect_parsing(tmp_path, name):
 
 
 def test_weights_are_not_listed_as_inputs(tmp_path):
-    """Old exports list the weights among the inputs."""
+    """Weights are not reported as inputs, although old exporters list them among the graph's inputs."""
     model = family("localization_net").graph
     old = onnx.ModelProto()
     old.CopyFrom(model)

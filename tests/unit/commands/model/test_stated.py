@@ -43,7 +43,7 @@ def contract_of(file, preset=Preset.LIBROSA, **values):
 
 @pytest.mark.parametrize("preset", Preset)
 def test_a_preset_leaves_at_most_ten_questions(preset):
-    """Adding a recording and five answers to a preset leaves only the optional area open."""
+    """A preset, a recording and five explicit values fill in the whole contract except for the optional area."""
     assert len(draft(graph(), None, Stated(preset)).document["card"]["open_questions"]) <= 10
     found = draft(graph(), None, Stated(preset, RECORDING, ANSWERS))
     assert (found.missing, list(found.unsure)) == ({}, ["area"])
@@ -77,7 +77,10 @@ def test_preset_replaces_all_spectrogram_settings_of_a_template(earlier, preset)
 
 
 def test_recording_provides_the_sample_rate_and_receiver_order():
-    """A model without receiver positions as input depends on the row order, so the draft fixes that order."""
+    """The draft takes the sample rate and the order of the receivers from the example recording.
+
+    The order matters because a model that is not given receiver positions can identify receivers only by their row.
+    """
     contract = contract_of(graph())
     named = json.loads(SCENE.read_text())["global"]["heimdall:receivers"]
     assert [slot.id for slot in contract.receivers.slots] == [receiver["id"] for receiver in named]
@@ -94,7 +97,11 @@ def test_receiver_order_stays_open_if_the_recording_does_not_imply_it(file):
 
 
 def test_draft_asks_for_padding_if_receivers_may_be_missing():
-    """Padding must be specified if `min_present` is below the row count or the model has a mask."""
+    """The draft asks how to pad the input if some receivers may be missing.
+
+    Receivers may be missing if the model has a mask input, or if `min_present` is less than its number of receiver
+    rows.
+    """
     fewer = draft(graph(), None, Stated(Preset.LIBROSA, values={"receivers/min_present": 2}))
     masked = draft(graph(Tensor("mask", "bool", ("batch", 14))), None, Stated(Preset.LIBROSA))
     assert "inputs/mel/receiver_padding" in fewer.missing
@@ -130,8 +137,8 @@ def test_explicit_value_overrides_a_derived_value():
         ("a=null", None),
     ],
 )
-def test_set_values_are_parsed_leniently(text, value):
-    """Strings need no quotes, and lists need no brackets."""
+def test_values_of_the_set_option_need_no_quotes_or_brackets(text, value):
+    """In a value given with `--set`, strings need no quotes and lists need no brackets."""
     assert parse_value(text) == ("a", value)
 
 

@@ -63,7 +63,7 @@ def test_worker_statistics_are_computed_from_two_scrapes() -> None:
 
 
 def test_reply_and_metrics_of_one_worker_share_a_row() -> None:
-    """Replies and metrics are matched by instance; a worker with metrics only has its own row."""
+    """A worker's reply and metrics are matched by instance name. Metrics without a reply get their own row."""
     answer = CommandReply(
         command_id="c", command="info", instance="w-1", ok=True, detail="", state="serving", serving=[]
     )

@@ -1,6 +1,6 @@
 """Operators' commands on the topic exchange `heimdall.control`, and the workers' replies.
 
-A command never carries a URL or path. Workers accept them only from users on their allow-list.
+A command never carries a URL or path. Workers accept commands only from users on their allow-list.
 """
 
 from typing import Annotated, Final, Literal

@@ -337,7 +337,7 @@ def test_read_only_redis_replica_is_reported(
         )
 
 
-def test_redis_cluster_is_reported_as_unsupported(
+def test_cluster_behind_a_plain_redis_url_is_reported(
     examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
 ) -> None:
     """Every check that fails on a cluster node names Redis Cluster as the cause."""

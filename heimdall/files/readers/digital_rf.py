@@ -121,7 +121,7 @@ class _Block:
 
 @dataclass(frozen=True, slots=True)
 class _Tuning:
-    """The subchannels' centre frequencies from the time `since`, which is counted in samples since 1970."""
+    """The centre frequency of each subchannel. They apply from sample `since` on, counted from 1970."""
 
     since: int
     frequencies_hz: tuple[float, ...]

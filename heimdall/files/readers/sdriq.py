@@ -4,7 +4,7 @@
 |-------|----------------------------------------------------------|
 | 0-3   | sample rate, hertz                                       |
 | 4-11  | centre frequency, hertz                                  |
-| 12-19 | Unix time of the first sample: milliseconds (formerly seconds) |
+| 12-19 | Unix time of the first sample, ms (seconds in old files) |
 | 20-23 | bits of a component: 16, or 24 in the lower bits of 32   |
 | 24-27 | 0                                                        |
 | 28-31 | CRC-32 of the bytes before                               |

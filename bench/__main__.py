@@ -1,4 +1,4 @@
-"""`make bench`: compare the worker with a plain script, its peers, and the worker of another commit."""
+"""`make bench`: compare the worker with a plain script, with competing frameworks, and with another commit."""
 
 import argparse
 import json
@@ -28,7 +28,7 @@ USUAL_PEERS: Final = ("celery_batches", "mosec")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command line. Returns 0 if everything was measured, whatever the figures."""
+    """Run the benchmarks. Return 0 if all measurements completed, regardless of their results."""
     names = [peer.name for peer in PEERS]
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="three rounds, without peers and without load")

@@ -1,6 +1,6 @@
-"""Measure throughput and CPU time, while a queue is drained, kept full, or flooded.
+"""Measure throughput and CPU time while a queue is drained, kept full, or flooded.
 
-Only the steady part counts, without the start and without the last, incomplete batches.
+Only the steady state is measured. The ramp-up and the last, incomplete batches are excluded.
 """
 
 import time
@@ -21,7 +21,7 @@ MIN_JOBS: Final = 384
 """The minimum number of jobs in a trial. It exceeds the total prefetch, so that every process gets work."""
 MIN_KEPT: Final = 32
 _WAITING: Final = 256
-"""Jobs in the queue when a load begins."""
+"""Number of jobs already in the queue when a load test begins."""
 _STEADY_FROM: Final = 0.25
 """The fraction of a load test's duration that counts as warm-up."""
 _POLL_S: Final = 0.02
@@ -31,7 +31,7 @@ _REST_S: Final = 10.0
 
 
 class MeasurementFailed(RuntimeError):
-    """A subject did not produce the expected results; the message says what is wrong."""
+    """Raised when a benchmarked program does not produce the expected results."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,8 @@ class Drain:
     """Result of one measurement.
 
     Attributes:
-        jobs: number of jobs that count.
-        cpu_us: CPU time of the subject's processes per job.
+        jobs: number of jobs in the measured interval.
+        cpu_us: CPU time of the benchmarked program per job.
         broker_cpu_us, store_cpu_us: CPU time of RabbitMQ and Redis per job.
     """
 
@@ -53,16 +53,16 @@ class Drain:
 
 
 def drain(it: Running, traffic: Traffic, count: int) -> Drain:
-    """Fill the subject's queue while it is paused, then resume it and measure.
+    """Fill the queue while the benchmarked program is paused, then resume the program and measure its throughput.
 
     Args:
-        it: the subject.
+        it: the benchmarked program.
         traffic: publishes the jobs and receives the answers.
         count: number of jobs.
 
     Raises:
-        MeasurementFailed: an answer is missing, or is not a result.
-        StartFailed: the subject ended.
+        MeasurementFailed: a reply is missing or is an error.
+        StartFailed: the program exited.
     """
     place = it.conditions.place
     with paused(it.pids, place.amqp_port):
@@ -81,10 +81,12 @@ def drain(it: Running, traffic: Traffic, count: int) -> Drain:
 
 
 def loaded(it: Running, traffic: Traffic, seconds: float, rate: float | None = None) -> Drain:
-    """Measure throughput under continuous load: at a constant `rate`, or in a closed loop if that is None.
+    """Measure throughput under continuous load.
+
+    Jobs are published at a constant `rate`. If `rate` is None, a new job is published for each reply.
 
     Raises:
-        MeasurementFailed: an answer is not a result, or there are too few answers.
+        MeasurementFailed: a reply is an error, or there are too few replies.
     """
     with paused(it.pids, it.conditions.place.amqp_port):
         traffic.fill(it.address, _WAITING)

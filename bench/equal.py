@@ -24,7 +24,7 @@ _TIMEOUT_S: Final = 60.0
 
 
 class _Heard:
-    """Received replies and events by job id."""
+    """The replies and events received so far, keyed by job id."""
 
     def __init__(self, wanted: set[str]) -> None:
         self.replies: dict[str, bytes] = {}
@@ -47,7 +47,7 @@ class _Heard:
 
 
 def check_outcomes(it: Running) -> None:
-    """Send a few jobs to the subject, and check all their results.
+    """Send a few jobs to a benchmarked program, and check the stored results, replies and events.
 
     Raises:
         MeasurementFailed: something is missing or differs.

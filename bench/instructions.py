@@ -39,14 +39,14 @@ def unavailable() -> str | None:
 
 
 def environment() -> str:
-    """The environment that a figure is valid for: architecture, Python, and the main libraries."""
+    """Describe what the instruction count depends on: the CPU architecture, Python and the main libraries."""
     libraries = " ".join(f"{name}-{version(name)}" for name in _LIBRARIES)
     optimised = "optimised" if "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "") else "plain"
     return f"{os.uname().machine} python-{platform.python_version()}-{optimised} {libraries}"
 
 
 def recorded(workload: str) -> int | None:
-    """The recorded figure for this environment, or None."""
+    """Return the instruction count recorded for this environment, or None if there is none."""
     figure: int | None = json.loads(_RECORDED.read_text("utf-8")).get(environment(), {}).get(workload)
     return figure
 

@@ -1,7 +1,7 @@
-"""Process full batches with a worker's own parts, but without any I/O. `bench.instructions` counts the instructions.
+"""Run the worker's pipeline on full batches without I/O, so that `bench.instructions` can count its instructions.
 
-Delivery frames are decoded, and frames of replies, events and acknowledgements encoded. The socket confirms everything
-immediately. Redis is empty, and accepts everything.
+Delivery frames are decoded, and replies, events and acknowledgements are encoded as usual. A mock socket confirms every
+message immediately. A mock Redis is always empty and accepts every write.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ _WARM_UP: Final = 3
 
 
 class Socket:
-    """Stands for the connection, channel, reader and writer of a broker that confirms everything."""
+    """A mock connection, channel, reader and writer, which acts like a broker that confirms every message."""
 
     def __init__(self) -> None:
         self.reader = self.writer = self.connection = self.connection_tune = self
@@ -72,7 +72,7 @@ class Socket:
         return False
 
     def write(self, data: bytes) -> None:
-        """Count the bytes."""
+        """Count the written bytes without sending them."""
         self.written += len(data)
 
     async def drain(self) -> None:
@@ -81,7 +81,7 @@ class Socket:
 
 
 class Session(AmqpSession):
-    """A session that uses this socket."""
+    """An AMQP session that uses the mock socket."""
 
     def __init__(self, socket: Socket) -> None:
         super().__init__(cast(Any, socket), cast(Any, socket), ReplyNodes(cast(Any, None)), 600.0)
@@ -108,7 +108,7 @@ class EmptyStore(RedisClient):
         self.commands = self
 
     async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Call once."""
+        """Run the operation once, without retrying."""
         return await call()
 
     async def execute(self, *words: Any) -> list[None]:
@@ -147,7 +147,7 @@ async def _run(workload: Workload, batches: int, directory: Path) -> None:
 
 
 def _count_from_here() -> None:
-    """Start counting, if this process runs in valgrind."""
+    """Start counting instructions, if this process runs under valgrind."""
     if "CALLGRIND" in os.environ:
         command = [shutil.which("callgrind_control") or "callgrind_control", "-i", "on", str(os.getpid())]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)

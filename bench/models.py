@@ -1,7 +1,8 @@
-"""The spectrogram models of the workloads: small graphs, a ResNet-18, and one with too many weights for the CPU cache.
+"""Build the spectrogram models that the benchmarks run.
 
-Each returns positions within 30 km of the middle of its network, and a positive definite covariance. The values have no
-meaning. The same seed creates the same file.
+There are small graphs, a ResNet-18, and a model whose weights exceed the CPU cache. Each outputs a meaningless position
+within 30 km of the centre of its receiver network, and a positive definite covariance. The same seed gives the same
+file.
 """
 
 import base64
@@ -33,10 +34,11 @@ class ModelPlan:
     """Description of a workload's model.
 
     Attributes:
-        receivers: length of the receiver axis; 7 = the slots of a realistic network, fewer = any receivers.
+        receivers: length of the receiver axis. With 7, the model has fixed slots for a realistic network. With fewer,
+            it accepts any receivers.
         n_samples: samples per receiver.
         n_fft, hop, n_mels: parameters of the spectrogram.
-        layers: number of square layers of `width`, which make the model slow; 0 = a fast model.
+        layers: number of extra dense layers, which make the model slow. Use 0 for a fast model.
         width: width of these layers.
         convolutional: whether the layers of ResNet-18 come first.
     """
@@ -58,7 +60,7 @@ class ModelPlan:
 
 
 def build(plan: ModelPlan, directory: Path, golden_job: RawJob) -> Path:
-    """Write a model with its contract and a golden vector, whose outputs are computed by the recipe.
+    """Write a model with its contract and a golden vector, whose expected outputs come from `bench.recipe`.
 
     Args:
         plan: description of the model.
@@ -76,7 +78,7 @@ def build(plan: ModelPlan, directory: Path, golden_job: RawJob) -> Path:
 
 
 def contract(plan: ModelPlan) -> dict[str, Any]:
-    """The contract without golden vectors."""
+    """Return the model contract, without golden vectors."""
     latitude, longitude = NORTHWEST.origin
     slots = [
         {"id": s.id, "geolocation": {"type": "Point", "coordinates": [s.longitude_deg, s.latitude_deg, s.altitude_m]}}
@@ -106,7 +108,10 @@ def contract(plan: ModelPlan) -> dict[str, Any]:
 
 
 def graph(plan: ModelPlan) -> onnx.ModelProto:
-    """Mean over frames → dense layers → 30·tanh for the position, positive diagonal for the Cholesky factor."""
+    """Build an ONNX graph that averages the spectrogram over time and applies dense layers.
+
+    A tanh limits the position output to ±30 km. The Cholesky factor output has a positive diagonal.
+    """
     rng = np.random.default_rng(SEED)
     constants: dict[str, NDArray[np.generic]] = {"last": np.array([2], np.int64)}
     channels = _RESNET_CHANNELS[-1] if plan.convolutional else plan.n_mels
@@ -144,7 +149,10 @@ def graph(plan: ModelPlan) -> onnx.ModelProto:
 
 
 def _resnet(constants: dict[str, NDArray[np.generic]], rng: np.random.Generator) -> list[onnx.NodeProto]:
-    """ResNet-18 on one receiver's spectrogram, with its normalisation folded in: `log_mel` → `maps` (B, 1, 512, n)."""
+    """Return the nodes of a ResNet-18 for one receiver's spectrogram, with normalisation folded into the weights.
+
+    The nodes read the tensor `log_mel` and produce the tensor `maps`, of shape (B, 1, 512, n).
+    """
     nodes: list[onnx.NodeProto] = []
 
     def node(operator: str, *inputs: str, **attributes: Any) -> str:

@@ -1,4 +1,4 @@
-"""The environment of all measurements: one broker, one Redis, one registry, and a queue for each subject."""
+"""The benchmark environment: a broker, Redis, a model registry, and one queue per benchmarked program."""
 
 import asyncio
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ _STORE_PROGRAM: Final = "redis-server"
 
 @dataclass
 class Place:
-    """A running stack.
+    """The running servers that a benchmark uses.
 
     Attributes:
         stack: its servers.
@@ -49,7 +49,7 @@ class Place:
         return urlsplit(self.amqp_url).port or AMQP_PORT
 
     def model(self, workload: Workload) -> Path:
-        """Model file of a workload. Also registers it as version 1 of a model with the workload's name."""
+        """Return a workload's model file, after registering it as version 1 under the workload's name."""
         if workload.name not in self._models:
             path = workload.model()
             Registry(self.stack.tracking_uri, workload.name).register(path)
@@ -76,7 +76,7 @@ class Place:
 
 @contextmanager
 def place() -> Iterator[Place]:
-    """Run the stack until the end of the block."""
+    """Run the broker, Redis and the model registry for the duration of the `with` block."""
     with Stack.running() as stack:
         yield Place(stack, named(_BROKER_PROGRAM), named(_STORE_PROGRAM))
 
@@ -108,5 +108,5 @@ async def _purge(url: str, queue: str) -> None:
 
 
 def routing_key(queue: str) -> str:
-    """Routing key of a subject's queue. The worker's settings need both."""
+    """Derive a job routing key from a queue name, since a worker must be configured with both."""
     return f"localize.{queue.rpartition('.')[2]}"

@@ -13,7 +13,10 @@ _REST_S: Final = 0.25
 _AT_REST: Final = 0.05
 """CPU usage below which processes count as idle, in cores."""
 _SCHEDULED: Final = 2
-"""CPUCLOCK_SCHED of clock_getcpuclockid(3): user and system time of all threads of a process, including ended ones."""
+"""Linux's CPUCLOCK_SCHED clock type, as used by clock_getcpuclockid(3).
+
+This clock counts the user and system time of all threads of a process, including threads that have exited.
+"""
 
 
 def cpu_s(pid: int) -> float:
@@ -25,7 +28,7 @@ def cpu_s(pid: int) -> float:
 
 
 def tree(roots: Iterable[int]) -> list[int]:
-    """These processes and all their descendants."""
+    """Return the given processes and all their descendants."""
     found: list[int] = []
     for root in roots:
         with suppress(psutil.NoSuchProcess):
@@ -34,7 +37,7 @@ def tree(roots: Iterable[int]) -> list[int]:
 
 
 def named(name: str) -> list[int]:
-    """Descendants of this process that run a program with this name."""
+    """Return the descendants of the current process that run the named program."""
     own = psutil.Process(os.getpid()).children(recursive=True)
     return [process.pid for process in own if process.name() == name]
 
@@ -86,7 +89,7 @@ def await_rest(roots: Iterable[int], timeout_s: float) -> None:
 
 @contextmanager
 def confined(roots: Iterable[int], cores: Iterable[int]) -> Iterator[None]:
-    """Let these processes and their descendants run on some cores only, until the end of the block."""
+    """Pin the given processes and their descendants to certain cores for the duration of the `with` block."""
     pids, usual = tree(roots), os.sched_getaffinity(0)
     _allow(pids, set(cores))
     try:
@@ -105,7 +108,7 @@ def _allow(pids: Iterable[int], cores: set[int]) -> None:
 
 @contextmanager
 def paused(roots: Iterable[int], port: int) -> Iterator[None]:
-    """Pause those processes that are connected to a port, until the end of the block.
+    """Pause each given process that is connected to `port`, for the duration of the `with` block.
 
     The block must be shorter than the heartbeat timeout of their connections.
     """

@@ -1,8 +1,8 @@
-"""Compute answers to jobs in the simplest way. The plain script and all peers use this code.
+"""Minimal job processing, shared by the baseline script and all competing frameworks.
 
-Features, session settings and content of the answers are the same as the worker's, and come from its own pure
-functions. Everything else is left out: validation, limits, input digest, metrics, cache, model swaps. This is not a
-handicapped version, but what one would write if all jobs could be trusted.
+The features, ONNX session settings and results are the same as the worker's, because they use the worker's functions.
+Validation, limits, input digests, metrics, caching and model swaps are left out. The code is not deliberately slowed:
+it is what one would write if all jobs could be trusted.
 """
 
 import hashlib
@@ -51,7 +51,7 @@ _HEADERS: Final = JobHeaders.model_validate({})
 
 
 class RawJob(NamedTuple):
-    """A job as it is in the queue.
+    """An unparsed job, as received from the queue.
 
     Attributes:
         job_id: message id.
@@ -65,7 +65,7 @@ class RawJob(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The JSON that a job leads to: the result, as stored and replied, and the event that contains it."""
+    """The two JSON documents produced for a job: its result, and the event that contains the result."""
 
     result: bytes
     event: bytes
@@ -74,8 +74,8 @@ class Answer(NamedTuple):
 class Recipe:
     """A loaded model.
 
-    Not thread-safe: each call overwrites measurements that the next step reads. Configures garbage collector and
-    allocator like the worker does.
+    The class is not thread-safe, because its methods pass measurements to each other through the instance. It
+    configures the garbage collector and the allocator as the worker does.
 
     Args:
         model_path: ONNX file with an embedded contract. Supported inputs are log-mel spectrograms, receiver masks, and
@@ -148,7 +148,7 @@ class Recipe:
         return rows
 
     def answers(self, jobs: Sequence[RawJob], rows: Rows) -> list[Answer]:
-        """Encode the answers of the last batch of `features` and `infer`, with positions, ellipses and GeoJSON."""
+        """Encode the results, with ellipses and GeoJSON, of the batch last passed through `features` and `infer`."""
         started, now_ns = time.perf_counter(), time.time_ns()
         fixes = read_outputs(self.contract, rows, [self._origin] * len(jobs))
         axes = [principal_axes(fix.covariance_m2) for fix in fixes.items]

@@ -1,4 +1,4 @@
-"""`python -m bench.redis_groups`: the CPU time of a `tiny` job with one Redis, under Sentinel, and on a Cluster."""
+"""`python -m bench.redis_groups`: compare the CPU time per `tiny` job with standalone Redis, Sentinel and Cluster."""
 
 import argparse
 from contextlib import ExitStack

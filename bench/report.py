@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 Turns = dict[str, dict[str, list[float]]]
-"""Measurements by program name and then by figure name, with one value per round."""
+"""Measurements keyed by program name and then by metric name, with one value per benchmark round."""
 Measured = Mapping[str, Turns]
 """The measurements of a whole run, by workload name."""
 
@@ -14,7 +14,7 @@ WORKER: Final = "heimdall"
 COMMIT_PREFIX: Final = "at-"
 """The prefix that marks a benchmarked program as the worker of another commit."""
 OWN_CORES: Final = "own_cores_"
-"""The prefix of figures that were measured with half of the cores reserved for the worker."""
+"""The name prefix of metrics that were measured with half of the cores reserved for the worker."""
 _RESAMPLES: Final = 10_000
 
 
@@ -38,7 +38,7 @@ def estimate(values: Sequence[float], over: Sequence[float] | None = None) -> Es
 
 
 def table(measured: Measured) -> str:
-    """Format a table of the worker's throughput, CPU time, and speed-up over each peer."""
+    """Format a table of the worker's throughput, CPU time, and speed-up over each competing framework."""
     peers = list(dict.fromkeys(name for turns in measured.values() for name in _peers(turns)))
     costs = ["worker's CPU per job, µs", "RabbitMQ's CPU per job, µs"]
     rows = [["workload", "jobs/s", *costs, *(f"speed-up over {name}" for name in peers)]]
@@ -51,7 +51,7 @@ def table(measured: Measured) -> str:
 
 
 def commit_table(measured: Measured) -> str:
-    """Format a table of CPU time per job relative to other commits. It is empty if none was measured."""
+    """Format a table of CPU time per job relative to other commits. It is empty if no other commit was measured."""
     rows = [
         [workload, name.removeprefix(COMMIT_PREFIX), str(estimate(turns[WORKER]["cpu_us"], turns[name]["cpu_us"]))]
         for workload, turns in measured.items()
@@ -62,7 +62,7 @@ def commit_table(measured: Measured) -> str:
 
 
 def load_table(measured: Measured) -> str:
-    """Latency and overload, a column for each workload that was measured under load; empty if none was."""
+    """Format a table of latency and overload results, with one column per workload. It is empty without load tests."""
     columns = {workload: dict(_under_load(turns)) for workload, turns in measured.items() if "p95_ms" in turns[WORKER]}
     figures = dict.fromkeys(figure for column in columns.values() for figure in column)
     rows = [[figure, *(str(column.get(figure, "-")) for column in columns.values())] for figure in figures]
@@ -85,5 +85,5 @@ def _peers(turns: Turns) -> list[str]:
 
 
 def markdown(rows: Sequence[Sequence[str]]) -> str:
-    """A table whose first row is its header."""
+    """Format rows as a Markdown table, using the first row as the header."""
     return "".join(f"| {' | '.join(row)} |\n" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])

@@ -22,7 +22,7 @@ from worker.stack import LocalStackError
 
 CONNECTIONS: Final = 100
 NORMAL, OVERLOAD = 0.7, 1.2
-"""Offered loads, as shares of the worker's peak rate."""
+"""The job rates of the normal and overload tests, as fractions of the worker's peak throughput."""
 _FIGURES: Final = ("jobs_per_s", "cpu_us", "broker_cpu_us")
 _FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _REST_S: Final = 20.0
@@ -89,7 +89,7 @@ class Contest:
     def _under_load(self, alive: Sequence[Running], turns: Turns) -> None:
         """Measure the worker's peak and overload throughput, and then every program's p95 latency at normal load.
 
-        The load generator takes a part of the cores here, so the peak is lower than the rate of a drain.
+        The load generator competes for the CPU here, so the peak is lower than when a pre-filled queue is drained.
         """
         worker, own = alive[0], turns[HEIMDALL.name]
         cores, others = sorted(os.sched_getaffinity(0)), [*self.place.broker_pids, *self.place.store_pids]

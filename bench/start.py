@@ -2,9 +2,8 @@
 
     python -m bench.start [--repeats 5] [--python PATH]
 
-`--python` is the worker's interpreter, such as that of an environment with requirements/worker.lock alone. The time
-includes the worker's children until it is ready: the process that queries the registry, and the one that validates a
-new version.
+`--python` selects the worker's interpreter, for example from an environment that has only requirements/worker.lock
+installed. The time includes the child processes that query the registry and validate a new model version.
 """
 
 import argparse
@@ -50,7 +49,7 @@ CHILDREN: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """One start of the worker, until it is ready.
+    """The time that one worker start took, up to the point of readiness.
 
     Attributes:
         cpu_s: CPU time of the worker and its children.
@@ -64,7 +63,7 @@ class Start:
 
 
 def imported_s(python: str, statement: str) -> float:
-    """CPU seconds of a new interpreter that runs a statement."""
+    """Return the CPU seconds that a fresh Python interpreter needs to run a statement."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run([python, "-c", statement], check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -72,7 +71,7 @@ def imported_s(python: str, statement: str) -> float:
 
 
 def loaded_s(python: str, directory: Path) -> float:
-    """CPU seconds for loading and warming up a stored version, without imports."""
+    """Return the CPU seconds needed to load and warm up a cached model version, excluding imports."""
     return float(
         subprocess.run([python, "-c", LOAD, str(directory)], check=True, capture_output=True, text=True).stdout
     )
@@ -90,7 +89,7 @@ def started(python: str, environment: dict[str, str]) -> Start:
 
 
 def forget_registry(state: Path) -> None:
-    """Make the next start read the registry first, as it does after a change."""
+    """Invalidate the cached registry state, so that the next worker must query the registry before it starts."""
     os.utime(state / "heimdall" / "rollout.json", (0.0, 0.0))
     (state / "heimdall" / "registry.json").unlink()
 

@@ -1,4 +1,4 @@
-"""The subjects of the benchmark: programs that process jobs from a queue, all started and stopped in the same way."""
+"""Start and stop the benchmarked programs (subjects), each of which processes jobs from a queue."""
 
 import io
 import os
@@ -38,12 +38,12 @@ Kind = Literal["worker", "commit", "script", "queue", "serving"]
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A process of a subject.
+    """One process of a benchmarked program.
 
     Attributes:
         argv: command line.
         env: variables in addition to the current environment.
-        ready_line: line in its output after which the next process may start; empty = do not wait.
+        ready_line: output line to wait for before starting the next process. If empty, there is no wait.
     """
 
     argv: Sequence[str]
@@ -53,10 +53,10 @@ class Program:
 
 @dataclass(frozen=True, slots=True)
 class RunConditions:
-    """Conditions under which a subject runs.
+    """The conditions under which a benchmarked program runs.
 
     Attributes:
-        place: the stack.
+        place: the running servers.
         workload: the workload.
         queue: queue to consume from.
         max_batch: maximum number of jobs per batch.
@@ -70,7 +70,7 @@ class RunConditions:
     processes: int = 1
 
     def settings(self) -> RunSettings:
-        """The conditions for the script and the peers."""
+        """These conditions as settings for the baseline script and the competing frameworks."""
         return RunSettings(
             amqp_url=self.place.amqp_url,
             redis_url=self.place.stack.store.url,
@@ -101,7 +101,7 @@ class Subject:
 
 
 class Running:
-    """A running subject, created by `running`."""
+    """A running benchmarked program, created by `running`."""
 
     def __init__(self, subject: Subject, conditions: RunConditions, processes: Sequence[OwnedProcess]) -> None:
         self.subject = subject
@@ -110,7 +110,7 @@ class Running:
 
     @property
     def pids(self) -> list[int]:
-        """Its process ids, without children."""
+        """The ids of the program's processes, excluding their children."""
         return [process.pid for process in self._processes]
 
     @property
@@ -120,14 +120,14 @@ class Running:
         return Address(self.conditions.queue, self.conditions.workload.name, peer)
 
     def log_tails(self) -> str:
-        """The last lines of each process. The logs are deleted when the subject stops."""
+        """Return the last log lines of each process. The logs are deleted when the program stops."""
         return "\n".join(process.log_tail(20) for process in self._processes)
 
     def check(self) -> None:
-        """Check that all its processes are running.
+        """Check that all of the program's processes are still running.
 
         Raises:
-            StartFailed: one has ended; the message contains the end of its log.
+            StartFailed: a process has exited; the message contains the end of its log.
         """
         for process in self._processes:
             if not process.running:
@@ -136,7 +136,7 @@ class Running:
 
 @contextmanager
 def running(subject: Subject, conditions: RunConditions) -> Iterator[Running]:
-    """Run a subject until the end of the block. Waits until it consumes.
+    """Start a benchmarked program, wait until it consumes jobs, and stop it when the context exits.
 
     Raises:
         StartFailed: it ended, or did not consume in time; the message contains the end of its log.
@@ -224,7 +224,7 @@ PLAIN_SCRIPT: Final = Subject(
 
 
 def commit_subject(commit: str) -> Subject:
-    """The worker of another commit, with this environment's libraries.
+    """Prepare the worker of another commit for benchmarking, using the currently installed libraries.
 
     Raises:
         StartFailed: git does not know the commit.

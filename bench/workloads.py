@@ -22,20 +22,23 @@ from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
 TIMING_MODEL: Final = Path(__file__).with_name("timing.onnx")
-"""The solver and contract of release 0.2.0, without checks. It never changes, so that commits can be compared."""
+"""Path of the TDOA model of release 0.2.0, without checks. The file is frozen so that commits can be compared."""
 CLOCK_SIGMA_NS: Final = 100.0
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
 _MOVED_EVERY: Final = 8
 _PLACES, _STEP_DEG = 10_000, 1e-7
-"""The number and size of the steps by which jobs move a receiver. The total of 80 m is within the 200 m tolerance."""
+"""The number of positions through which one receiver is moved from job to job, and their spacing in degrees.
+
+The positions span about 80 m, which is within the 200 m tolerance for a receiver's position.
+"""
 _FIRST_DEG: Final = NORTHWEST.sites[0].longitude_deg
 Datatype = Literal["cf32_le", "ci16_le"]
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A kind of job.
+    """A benchmark workload, which defines the jobs and the model that processes them.
 
     Attributes:
         name: name of the workload and its model.
@@ -43,7 +46,7 @@ class Workload:
         plan: description of the model, including the number of receivers and samples per job.
         drained: maximum number of jobs in the queue when throughput is measured.
         title: description for reports.
-        file: its model, if that locates by times of arrival; the others are built from `plan`.
+        file: the model file of a TDOA workload. All other models are built from `plan`.
     """
 
     name: str
@@ -55,7 +58,7 @@ class Workload:
 
     @property
     def body_bytes(self) -> int:
-        """Size of a body."""
+        """The size of one job's message body, in bytes."""
         return self.plan.receivers * self.plan.n_samples * (8 if self.datatype == "cf32_le" else 4)
 
     def model(self) -> Path:
@@ -63,11 +66,11 @@ class Workload:
         return self.file or build(self.plan, MODELS, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
 
     def sigmf(self, number: int = 0) -> str:
-        """Metadata of a recording that is captured now, as in the message header.
+        """Return the SigMF metadata for a job's message header, with the current time as the capture time.
 
         Args:
-            number: number of the job. In every eighth job, the first receiver is at another place, so that nothing
-                remembered from earlier jobs applies.
+            number: the job's sequence number. Every eighth job moves the first receiver, so that values cached for
+                earlier jobs cannot be reused.
         """
         if not self.plan.n_samples:
             return ""
@@ -92,7 +95,7 @@ class Workload:
         return [self._body(rng, noise[i : i + self.plan.n_samples]) for i in range(count)]
 
     def marked(self, body: bytes, number: int) -> bytes:
-        """Make a body unique by storing a number in its first sample, at up to a quarter of full scale."""
+        """Make a job body unique by encoding a number in its first sample, using at most 25 % of full scale."""
         if not self.plan.n_samples:
             return body.replace(b'"arrival_ns": 1000000', b'"arrival_ns": %d' % (1_000_000 + number))
         low, high = number & 0x1FFF, (number >> 13) & 0x1FFF
@@ -119,14 +122,14 @@ class Workload:
 
 
 def _delays_s(rng: np.random.Generator, receivers: int) -> NDArray[np.float64]:
-    """Times of flight from a random place among the receivers."""
+    """Return the propagation delay to each receiver from a random position inside the network."""
     places = np.array([(site.latitude_deg, site.longitude_deg) for site in NORTHWEST.sites[:receivers]])
     source = rng.dirichlet(np.ones(receivers)) @ places
     return np.array([geodesic_distance_m(*source, *place) for place in places]) / SPEED_IN_AIR_M_S
 
 
 def _transmission(rng: np.random.Generator, n_samples: int, level: NDArray[np.float64]) -> NDArray[np.float32]:
-    """A noise-like signal of 12.5 kHz as the receivers hear it (N, R, 2), each mistuned by up to 40 Hz."""
+    """Simulate receiving a 12.5 kHz wide noise signal, with shape (N, R, 2). Each receiver is up to 40 Hz off tune."""
     frequency_hz = np.fft.fftfreq(n_samples, 1 / SAMPLE_RATE_HZ)
     sent = rng.standard_normal((n_samples, 2)) @ [1, 1j] * (np.abs(frequency_hz) < 6250)
     heard = np.fft.ifft(

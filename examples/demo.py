@@ -28,7 +28,7 @@ CONDITIONS: Final[dict[ModelKind, Conditions]] = {"timing": WITH_ECHOES, "power"
 def register_demo_model(
     tracking_uri: str, name: str = MODEL_NAME, network: str = "torino", kind: ModelKind = "power"
 ) -> int:
-    """Register one of the example models as production.
+    """Register one of the example models, and make it the production version.
 
     Args:
         tracking_uri: URI of the MLflow registry.
@@ -48,12 +48,12 @@ def _model_file(network: str, kind: ModelKind) -> Path:
 
 
 def source_of(kind: ModelKind) -> str:
-    """Describe the origin of the fixes, for the picture."""
+    """Return a caption that says whether the fixes come from received powers or from times of arrival."""
     return "from received powers" if kind == "power" else f"from times of arrival, {CONDITIONS[kind]}"
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Run `heimdall demo`, which also gets all further options."""
+    """Run `heimdall demo`, passing on any options that this script does not recognise."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("network", nargs="?", default="torino", choices=sorted(NETWORKS))
     parser.add_argument("--model", choices=list(CONDITIONS), default="timing")

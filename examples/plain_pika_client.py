@@ -21,7 +21,7 @@ DIRECT_REPLY_TO = "amq.rabbitmq.reply-to"
 
 
 def read_recording(meta: Path) -> tuple[str, bytes]:
-    """Read the metadata as JSON text, and the dataset."""
+    """Read a SigMF recording, and return its metadata as JSON text and its samples as bytes."""
     document = json.loads(meta.read_text(encoding="utf-8"))
     return json.dumps(document), meta.with_suffix(".sigmf-data").read_bytes()
 
@@ -78,7 +78,7 @@ def locate(connection: pika.BlockingConnection, sigmf: str, body: bytes, timeout
 
 
 def main() -> int:
-    """Returns 0 if located, 1 after an error, 3 without a reply."""
+    """Locate a recording. Return the exit code: 0 on success, 1 after an error, or 3 if no reply arrives."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--url", default="amqp://guest:guest@localhost:5672/", help="URL of RabbitMQ")
     parser.add_argument("--timeout", type=float, default=10.0, help="seconds to wait for the reply")

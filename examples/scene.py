@@ -16,7 +16,7 @@ SEED: Final = 8
 
 
 def write(scene: FreshScene, stem: Path) -> None:
-    """Write the pair of files: `<stem>.sigmf-meta`, which also holds the truth, and `<stem>.sigmf-data`."""
+    """Write a scene as `<stem>.sigmf-data` and `<stem>.sigmf-meta`. The metadata includes the true position."""
     described = scene.metadata["global"]
     truth = f"Simulated transmitter at latitude {scene.latitude_deg:.5f}, longitude {scene.longitude_deg:.5f}."
     metadata = scene.metadata | {
@@ -31,7 +31,7 @@ def write(scene: FreshScene, stem: Path) -> None:
 
 
 def main() -> None:
-    """Write a scene of one network."""
+    """Simulate a scene for the selected receiver network, and write it as SigMF."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--network", choices=sorted(NETWORKS), default="torino")
     parser.add_argument("--seed", type=int, default=SEED)

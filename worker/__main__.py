@@ -64,8 +64,8 @@ EXIT_S = TRACES_S + 1.0
 SWITCH_INTERVAL_S = 0.0002
 """Longest time that a thread may hold the GIL while another thread waits for it.
 
-A job releases the GIL dozens of times. With Python's default of 5 ms, the job would wait that long each time while
-another thread reads the model registry.
+Processing a job releases the GIL dozens of times. While another thread is busy reading the model registry, each release
+would delay the job by the full interval, which is 5 ms by default.
 """
 
 

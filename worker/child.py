@@ -49,7 +49,7 @@ _FROM_OUTSIDE: Final = frozenset({"SIGTERM", "SIGINT", "SIGHUP"})
 """Signals that indicate an external stop by a service manager or terminal, rather than a crash of the child."""
 _MAX_TEXT: Final = 600
 _NICENESS: Final = 10
-"""Nice value of a low-priority child. The maximum, 19, would starve it for over a minute on a busy machine."""
+"""Nice value of a low-priority child process. At the maximum of 19, it could starve for over a minute."""
 _PR_SET_PDEATHSIG: Final = 1
 _WATCH_INTERVAL_S: Final = 0.05
 """Interval at which a busy child's deadline and priority are checked.
@@ -249,7 +249,8 @@ def run_child(module: str, order: Line, limits: ChildLimits, on_line: Tell = lam
 def giving_way(is_serving: Callable[[], bool]) -> Iterator[None]:
     """Within the `with` block, lower the priority of busy child processes whenever jobs are being processed.
 
-    At other times a low priority helps no job, and on a busy machine it turns seconds into minutes.
+    While no jobs are running, the priority is left alone. Lowering it then would help nothing, and on a busy machine
+    it would make the child take minutes instead of seconds.
 
     Args:
         is_serving: tells whether jobs are being computed now. It is called from other threads.

@@ -16,12 +16,12 @@ BASE_BYTES: Final = 512 * 1024 * 1024
 """Memory of a worker without jobs: interpreter, libraries, a small model."""
 
 DELAY_S: Final = 1.0
-"""Delay between retiring a model version and collecting garbage, so that its last batch is freed too."""
+"""Delay between retiring a model version and collecting garbage, so that the version's last batch is freed too."""
 _COLLECT_AFTER: Final = 20_000
 """Number of new objects between garbage collections.
 
-A batch creates thousands, nearly none of them in cycles. With the default of 700, a collection would interrupt every
-few jobs.
+A batch creates thousands of objects, but almost no reference cycles. With Python's default of 700, a collection would
+run every few jobs.
 """
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _MALLOC_THRESHOLDS: Final = {_M_MMAP_THRESHOLD: 32 << 20, _M_TRIM_THRESHOLD: 64 << 20}

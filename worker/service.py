@@ -230,7 +230,7 @@ class Service:
         return self._readiness.can_compute and self._broker.connected and self._broker.held > 0
 
     def _last_errors(self) -> dict[str, str]:
-        """Return the last error of each dependency, keyed by the readiness blocker that it explains."""
+        """Return the last error of each dependency, keyed by the corresponding reason for not being ready."""
         return {
             OBSTACLES["model"]: self._swapper.trouble,
             OBSTACLES["store"]: self._store.trouble,

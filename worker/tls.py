@@ -18,8 +18,9 @@ _ENCRYPTED: Final = ("amqps", "rediss")
 _ALERTS: Final = range(0x20100, 0x20300)
 """Frame sizes that result when a TLS alert (RFC 8446, section 6) is misread as an AMQP frame header.
 
-An alert consists of 15 03 vv 00 02, a level and a description, and its last four bytes land in the size field. No real
-frame is that large, since RabbitMQ's default limit is 131072 octets.
+An alert consists of the bytes 15 03 vv 00 02 (vv is the TLS minor version), a level of 1 or 2, and a description byte.
+Its last four bytes land in AMQP's size field, which gives sizes from 0x020100 to 0x0202FF. No real frame is that large,
+since RabbitMQ's default limit is 0x020000 (131072) bytes.
 """
 
 

@@ -19,19 +19,19 @@ from geographiclib.geodesic import Geodesic
 
 Message = Mapping[str, str]
 Run = Callable[[Sequence[str]], str]
-"""Runs `heimdall` with arguments, and returns what it prints."""
+"""A function that runs `heimdall` with the given arguments and returns its output."""
 BAROMETRIC: Final = ("--height-sigma", "200m")
 
 
 class Located(NamedTuple):
-    """The score of one fix: its position error (infinite without a fix), and whether it is flagged `inconsistent`."""
+    """One message's position error (infinite without a fix), and whether its fix is flagged `inconsistent`."""
 
     error_m: float
     inconsistent: bool
 
 
 class Survey:
-    """The data set, with a folder for the tables that the commands read."""
+    """The aircraft data set, and a working folder for the tables that are passed to `heimdall` commands."""
 
     def __init__(self, data: Path, folder: Path, run: Run) -> None:
         self._data, self._folder, self._run = data, folder, run
@@ -53,7 +53,7 @@ class Survey:
         return [_scored(json.loads(line), message) for line, message in zip(lines, messages, strict=True)]
 
     def track(self, messages: Sequence[Message]) -> list[Located]:
-        """Track the aircraft through one hour of messages, and score the track point after each message."""
+        """Track the aircraft through one hour of messages, and measure the track's error after each message."""
         messages = sorted(messages, key=lambda message: float(message["timeAtServer"]))
         table = self._arrivals(messages, {"height_m": "baroAltitude", "source": "aircraft"})
         given = ["--receivers", self._receivers, "--time-sigma", "100ns", "--arrivals", table, *BAROMETRIC]
@@ -61,7 +61,7 @@ class Survey:
         return [_scored(fix | fix.get("track", {}), message) for fix, message in zip(fixes, messages, strict=True)]
 
     def locate_calibrated(self, messages: Sequence[Message]) -> list[Located]:
-        """Locate each half of the aircraft, with clocks calibrated on the other half."""
+        """Split the aircraft into two groups, and locate each group with clocks calibrated on the other."""
         halves = [[message for message in messages if int(message["aircraft"]) % 2 == rest] for rest in (0, 1)]
         clocks, located = str(self._folder / "clocks.csv"), []
         for references, targets in (halves, halves[::-1]):
@@ -98,7 +98,7 @@ def _scored(result: Mapping[str, Mapping[str, float]], message: Message) -> Loca
 
 
 def figures(located: Sequence[Located]) -> tuple[float, float, float]:
-    """Median and 90th percentile of the error, and the share that is flagged `inconsistent`."""
+    """Return the median error, the 90th percentile error, and the fraction of fixes flagged `inconsistent`."""
     errors_m, inconsistent = np.array(located).T
     return float(np.median(errors_m)), float(np.quantile(errors_m, 0.9)), float(inconsistent.mean())
 

@@ -1,4 +1,4 @@
-"""Simulate receivers without GPS, calibrate them on a reference transmitter, and compare the fixes with GNSS.
+"""Compare fixes from receivers calibrated on a reference transmitter with fixes from GNSS-timed receivers.
 
     python -m bench.accuracy.clocks                  # the figures
     python -m bench.accuracy.clocks --write stream   # one recording, stream.sigmf-meta, to try the commands
@@ -33,7 +33,7 @@ BANDWIDTH_HZ: Final = 150_000.0
 START_NS: Final = 1_772_625_600 * NANOSECONDS
 PART_S: Final = 0.1
 STARTS_S: Final = (0.0, 0.5, 1.0)
-"""Start times of the three parts: reference, target, and reference again."""
+"""Start times of the recording's three parts: the reference transmitter, the target, and the reference again."""
 REFERENCE: Final = (45.04, 7.74)
 PLACES: Final = ((45.21, 7.52), (45.18, 7.80), (45.05, 7.90), (44.93, 7.77), (44.95, 7.52), (45.08, 7.45))
 GNSS_SIGMA_NS: Final = 100.0
@@ -53,7 +53,10 @@ def free_clocks(random: np.random.Generator, ppm: float = 1.0) -> Clocks:
 
 
 def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *, fm: bool = False) -> Capture:
-    """Simulate a recording that starts at `start_s` on each receiver's clock. The seed fixes signal and multipath."""
+    """Simulate a recording that starts at `start_s` on each receiver's clock.
+
+    The seed determines the signal and the multipath.
+    """
     random = np.random.default_rng(seed)
     count, length = round(PART_S * RATE), round((PART_S + 2 * _MARGIN_S) * RATE)
     frequency_hz = fft.fftfreq(length, 1 / RATE)
@@ -84,7 +87,10 @@ def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *
 
 
 def three_parts(target: Sequence[float], clocks: Clocks, seed: int, *, fm: bool = False) -> list[Capture]:
-    """Simulate recordings of reference, target and reference. Both references have the same multipath."""
+    """Simulate three recordings: the reference transmitter, the target, and the reference again.
+
+    Both recordings of the reference have the same multipath.
+    """
     before, during, after = STARTS_S
     return [
         record(REFERENCE, before, clocks, 2 * seed, fm=fm),
@@ -101,12 +107,12 @@ def calibrated(parts: Sequence[Capture]) -> Capture:
 
 
 def error_m(result: LocalizationResult, truth: Sequence[float]) -> float:
-    """Distance of a fix from the truth."""
+    """Return the distance in metres from a fix to the true position."""
     return float(Geodesic.WGS84.Inverse(result.position.latitude, result.position.longitude, *truth)["s12"])
 
 
 def compare(seed: int) -> tuple[float, float]:
-    """The errors of one scene: with calibrated clocks, and with GNSS."""
+    """Return one scene's position error with calibrated clocks, and its error with GNSS clocks."""
     random = np.random.default_rng([seed, 1])
     target = (random.uniform(44.97, 45.17), random.uniform(7.52, 7.83))
     gnss = Clocks(random.normal(0, GNSS_SIGMA_NS / NANOSECONDS, len(PLACES)), np.zeros(len(PLACES)))
@@ -115,7 +121,7 @@ def compare(seed: int) -> tuple[float, float]:
 
 
 def write_stream(stem: Path, parts: Sequence[Capture]) -> None:
-    """Write the parts as one SigMF recording, with silence between them."""
+    """Join the reference and target recordings, separated by silence, and write them as one SigMF recording."""
     samples = np.zeros((len(PLACES), round((STARTS_S[-1] + PART_S) * RATE)), np.complex64)
     for start_s, part in zip(STARTS_S, parts, strict=True):
         samples[:, round(start_s * RATE) :][:, : part.length] = part.array()

@@ -1,4 +1,4 @@
-"""Measure how much a track improves on its fixes: on simulated ones, and on the real ones in `HEIMDALL_DATA`.
+"""Measure how much tracking reduces the position error, for simulated fixes and real ones in `HEIMDALL_DATA`.
 
 python -m bench.accuracy.tracks
 """
@@ -24,7 +24,10 @@ SIGMA_M: Final = 16.0
 
 
 class Series(NamedTuple):
-    """Fixes of one source: times (N,), fixes and true positions east and north (N, 2), covariances (N, 2, 2)."""
+    """A time series of one transmitter's fixes.
+
+    It holds times (N,), estimated and true east/north positions (N, 2), and covariances (N, 2, 2).
+    """
 
     time_s: Array
     fixes_m: Array
@@ -53,7 +56,7 @@ def read_series(path: Path) -> Iterator[Series]:
 
 
 def score(sources: list[Series]) -> tuple[Scores, Scores]:
-    """The scores of the raw fixes, and of their tracks."""
+    """Score the positions against the ground truth, both before and after tracking."""
     errors, covariances = [], []
     for series in sources:
         track = Track()

@@ -2,9 +2,9 @@
 
     python -m bench.accuracy.wander
 
-Aircraft are the references and the targets. Signals travel through air, and stamps have a noise of 50 ns. Each clock's
-frequency is a random walk, unknown to the calibration. With `HEIMDALL_DATA`, a last row takes its clocks
-from real ADS-B receivers.
+Aircraft serve both as reference transmitters and as targets. Signals travel through air, and timestamps have 50 ns of
+noise. Each clock's frequency follows a random walk that is unknown to the calibration. If `HEIMDALL_DATA` is set, an
+extra table row uses the clock errors of real ADS-B receivers.
 """
 
 import argparse
@@ -94,7 +94,7 @@ def scores(jobs: list[tuple[Point, Arrivals]]) -> Scores:
 
 
 def coverage_by_age(clocks: Callable[[np.random.Generator], Errors], scenes: int, interval_s: float) -> list[float]:
-    """Measure the coverage of the 95 % ellipse at several times after the last reference."""
+    """Measure the coverage of the 95 % ellipse at several delays after the last reference transmission."""
     jobs = []
     for random in map(np.random.default_rng, range(scenes)):
         errors = clocks(random)
@@ -105,7 +105,10 @@ def coverage_by_age(clocks: Callable[[np.random.Generator], Errors], scenes: int
 
 
 def against_perfect(clocks: Callable[[np.random.Generator], Errors], scenes: int) -> float:
-    """Return the median error with a reference every 150 ms, divided by the median error with perfect clocks."""
+    """Return the ratio of the median position errors with calibrated clocks and with perfect clocks.
+
+    The calibration uses one reference transmission every 150 ms.
+    """
     calibrated, perfect = [], []
     for seed in range(scenes):
         random = np.random.default_rng(seed)
@@ -121,7 +124,7 @@ def against_perfect(clocks: Callable[[np.random.Generator], Errors], scenes: int
 
 
 def main() -> None:
-    """Print a table: the coverage at each age, and the error with frequent references."""
+    """Print the ellipse coverage for each calibration age, and the position error under frequent calibration."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--scenes", type=int, default=200)
     parser.add_argument("--interval", type=float, default=1.0, help="seconds between the references")

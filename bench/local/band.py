@@ -18,12 +18,12 @@ _WIDE_SHARE: Final = 1 / 6
 
 
 def compare_wide(folder: Path, rounds: int, scale: float = 1.0) -> str:
-    """As `compare`, at the usual rate of RTL-SDRs."""
+    """Run the `compare` benchmark at the usual sample rate of RTL-SDRs."""
     return compare(folder, rounds, scale * _WIDE_SHARE, _RTL_SDR_HZ)
 
 
 def compare(folder: Path, rounds: int, scale: float = 1.0, rate_hz: float = 240e3) -> str:
-    """Benchmark the command on five simulated receivers, and return a table. The times include start-up."""
+    """Benchmark `heimdall locate --all` on five simulated receivers, and return a table. Times include start-up."""
     seconds, output = max(1, round(scale * _SECONDS)), folder / "transmitters.json"
     scene = simulate(Setting(rate_hz=rate_hz, duration_s=seconds), np.random.default_rng(1))
     for times in _TIMES:

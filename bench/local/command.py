@@ -1,4 +1,4 @@
-"""What `heimdall locate --local` costs as a whole process."""
+"""Measure the time and memory used by a complete `heimdall locate --local` process."""
 
 import json
 import subprocess
@@ -27,7 +27,7 @@ class Cost(NamedTuple):
 
 
 def locate(arguments: Sequence[str | Path], output: Path) -> Cost:
-    """Run the command, with its standard output in a file."""
+    """Run `heimdall locate --local` with its output redirected to a file, and return its resource usage."""
     command = [sys.executable, "-m", "heimdall.cli", "locate", "--local", *map(str, arguments)]
     ran = subprocess.run([sys.executable, "-c", _PARENT, output, *command], capture_output=True, text=True, check=True)
     status, *cost = json.loads(ran.stdout)
@@ -37,7 +37,7 @@ def locate(arguments: Sequence[str | Path], output: Path) -> Cost:
 
 
 def positions(output: Path) -> list[tuple[float, float]]:
-    """Latitude and longitude of each line that `--json` has written."""
+    """Read the latitude and longitude from each line of `heimdall locate --json` output."""
     with output.open() as lines:
         return [
             (position["latitude"], position["longitude"])

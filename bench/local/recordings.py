@@ -33,7 +33,7 @@ _UPSAMPLING: Final = 8
 
 
 def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
-    """Simulate a noise-like signal with perfect clocks and oscillators, and return the table."""
+    """Run the benchmark on a simulated noise-like signal with perfect clocks and oscillators, and return a table."""
     seconds, output = scale * _SECONDS, folder / "fix.json"
     files = _write(folder / "timed", seconds)
     options = ["--json", f"--rate={_RATE_HZ}", "--freq=433.92M", "--time=2026-01-01T00:00:00Z", "--time-sigma=1ns"]
@@ -95,7 +95,7 @@ def _repeated(files: Sequence[Path], folder: Path, times: int) -> list[Path]:
 
 
 def _blocks(files: Sequence[Path]) -> Iterator[NDArray[np.complex64]]:
-    """The samples (receivers, `_BLOCK`), block after block."""
+    """Yield the recordings' samples in blocks of shape (receivers, `_BLOCK`)."""
     mapped = [np.memmap(file, np.uint8, "r") for file in files]
     for first in range(0, len(mapped[0]) - 2 * _BLOCK + 1, 2 * _BLOCK):
         block = np.array([samples[first : first + 2 * _BLOCK] for samples in mapped], np.float32)
@@ -104,7 +104,7 @@ def _blocks(files: Sequence[Path]) -> Iterator[NDArray[np.complex64]]:
 
 
 def _bare_ffts_s(files: Sequence[Path]) -> float:
-    """Processor time of the transforms alone, without reading and decoding."""
+    """Measure the CPU time of the FFTs alone, excluding reading and decoding."""
     took_s = 0.0
     for block in _blocks(files):
         began = time.process_time()
@@ -114,7 +114,7 @@ def _bare_ffts_s(files: Sequence[Path]) -> float:
 
 
 def _correlated(files: Sequence[Path]) -> tuple[float, float]:
-    """The position from the peaks of each receiver's correlation with the first."""
+    """Estimate the position from the cross-correlation peaks between the first receiver and each other receiver."""
     frequency_hz = scipy.fft.fftfreq(_BLOCK, 1 / _RATE_HZ)
     inside = np.flatnonzero((frequency_hz >= _BAND_HZ[0]) & (frequency_hz < _BAND_HZ[1]))
     cross = np.zeros((len(files), len(inside)), np.complex128)

@@ -1,4 +1,4 @@
-"""A position from times of arrival by `scipy.optimize.least_squares`, as a user's own script would find it."""
+"""Baseline that fits a position to times of arrival with `scipy.optimize.least_squares`, as a user might."""
 
 import math
 from typing import Final

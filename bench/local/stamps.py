@@ -20,7 +20,7 @@ _TIMED, _LONG, _FITTED = 10_000, 100_000, 500
 
 
 def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
-    """Simulate aircraft over a network of 220 km, and return the table. `scale` shortens the run."""
+    """Run the benchmark on simulated aircraft over a 220 km network, and return a table. `scale` shortens the run."""
     timed, long, fitted = (max(2, round(scale * count)) for count in (_TIMED, _LONG, _FITTED))
     rng = np.random.default_rng(1)
     places = rng.uniform((46, 6.5, 200), (48, 9.5, 900), (_RECEIVERS, 3)).round(6)

@@ -1,1 +1,1 @@
-"""What `heimdall map` costs in a real browser."""
+"""Benchmarks of the CPU time and memory that `heimdall map` uses in a real browser."""

@@ -2,8 +2,8 @@
 
     python -m bench.map.endurance --minutes 10
 
-Sessions start and end all the time, and every twentieth job fails, so everything that the map keeps must be released
-again. The measurement starts when the map is full; then the first samples are compared with the last ones.
+Transmitter sessions start and end continually, and every twentieth job fails, so the map must keep releasing old data.
+Sampling starts once the map's content has reached a steady size. The first samples are then compared with the last.
 """
 
 import argparse
@@ -37,10 +37,10 @@ OUT: Final = Path("out/map")
 RATE_HZ: Final = 10.0
 KEEP: Final = 20
 AT_A_TIME: Final = 10
-"""Number of concurrent sessions."""
+"""Number of transmitter sessions that are active at the same time."""
 LONGEST_SESSION_S: Final = 30.0
 WARM_SESSIONS: Final = 2.5
-"""Number of session lifetimes after which the map is full."""
+"""Duration of the warm-up, in session lifetimes. After it, the map's content has reached a steady size."""
 BAD_EVERY: Final = 20
 CAPTURES: Final = 60
 SAMPLES: Final = 60
@@ -50,7 +50,7 @@ MIB: Final = 2**20
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One sample: resident bytes of the map's process, and figures of the page."""
+    """One measurement of the map server's resident memory and of the page's nodes, listeners, heap and fixes."""
 
     rss_bytes: int
     nodes: float
@@ -76,13 +76,13 @@ class Figures:
 
     @property
     def rss_growth_mib(self) -> float:
-        """Growth of the map's process, MiB."""
+        """Growth of the map server's resident memory, in MiB."""
         first, last = self._ends("rss_bytes")
         return (last - first) / MIB
 
     @property
     def rss_growth(self) -> float:
-        """Relative growth of the map's process."""
+        """Relative growth of the map server's resident memory."""
         first, last = self._ends("rss_bytes")
         return last / first - 1
 
@@ -107,7 +107,7 @@ class Figures:
         return "map: " + " ".join(f"{name}={value}" for name, value in parts.items())
 
     def _ends(self, name: str) -> tuple[float, float]:
-        """Medians of the first and the last third of the samples."""
+        """Return the median of the first third of the samples, and the median of the last third."""
         values = [float(getattr(sample, name)) for sample in self.warm]
         third = max(1, len(values) // 3)
         return statistics.median(values[:third]), statistics.median(values[-third:])
@@ -123,7 +123,7 @@ class _Publisher(threading.Thread):
         self.error: BaseException | None = None
 
     def run(self) -> None:
-        """Publish for the given time."""
+        """Publish jobs for the given duration."""
         try:
             asyncio.run(self._publish(_captures()))
         except Exception as error:
@@ -144,7 +144,7 @@ class _Publisher(threading.Thread):
 
 
 def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -> Figures:
-    """Show results on the map for a time, and take samples.
+    """Feed results to the map for `seconds`, while sampling its memory use.
 
     Args:
         driver: the browser.

@@ -1,9 +1,9 @@
-"""Measure what a full map costs: fifty sessions of a thousand fixes, drawn repeatedly in a real Chromium.
+"""Measure the time that Chromium needs to draw a full map of fifty sessions with a thousand fixes each.
 
     python -m bench.map.load --amqp-url amqp://guest:guest@127.0.0.1:PORT/
 
-The fixes are created in the page, so only drawing is measured. Time is processor time of the page's main thread, which
-other programs hardly change; frames per second depend on this machine and its load.
+The fixes are created in the page, so only drawing is measured. The reported time is the CPU time of the page's main
+thread, which other programs hardly affect. The frame rate does depend on this machine and its load.
 """
 
 import argparse
@@ -51,7 +51,7 @@ requestAnimationFrame(function draw() {{
 
 
 def fill(driver: webdriver.Chrome, *, sessions: int, each: int) -> None:
-    """Add sessions with `each` fixes to a page that receives no events."""
+    """Insert sessions directly into a map page that receives no events. `each` is the number of fixes per session."""
     driver.execute_script(_FILL, sessions, each)
 
 
@@ -73,7 +73,7 @@ def frames_per_second(driver: webdriver.Chrome) -> float:
 
 
 def main() -> int:
-    """Measure, and end with a line of figures. Returns 1 if the page does not connect."""
+    """Run the benchmark and print a summary line. Return 1 if the page does not connect."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--amqp-url", required=True)
     amqp_url: str = parser.parse_args().amqp_url

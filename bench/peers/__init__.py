@@ -1,4 +1,4 @@
-"""The benchmark's peers: other software for the same task, each set up as its own documentation recommends.
+"""Competing frameworks (peers) for the benchmark, each set up as its own documentation recommends.
 
 Every peer takes the same bodies from the same queue, and computes the same features and the same model through
 `bench.recipe`. Every peer also completes jobs in the same way: store the result in Redis (`SET NX EX`), publish reply

@@ -2,9 +2,9 @@
 
     SERVER_URL=http://127.0.0.1:PORT DIALECT=mosec … python -m bench.peers.bridge
 
-Many requests are in flight at once. Answers that arrive while a group is being settled form the next group. Each group
-needs one Redis pipeline, one wait for the confirms of all replies and events, and as few acknowledgements as the order
-of answers allows.
+Many requests are in flight at once, and their responses are completed in groups. Responses that arrive while one group
+is being completed form the next group. Each group uses one Redis pipeline, waits once for its publisher confirms, and
+is acknowledged with as few frames as possible.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ Answered = tuple[AbstractIncomingMessage, Answer]
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """The HTTP server of a peer.
+    """The HTTP server of a competing framework.
 
     Attributes:
         url: URL that accepts jobs.
@@ -46,7 +46,7 @@ class Server:
     http: aiohttp.ClientSession
 
     async def ask(self, job: RawJob) -> Answer | None:
-        """Send one job. Returns the answer; None if the server refuses the job, which is logged."""
+        """Send one job and return the server's answer. If the server rejects the job, log that and return None."""
         request = self.dialect.ask(job)
         async with self.http.post(self.url, data=request.body, headers=request.headers) as response:
             body = await response.read()
@@ -57,7 +57,7 @@ class Server:
 
 
 class Bridge:
-    """Connects one consumer to one server.
+    """Forwards the jobs of one queue consumer to one HTTP server.
 
     Args:
         server: the server.
@@ -87,7 +87,7 @@ class Bridge:
         self._news.set()
 
     async def settle(self) -> None:
-        """Settle answered jobs in groups. Returns only by an exception or cancellation."""
+        """Store, publish and acknowledge the answered jobs in groups, until cancelled or an error occurs."""
         while True:
             await self._news.wait()
             self._news.clear()

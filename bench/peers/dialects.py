@@ -1,7 +1,8 @@
-"""The request and response formats of the servers behind the bridge. Pure.
+"""Encode and decode the HTTP requests and responses of the benchmarked model servers, without doing I/O.
 
-A server that accepts raw bytes gets a frame: two lengths (of job id and metadata), then id, metadata and dataset. It
-answers with two lines, result and event; the recipe's JSON contains no line breaks.
+A server that accepts raw bytes gets each job as a binary frame. The frame holds the lengths of the job id and the
+metadata, followed by the id, the metadata and the samples. The response has two lines of JSON: the result and the
+event. Neither document contains a line break.
 """
 
 import base64
@@ -19,7 +20,7 @@ _ROUND: Final = 512
 OCTETS: Final = "application/octet-stream"
 JSON: Final = "application/json"
 BINARY_HEADER: Final = "Inference-Header-Content-Length"
-"""Header of the Open Inference Protocol's binary extension: length of the JSON part, after which the tensors begin."""
+"""HTTP header that gives the length of the JSON before the binary tensors, in the Open Inference Protocol."""
 HEAD, BODY, ANSWER = "head", "body", "answer"
 """Names of the tensors, for servers that use tensors."""
 
@@ -32,7 +33,7 @@ class Request(NamedTuple):
 
 
 class Dialect(NamedTuple):
-    """The format of a server.
+    """The request and response format of one model server.
 
     Attributes:
         path: path for requests.
@@ -46,13 +47,13 @@ class Dialect(NamedTuple):
 
 
 def pack_job(job: RawJob) -> bytes:
-    """Encode a job as a frame."""
+    """Encode a job's id, metadata and samples as one binary frame."""
     job_id, sigmf = job.job_id.encode(), _bytes(job.sigmf)
     return b"".join((_LENGTHS.pack(len(job_id), len(sigmf)), job_id, sigmf, job.body))
 
 
 def unpack_job(frame: bytes) -> RawJob:
-    """Decode a frame."""
+    """Decode a job that was encoded by `pack_job`."""
     id_bytes, sigmf_bytes = _LENGTHS.unpack_from(frame)
     sigmf_at = _LENGTHS.size + id_bytes
     body_at = sigmf_at + sigmf_bytes
@@ -60,12 +61,12 @@ def unpack_job(frame: bytes) -> RawJob:
 
 
 def pack_answer(answer: Answer) -> bytes:
-    """Encode an answer as two lines."""
+    """Encode an answer as two lines of JSON: the result and the event."""
     return answer.result + b"\n" + answer.event
 
 
 def unpack_answer(lines: bytes) -> Answer:
-    """Decode two lines."""
+    """Decode an answer that was encoded by `pack_answer`."""
     result, _, event = lines.partition(b"\n")
     return Answer(result, event)
 
@@ -79,7 +80,7 @@ def _read_lines(body: bytes, _headers: Mapping[str, str]) -> Answer:
 
 
 def _ask_bento(job: RawJob) -> Request:
-    """A batchable API takes a list, here with one element. The frame is base64, because JSON cannot contain bytes."""
+    """Encode a job for BentoML's batchable API, as a JSON list that holds one base64 string."""
     return Request(b'{"jobs":["' + base64.b64encode(pack_job(job)) + b'"]}', {"Content-Type": JSON})
 
 
@@ -88,7 +89,7 @@ def _read_bento(body: bytes, _headers: Mapping[str, str]) -> Answer:
 
 
 def _ask_mlserver(job: RawJob) -> Request:
-    """The Open Inference Protocol in JSON: a BYTES tensor with one element, as base64."""
+    """Encode a job for MLServer, as an Open Inference Protocol JSON request with one base64 BYTES element."""
     head = b'{"inputs":[{"name":"head","shape":[1,1],"datatype":"BYTES",'
     data = b'"parameters":{"content_type":"base64"},"data":["' + base64.b64encode(pack_job(job)) + b'"]}]}'
     return Request(head + data, {"Content-Type": JSON})
@@ -99,7 +100,7 @@ def _read_mlserver(body: bytes, _headers: Mapping[str, str]) -> Answer:
 
 
 def _ask_triton(job: RawJob) -> Request:
-    """The Open Inference Protocol with its binary extension: id and metadata as one tensor, the dataset as another.
+    """Encode a job for Triton as two binary tensors: one for the id and metadata, and one for the samples.
 
     Triton only batches requests of equal shapes, so the first tensor is padded to a multiple of 512 bytes.
     """

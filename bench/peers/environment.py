@@ -1,4 +1,4 @@
-"""Virtual environments of the peers, with the same versions of numerical libraries as the project."""
+"""Create virtual environments for the competing frameworks, using the project's versions of numerical libraries."""
 
 import hashlib
 import re
@@ -20,13 +20,13 @@ _FOLLOWING: Final = ("aiormq", "hiredis")
 
 
 class PeerUnavailable(Exception):
-    """A peer cannot be installed here; the message says why."""
+    """Raised when a competing framework cannot be installed on this machine."""
 
 
 def install(venv: Path, requirements: Path) -> None:
     """Create a virtual environment, unless it exists with the same requirements.
 
-    Packages named in the peer's own requirements get the version given there, the others the project's.
+    Versions in the framework's own requirements take precedence. All other packages use the project's versions.
 
     Args:
         venv: directory of the environment.

@@ -20,7 +20,7 @@ POLL_S: Final = 0.1
 
 
 def main() -> None:
-    """Start the waiting process, then execute the command."""
+    """Start a process that polls the health URL, then replace this process with the server command."""
     url, *command = sys.argv[1:]
     if os.fork() == 0:
         if os.fork() == 0:  # A grandchild, so that servers that manage their child processes do not see it.

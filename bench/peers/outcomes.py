@@ -1,4 +1,4 @@
-"""Complete computed jobs in the same way for every peer: store, reply, publish the event; then acknowledge."""
+"""Helpers with which all competing frameworks store a result and publish its reply and event before acknowledging."""
 
 import os
 import sys
@@ -23,13 +23,13 @@ READY: Final = "ready"
 
 
 def say_ready() -> None:
-    """Report to the parent process that this process consumes."""
+    """Tell the parent process that this process has started consuming."""
     # As a single write with its own line, because other processes may write to the same log.
     os.write(sys.stdout.fileno(), f"\n{READY}\n".encode())
 
 
 def job_of(message: AbstractIncomingMessage) -> RawJob:
-    """The job in a delivery."""
+    """Extract the job from an AMQP message."""
     return RawJob(message.message_id or "", str(message.headers.get("sigmf", "")), message.body)
 
 

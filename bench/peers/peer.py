@@ -1,4 +1,4 @@
-"""The interface between benchmark and peer: its installation, its processes, and the format of its jobs."""
+"""Describe a competing framework (peer) to the benchmark: how to install it, start it and encode its jobs."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -17,7 +17,7 @@ DIRECTORY: Final = Path(__file__).resolve().parent
 
 
 class Wire(NamedTuple):
-    """A job as a message.
+    """A job encoded as an AMQP message.
 
     Attributes:
         properties: message properties. The publisher adds `reply_to` and `correlation_id`.
@@ -30,7 +30,7 @@ class Wire(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunSettings:
-    """Settings of a run, the same for every peer.
+    """The settings of a benchmark run, which are the same for every framework.
 
     Attributes:
         queue: an existing queue; peers declare nothing.
@@ -54,7 +54,7 @@ class RunSettings:
 
     @classmethod
     def from_environment(cls) -> Self:
-        """Read the settings in a peer's process."""
+        """Read the settings from the environment variables of a framework's process."""
         env = os.environ
         return cls(
             amqp_url=env["AMQP_URL"],
@@ -70,7 +70,7 @@ class RunSettings:
 
     @property
     def prefetch(self) -> int:
-        """Prefetch count, like the worker's: four batches, of which one fills, two run, and one is being settled."""
+        """The prefetch count, which covers four batches as in the worker: one filling, two running, one finishing."""
         return 4 * self.max_batch
 
     @property
@@ -79,7 +79,7 @@ class RunSettings:
         return self.window_ms / 1000
 
     def environment(self) -> dict[str, str]:
-        """Environment variables of the peer's processes."""
+        """Return these settings as environment variables for a framework's processes."""
         return {
             "AMQP_URL": self.amqp_url,
             "REDIS_URL": self.redis_url,
@@ -100,7 +100,7 @@ class RunSettings:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A process. It prints the line `ready` when it consumes or serves.
+    """A command that starts one process. The process must print `ready` once it accepts jobs.
 
     Attributes:
         env: variables in addition to the current environment.
@@ -112,7 +112,7 @@ class Command:
 
 
 def as_published(job: RawJob) -> Wire:
-    """A job in the project's own format: the recording is the body, its metadata a header."""
+    """Encode a job in Heimdall's format, with the samples in the message body and the metadata in a header."""
     if not job.sigmf:
         return Wire(job.body, {}, {"message_id": job.job_id, "content_type": JSON_CONTENT_TYPE})
     sigmf = job.sigmf.decode() if isinstance(job.sigmf, bytes) else job.sigmf
@@ -152,11 +152,11 @@ class Peer:
         return f"{__package__}.{self.name}"
 
     def program(self, name: str) -> str:
-        """Path of a program in its environment."""
+        """Return the path of an executable in the framework's virtual environment."""
         return str(self.venv / "bin" / name)
 
     def install(self) -> None:
-        """Create its environment if it does not exist.
+        """Create the framework's virtual environment if it does not exist.
 
         Raises:
             PeerUnavailable: the installation failed.

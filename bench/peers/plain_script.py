@@ -1,10 +1,10 @@
-"""The plain script: a worker in its simplest form, on public interfaces of the libraries.
+"""A minimal worker that serves as a baseline, and uses only the public APIs of its libraries.
 
     AMQP_URL=… REDIS_URL=… QUEUE=… EVENTS_EXCHANGE=… MODEL=model.onnx python -m bench.peers.plain_script
 
-It completes jobs like the worker does (store the result unless there is one, confirm reply and event, then
-acknowledge), and uses batches as well as it can. It lacks everything else: validation, limits, metrics, cache, model
-swaps, errors for a single job of a batch, and recovery from a lost broker.
+Like the real worker, it batches jobs, stores each result unless one exists, publishes the reply and event with
+confirms, and then acknowledges the job. It has no validation, limits, metrics, cache, model swaps, per-job error
+handling or reconnection.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Peers that consume jobs from the queue themselves."""
+"""Competing frameworks that consume jobs directly from the queue."""
 
 import pickle
 from collections.abc import Sequence
@@ -8,7 +8,7 @@ from bench.peers.peer import Command, Peer, RunSettings, Wire
 from bench.recipe import RawJob
 
 TASK: Final = "locate"
-"""Name of the task, for task queues."""
+"""The task name used with task queue frameworks such as Celery."""
 
 
 def as_celery_task(job: RawJob) -> Wire:

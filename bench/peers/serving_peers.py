@@ -1,4 +1,4 @@
-"""Peers that are HTTP servers. All get their jobs from the queue through the same bridge."""
+"""Competing frameworks that are HTTP servers. `bench.peers.bridge` forwards jobs to them from the queue."""
 
 import atexit
 import json
@@ -26,7 +26,7 @@ COMMON: Final = {
 
 @cache
 def _port(name: str) -> int:
-    """A reserved port for each name, released when this process ends."""
+    """Reserve a port until this process exits. Calls with the same name return the same port."""
     # The peers' processes import this module, too, but do not have the dependencies of the local stack.
     from worker.stack.ports import PortLease  # noqa: PLC0415
 
@@ -71,7 +71,7 @@ def _bentoml_env(peer: Peer, _settings: RunSettings, _port: int) -> Mapping[str,
 
 
 def _mlserver(peer: Peer, settings: RunSettings, port: int) -> Sequence[str]:
-    """Write the settings, which MLServer reads from a model repository."""
+    """Write MLServer's settings to a model repository, and return the command that starts the server."""
     folder = peer.venv / "repository"
     folder.mkdir(parents=True, exist_ok=True)
     _write(folder / "settings.json", _mlserver_settings(port))

@@ -20,7 +20,7 @@ from heimdall.amqp.job_message import REPLY_TO
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 
 LAST_ANSWERS_S: Final = 30.0
-"""Time without any answer after which missing answers count as lost."""
+"""Seconds without any reply after which the unanswered jobs are considered lost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Sent:
 
 
 class Load:
-    """A running load, created by `running`."""
+    """Handle to a running load generator, created by `running`."""
 
     def __init__(self, pipe: "Connection[str, list[Sent]]") -> None:
         self._pipe = pipe

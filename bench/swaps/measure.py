@@ -52,13 +52,13 @@ AFTERMATH_S: Final = 1.0
 POLL_S: Final = 0.05
 SHOWN: Final = 10
 TAIL: Final = 6000
-"""Number of characters of each worker's log to show if the fleet does not agree."""
+"""Number of characters of each worker's log to show if the workers do not all serve the expected version."""
 TOLERANCE_M: Final = STEP_M / 10
 
 
 @dataclass
 class Run:
-    """Data of a run.
+    """The measurements of one model swap benchmark.
 
     Attributes:
         windows: start and end of each measured swap, `time.monotonic()`.
@@ -72,7 +72,7 @@ class Run:
 
 
 def measure(swaps: int, rate: float = RATE, pause_s: float = 2.0) -> SwapFigures:
-    """Swap versions under load, on a private stack.
+    """Start private servers and workers, and swap model versions under load.
 
     Args:
         swaps: number of measured swaps, which follow a few for warm-up.
@@ -107,13 +107,13 @@ def _worker(stack: Stack, number: int) -> ServiceProcess:
 
 
 def _bodies() -> list[Body]:
-    """The smallest of several scenes, because throughput is not measured here."""
+    """Simulate several scenes and use the smallest as job bodies, since this benchmark does not measure throughput."""
     scenes = sorted(fresh_scenes(NETWORKS["torino"], SCENES, seed=7, datatype="ci8"), key=lambda scene: len(scene.body))
     return [Body(json.dumps(scene.metadata), scene.body) for scene in scenes[:BODIES]]
 
 
 def _register(stack: Stack, count: int) -> None:
-    """Register versions 1 … count; the first one is production."""
+    """Register model versions 1 to `count`, and make version 1 the production version."""
     print(f"registering {count} versions …", flush=True)
     registry = Rollouts(stack.tracking_uri, NAME)
     with tempfile.TemporaryDirectory() as directory:
@@ -139,7 +139,7 @@ async def _swap_all(stack: Stack, workers: Sequence[ServiceProcess], swaps: int,
 async def _swap(
     stack: Stack, rollouts: Rollouts, workers: Sequence[ServiceProcess], version: str
 ) -> tuple[float, float]:
-    """Promote a version like an operator does. Returns the start and the end of the swap."""
+    """Promote a model version as an operator would, and return the swap's start and end times."""
     order = Order(f"promote {version}", "reload", NAME, promotion=rollouts.promotion(version))
     async with open_fleet(stack.broker.url) as fleet:
         began = time.monotonic()
@@ -151,7 +151,10 @@ async def _swap(
 
 
 async def _all_serve(workers: Sequence[ServiceProcess], version: str) -> bool:
-    """Wait until all workers serve a version, even those too busy to reply to the command. Returns whether they do."""
+    """Wait until all workers serve a model version, and return False on timeout.
+
+    This includes workers that were too busy to reply to the promotion command.
+    """
     ends = time.monotonic() + TIMEOUT_S
     while time.monotonic() < ends:
         if all(await asyncio.gather(*(asyncio.to_thread(_serves, worker, version) for worker in workers))):
@@ -191,7 +194,7 @@ def figures(run: Run) -> SwapFigures:
 
 
 def split(sent: Sequence[Sent], windows: Sequence[tuple[float, float]]) -> tuple[list[float], list[float]]:
-    """Latencies of jobs published during swaps, and of those published between or after them."""
+    """Return the latencies of jobs published during swaps, and of jobs published outside them, excluding warm-up."""
     during: list[float] = []
     outside: list[float] = []
     for job in sent:
@@ -203,7 +206,7 @@ def split(sent: Sequence[Sent], windows: Sequence[tuple[float, float]]) -> tuple
 
 
 def mixed(sent: Sequence[Sent], origin: tuple[float, float]) -> list[Sent]:
-    """Jobs answered by two versions, or with a position that does not match the version in the answer.
+    """Find the jobs that were answered by two model versions, or whose position does not match the reported version.
 
     A redelivered job may be answered twice, but only by the same version with the same position.
     """
@@ -220,7 +223,11 @@ def mixed(sent: Sequence[Sent], origin: tuple[float, float]) -> list[Sent]:
 
 
 def _unshifted(answer: dict[str, Any], origin: tuple[float, float]) -> tuple[float, float]:
-    """Undo the eastward shift that identifies a reply's model version. Returns NaN if its version fields disagree."""
+    """Remove the version-specific offset from a reply's position.
+
+    Each test model version shifts its positions east by a different distance. The result is NaN if the fields of the
+    reply name different versions.
+    """
     if answer["model_version"] != answer["model"]["version"]:
         return float("nan"), float("nan")
     position = answer["position"]
@@ -238,7 +245,7 @@ def _rss(workers: Sequence[ServiceProcess]) -> tuple[int, ...]:
 
 
 def _log_tail(worker: ServiceProcess) -> str:
-    """The end of a worker's log, without events of single jobs."""
+    """Return the end of a worker's log, omitting the per-job events."""
     lines = [line for line in worker.log_text().splitlines() if '"job_id"' not in line]
     return "\n".join(lines)[-TAIL:]
 

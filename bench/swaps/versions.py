@@ -1,4 +1,4 @@
-"""Distinguishable versions of the demo model: each answers further east than the previous one."""
+"""Create distinguishable versions of the demo model, each reporting positions further east than the previous one."""
 
 import json
 from pathlib import Path
@@ -11,12 +11,12 @@ from onnx import helper, numpy_helper
 from heimdall.model.contract.document import METADATA_KEY
 
 STEP_M: Final = 200.0
-"""Distance between the answers of successive versions. A version repeats its own answer to the centimetre."""
+"""Eastward offset between successive model versions. Each version's positions are repeatable to a centimetre."""
 _ORIGINAL: Final = "unshifted"
 
 
 def write_shifted(source: Path, target: Path, number: int) -> Path:
-    """Write a copy of a model whose answers are shifted east by `number` steps.
+    """Write a copy of a model whose positions are shifted east by `number` times `STEP_M`.
 
     Args:
         source: model whose contract has positions in metres from an origin, east first.
@@ -36,7 +36,7 @@ def write_shifted(source: Path, target: Path, number: int) -> Path:
 
 
 def origin_of(source: Path) -> tuple[float, float]:
-    """Latitude and longitude of the origin of a model's positions."""
+    """Return the latitude and longitude of the origin of a model's local coordinate frame."""
     model = onnx.load(source)
     contract: dict[str, Any] = json.loads(next(e.value for e in model.metadata_props if e.key == METADATA_KEY))
     origin = contract["position"]["origin"]

@@ -26,7 +26,7 @@ class Traffic:
         self.pid = pid
 
     def connect(self, connections: int) -> None:
-        """Open the connections that `flood` and `latencies` publish on, each with its own phase."""
+        """Open the connections on which `flood` and `latencies` publish. Their publishing times are staggered."""
         self._ask("connect", connections)
 
     def fill(self, to: Address, count: int) -> None:
@@ -34,7 +34,7 @@ class Traffic:
         self._ask("fill", to, count)
 
     def keep(self, seconds: float) -> None:
-        """Start to publish a job for each answer, for this long. `answers` returns the results."""
+        """Start publishing one new job per reply for the given duration. Call `answers` for the results."""
         self._pipe.send(("keep", seconds))
 
     def flood(self, rate: float, seconds: float) -> None:
@@ -42,7 +42,7 @@ class Traffic:
         self._pipe.send(("flood", rate, seconds))
 
     def expect(self, count: int, timeout_s: float) -> None:
-        """Start to wait for the answers to the jobs of `fill`. `answers` returns them."""
+        """Start collecting the replies to the jobs that `fill` published. Call `answers` for the results."""
         self._pipe.send(("drain", count, timeout_s))
 
     def answers(self, wait_s: float) -> Drained | None:
@@ -50,7 +50,10 @@ class Traffic:
         return self._read() if self._pipe.poll(wait_s) else None
 
     def latencies(self, to: Address, rate: float, seconds: float) -> list[float]:
-        """Publish at a constant rate, and return latencies. They count from the scheduled time, to include stalls."""
+        """Publish at a constant rate and return the latencies.
+
+        Each latency is measured from the job's scheduled publishing time, so that it includes publisher stalls.
+        """
         return self._ask("latencies", to, rate, seconds)  # type: ignore[no-any-return]
 
     def _ask(self, *words: Any) -> Any:

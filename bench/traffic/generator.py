@@ -24,10 +24,10 @@ from bench.workloads import WORKLOADS
 
 PUBLISHED_AT_ONCE: Final = 64
 BODIES: Final = 64
-"""Number of different recordings. A mark in the first sample makes each job's body unique, so that no cache has it."""
+"""Number of distinct recordings. Each job also gets a unique first sample, which prevents cache hits."""
 LAST_ANSWERS_S: Final = 10.0
 _AFTER_FILL: Final = 10**9
-"""Number of the first job that follows those of `fill`."""
+"""The job number at which counting starts for jobs published after the initial `fill`."""
 _SEED: Final = 5
 
 
@@ -40,7 +40,7 @@ class _Line:
 
 
 class JobSource:
-    """Executes the requests of `Traffic`; each public method is one of them."""
+    """The load generator. Each public method handles one kind of request from the controlling `Traffic` object."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -68,14 +68,14 @@ class JobSource:
             await asyncio.gather(*(self._publish(self._confirmed[0], n) for n in numbers))
 
     async def drain(self, count: int, timeout_s: float) -> Drained:
-        """Wait for the answers to the jobs of `fill`."""
+        """Wait for the replies to the jobs that `fill` published."""
         with suppress(TimeoutError):  # The caller checks the number of answers.
             async with asyncio.timeout(timeout_s):
                 await self._until(lambda: len(self._drained.at) >= count)
         return self._drained
 
     async def keep(self, seconds: float) -> Drained:
-        """Publish a job for each answer. Returns all answers since `fill`."""
+        """Keep the queue full by publishing one new job per reply. Return all replies received since `fill`."""
         ends, replaced, number = time.monotonic() + seconds, len(self._drained.at), _AFTER_FILL
         publishing: set[asyncio.Task[None]] = set()
         while (left := ends - time.monotonic()) > 0:
@@ -91,7 +91,7 @@ class JobSource:
         return self._drained
 
     async def connect(self, connections: int) -> None:
-        """Open the connections of `flood` and `latencies`."""
+        """Open the connections on which `flood` and `latencies` publish."""
         while len(self._lines) < connections:
             self._lines.append(await self._line(confirms=False))
         gc.collect()
@@ -181,7 +181,7 @@ def _bodies(workload: str) -> list[bytes]:
 
 
 def schedule(rate: float, seconds: float, connections: int) -> tuple[NDArray[np.float64], NDArray[np.intp]]:
-    """Schedule jobs over connections, each with its own constant interval and phase. Returns times and connections."""
+    """Return each job's publishing time and connection. Each connection has its own fixed interval and time offset."""
     interval = connections / rate
     phases = np.random.default_rng(_SEED).uniform(0, interval, connections)
     beats = phases[:, np.newaxis] + interval * np.arange(max(1, int(np.ceil(seconds / interval))))

@@ -13,7 +13,7 @@ class Address:
     Attributes:
         queue: queue name; jobs are published to the default exchange.
         workload: name of the workload whose bodies are used.
-        peer: name of the peer whose message format is used; empty = the project's own.
+        peer: name of the competing framework whose message format is used, or empty for Heimdall's format.
     """
 
     queue: str
@@ -27,7 +27,7 @@ class Drained:
 
     Attributes:
         at: time of each answer, monotonic seconds, ascending.
-        errors: number of answers that are not results.
+        errors: number of error replies.
     """
 
     at: list[float] = field(default_factory=list)

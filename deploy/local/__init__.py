@@ -1,4 +1,7 @@
-"""Development tools: audit, image, Prometheus, and tests on other systems. The servers are in `worker.stack`."""
+"""Development tools for security audits, image builds, Prometheus, and testing on other operating systems.
+
+The code that runs local servers is in `worker.stack`.
+"""
 
 from importlib import import_module
 from typing import Any
@@ -9,7 +12,7 @@ alias_modules({"deploy.local.process": "worker.stack.process"})
 
 
 def __getattr__(name: str) -> Any:
-    """The names that the examples of 0.2.0 imported from here."""
+    """Provide the names that the examples of release 0.2.0 imported from this package."""
     if name not in {"LocalStackError", "ServiceProcess", "Stack"}:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module("worker.stack"), name)

@@ -30,7 +30,7 @@ def possible() -> bool:
 
 
 def program(name: str, package: str) -> str:
-    """Return the path of a program. Installs its package if it is missing and this is possible.
+    """Return the path of a program. If the program is missing, try to install its package first.
 
     Raises:
         MissingProgram: it is missing and cannot be installed.
@@ -111,7 +111,7 @@ def services_denied(policy: Path = POLICY) -> Iterator[None]:
 
 
 def end_strays(mark: str) -> None:
-    """Kill all processes whose environment contains the mark of this installation."""
+    """Kill the processes left over from an installation, which are identified by `mark` in their environment."""
     needle = f"{MARK}={mark}".encode()
     for entry in Path("/proc").glob("[0-9]*/environ"):
         with suppress(OSError):

@@ -1,7 +1,7 @@
 """`make audit`: check lock files, unsafe code and known vulnerabilities, and write a bill of materials to out/sbom.
 
-Exit code 0: everything was checked and is clean. 1: there is a problem. 2: no problem was found, but the advisory
-database did not answer for every package. `--offline` accepts this, but still reports it.
+The exit code is 0 if all checks passed, and 1 if a problem was found. It is 2 if no problem was found but the advisory
+database did not answer for every package. With `--offline`, missing answers are reported but do not cause a failure.
 """
 
 import argparse
@@ -20,10 +20,10 @@ from deploy.local.unsafe_code import Finding, search
 ROOT: Final = Path(__file__).resolve().parents[2]
 SEARCHED: Final = ("heimdall", "worker", "deploy")
 ALLOWED: Final[dict[tuple[str, str], str]] = {}
-"""Accepted findings by file and name, with the reason."""
+"""Unsafe code findings that are accepted, as a mapping from (file, name) to the justification."""
 
 SHIPPED: Final = ("requirements/worker.lock", "deploy/requirements/gpu.lock", "deploy/requirements/mlflow.lock")
-"""Lock files of the images, for which a bill of materials is written."""
+"""The lock files of the container images. A bill of materials is written for each."""
 
 _TIMEOUT_S: Final = 900
 CLEAN, WRONG, UNKNOWN = 0, 1, 2
@@ -35,8 +35,8 @@ class Advisories:
 
     Attributes:
         audited: number of packages without an advisory.
-        unknown: reason by name, for packages without an answer.
-        vulnerable: ids of advisories by name and version.
+        unknown: the reason why a package could not be audited, keyed by package name.
+        vulnerable: advisory ids, keyed by package name and version.
     """
 
     audited: int = 0
@@ -60,10 +60,12 @@ def check_code(root: Path) -> list[Finding]:
 
 
 def read_advisories(report: str, into: Advisories) -> None:
-    """Add a JSON report of pip-audit. Its exit code is 0 even if it knows nothing, so each package must be checked.
+    """Parse a JSON report from pip-audit, and add it to the collected advisories.
+
+    Each package's entry is checked, because pip-audit exits with 0 even if it could not audit any package.
 
     Raises:
-        ValueError: it is not a report.
+        ValueError: the text is not a pip-audit report.
     """
     for package in json.loads(report)["dependencies"]:
         if "skip_reason" in package:

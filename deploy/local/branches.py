@@ -1,4 +1,4 @@
-"""Check the branch coverage of the tests separately, because many covered lines can hide missing branches.
+"""Check the tests' branch coverage on its own, because high line coverage can hide untested branches.
 
     python -m deploy.local.branches REPORT MIN_PERCENT
 

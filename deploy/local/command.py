@@ -17,13 +17,13 @@ def program_here(name: str) -> str:
 
 
 def run_command(command: Callable[[], int]) -> int:
-    """Run a command in which SIGTERM and SIGINT raise KeyboardInterrupt, so that all `with` blocks are left.
+    """Run a command with SIGTERM and SIGINT raising KeyboardInterrupt, so that its context managers clean up.
 
-    SIGINT needs a handler, too, because shells start background commands with this signal ignored.
+    SIGINT needs a handler too, because shells start background commands with this signal ignored.
 
     Returns:
-        The command's exit code; 1 after a `LocalStackError`, and 130 after a signal that the command does not handle.
-        Both are reported on standard error.
+        The command's exit code. A `LocalStackError` gives 1 and an unhandled signal gives 130, each with a message on
+            standard error.
     """
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)

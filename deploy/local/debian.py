@@ -11,14 +11,14 @@ from worker.stack.errors import LocalStackError
 
 SCRIPTS: Final = Path("/usr/share/debootstrap/scripts")
 ANY_SUITE: Final = "sid"
-"""Script of debootstrap for suites that are newer than debootstrap itself."""
+"""The debootstrap script to use for Debian releases that are newer than the installed debootstrap."""
 
 _TIMEOUT_S: Final = 1800
 _FIELDS: Final = "$(REPO_URI) $(ORIGIN) $(LABEL)"
 
 
 def bootstrap(suite: str, directory: Path, packages: Sequence[str]) -> None:
-    """Create a minimal system of a suite. Takes minutes.
+    """Create a minimal root file system for a Debian release. This takes several minutes.
 
     Raises:
         LocalStackError: debootstrap is missing or failed; the message contains its output.
@@ -30,7 +30,7 @@ def bootstrap(suite: str, directory: Path, packages: Sequence[str]) -> None:
 
 
 def mirror() -> str:
-    """URL of the Debian mirror that this machine uses. A mirror has all suites.
+    """Return the URL of this machine's Debian mirror, which serves all Debian releases.
 
     Raises:
         LocalStackError: no mirror is configured.

@@ -22,7 +22,7 @@ SUITE: Final = "bookworm"
 PACKAGES: Final = ("python3", "python3-venv", "python-is-python3", "ca-certificates")
 BASE: Final = "localhost/heimdall-base"
 SHARED: Final = ("/etc/ssl/certs", "/etc/pip.conf")
-"""Paths of this machine that are mounted during the build: certificates and pip's settings. The image excludes them."""
+"""Host paths of certificates and pip settings, which are mounted during the build but not stored in the image."""
 
 _TIMEOUT_S: Final = 3600
 
@@ -51,7 +51,7 @@ class Image:
         return cls(config.get("User", ""), config.get("Entrypoint") or [], check, config.get("StopSignal") or "SIGTERM")
 
     def problems(self) -> list[str]:
-        """Find mistakes in the configuration; empty if there are none."""
+        """Return the mistakes found in the image's configuration."""
         wrong = []
         if not self.user.isdecimal() or int(self.user) == 0:
             wrong.append(f"its user is {self.user!r}: it must be a number other than 0, which Kubernetes can check")
@@ -105,11 +105,11 @@ TRIALS: Final = {
     "worker-gpu": 'test "$(id -u)" = 10001 && python -c "'
     "import onnxruntime, worker.service; assert 'CUDAExecutionProvider' in onnxruntime.get_available_providers()\"",
 }
-"""A script for each image that must succeed."""
+"""The smoke test of each image, as a shell script that must succeed inside it."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Build one target. Returns 0 if the image passes all checks."""
+    """Build one Dockerfile target. Return 0 if the image passes all checks."""
     parser = argparse.ArgumentParser(prog="python -m deploy.local.image", description="Build an image with buildah.")
     parser.add_argument("target", nargs="?", default="worker", choices=TARGETS)
     target = parser.parse_args(arguments).target

@@ -1,4 +1,4 @@
-"""Check lock files: every package must have one exact version and hashes, and no source may be named."""
+"""Check that lock files pin every package to an exact version with hashes, and specify no download source."""
 
 import re
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ def pins(text: str) -> list[Pin]:
 
 
 def problems(text: str) -> list[str]:
-    """Find problems in a lock file; empty if there are none."""
+    """Return the problems found in a lock file."""
     lines = list(_logical_lines(text))
     wrong = [f"not pinned to one version: {line[:80]}" for line in lines if not _PIN.match(line)]
     wrong += [f"{pin.name} {pin.version} has no hash" for pin in pins(text) if not pin.hashes]

@@ -1,4 +1,4 @@
-"""`prometheus()`: a private Prometheus server. `promtool()`: its tool for checking rules."""
+"""Helpers that run a private Prometheus server and its rule checker, promtool."""
 
 import shutil
 import subprocess
@@ -24,7 +24,7 @@ TOOL_TIMEOUT_S = 60.0
 
 @contextmanager
 def prometheus(config: dict[str, Any]) -> Iterator[str]:
-    """Run a server until the end of the block, and provide its URL. Its data is deleted afterwards.
+    """Start a Prometheus server and yield its URL. On exit, stop the server and delete its data.
 
     Args:
         config: content of prometheus.yml, with absolute paths for rule files.

@@ -64,7 +64,7 @@ def search(root: Path, packages: tuple[str, ...]) -> list[Finding]:
 
 
 def findings(source: str) -> Iterator[tuple[int, str, str]]:
-    """Line, name and reason of each finding in the source of a module."""
+    """Find unsafe code in a module's source, giving the line number, name and reason for each finding."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from _imports(node.lineno, [alias.name for alias in node.names])

@@ -1,7 +1,7 @@
 """`make kiwi`: locate a real transmitter with the built-in model, and draw the fixes on a map.
 
 The recordings are 29 s of DCF77 (77.5 kHz, Mainflingen) from three KiwiSDRs with GNSS time; docs/data.md says where to
-get them. All 29 s are located, and then windows of 10 s.
+get them. One fix is computed from the whole recording, and further fixes from 10 s windows.
 """
 
 import argparse
@@ -24,12 +24,12 @@ WINDOWS: Final = {
 
 
 def load(recordings: Path, window: heimdall.Window) -> heimdall.Capture:
-    """Read a window. SigMF does not say how good the clocks are; 100 ns is usual for GNSS."""
+    """Read a time window of the recordings. The files give no clock accuracy, so assume 100 ns, typical of GNSS."""
     return heimdall.load(recordings, heimdall.ReadOptions(window=window, time_sigma_ns=100.0)).capture
 
 
 def locate(recordings: Path) -> dict[str, heimdall.LocalizationResult]:
-    """Locate each of the windows."""
+    """Compute a fix for each time window."""
     return {name: heimdall.locate(load(recordings, window), confidence=0.95) for name, window in WINDOWS.items()}
 
 

@@ -1,4 +1,4 @@
-"""Take the README's picture: the top of the page that `heimdall locate --map` writes for DCF77.
+"""Create the README's screenshot of the HTML report that `heimdall locate --map` writes for DCF77.
 
     python -m examples.kiwi.picture
 
@@ -27,7 +27,7 @@ return Math.ceil(document.querySelector(".pairs").getBoundingClientRect().bottom
 
 
 def main() -> int:
-    """Write the page by the command, and save what Chromium shows of it. Returns 0 on success."""
+    """Generate the HTML report and take a screenshot of it in Chromium. Return 0 on success."""
     files = sorted(Path(os.environ.get("HEIMDALL_DATA", ""), RECORDINGS).glob("*.wav"))
     if not files:
         print(f"no recordings in $HEIMDALL_DATA/{RECORDINGS}: see docs/data.md", file=sys.stderr)

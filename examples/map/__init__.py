@@ -1,1 +1,1 @@
-"""Programs around `heimdall map`: moving transmitters, its pictures and its base data."""
+"""Programs that simulate moving transmitters for `heimdall map`, take screenshots of it, and generate its base map."""

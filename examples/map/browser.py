@@ -14,7 +14,7 @@ from deploy.local import apt
 
 WINDOW: Final = "1500,950"
 OFFLINE: Final = "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-"""Disable name resolution, so that the page can only load from its own server."""
+"""Chromium rule that disables name resolution, so that the page can only load from its own server."""
 POLL_S: Final = 0.1
 _COUNTS: Final = re.compile(r": results (\d+) .*, errors (\d+)$")
 
@@ -45,13 +45,13 @@ def browser() -> Iterator[webdriver.Chrome]:
 
 
 def emulate(driver: webdriver.Chrome, width: int, height: int, *, phone: bool = False) -> None:
-    """Set the page's size, and for phones also touch and pixel density."""
+    """Set the viewport size. For a phone, also emulate touch input and pixel density."""
     shape = {"width": width, "height": height, "deviceScaleFactor": 2 if phone else 1, "mobile": phone}
     driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", shape)
 
 
 def memory(driver: webdriver.Chrome) -> dict[str, float]:
-    """DOM nodes, event listeners and the JavaScript heap in bytes, after a garbage collection (CDP, Performance)."""
+    """Collect garbage, then return the page's DOM node count, listener count and JavaScript heap size in bytes."""
     driver.execute_cdp_cmd("HeapProfiler.collectGarbage", {})
     driver.execute_cdp_cmd("Performance.enable", {})
     metrics: list[dict[str, Any]] = driver.execute_cdp_cmd("Performance.getMetrics", {})["metrics"]
@@ -60,7 +60,7 @@ def memory(driver: webdriver.Chrome) -> dict[str, float]:
 
 
 def counts(driver: webdriver.Chrome) -> dict[str, int]:
-    """Numbers of receivers, sessions, fixes and ellipses that the page reports; 0 before it does."""
+    """Return the page's counts of receivers, sessions, fixes and ellipses. Counts not yet reported are 0."""
     text: str = driver.execute_script("return document.querySelector('.map-counts')?.textContent ?? ''")
     counts = {name: int(count) for count, name in (part.split() for part in text.split(" · ") if part)}
     return {"receivers": 0, "sessions": 0, "fixes": 0, "ellipses": 0} | counts
@@ -74,7 +74,7 @@ def results_shown(driver: webdriver.Chrome) -> int | None:
 
 
 def until(condition: Callable[[], bool], timeout_s: float) -> bool:
-    """Wait until a condition is true. Returns whether it is."""
+    """Wait until a condition is true. Return False on timeout."""
     deadline = time.monotonic() + timeout_s
     while not (so := condition()) and time.monotonic() < deadline:
         time.sleep(POLL_S)

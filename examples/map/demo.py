@@ -33,7 +33,7 @@ class RunningMap:
 
 @contextmanager
 def running_map(amqp_url: str, log: Path, *arguments: object) -> Iterator[RunningMap]:
-    """Run the command on a free port until the end of the block.
+    """Run `heimdall map` on a free port for the duration of the `with` block.
 
     Raises:
         StartFailed: it does not print its URL in time.

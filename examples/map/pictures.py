@@ -2,7 +2,7 @@
 
     python -m examples.map.pictures
 
-Uses a real stack, simulated transmitters and a real Chromium, with half a minute of results.
+Runs real servers and Chromium, and shows half a minute of results from simulated transmitters.
 """
 
 import argparse
@@ -85,7 +85,7 @@ def _make(folder: Path) -> int:
 
 
 async def _while_publishing(amqp_url: str, work: Callable[[], int]) -> int:
-    """Do blocking work while the sources publish. They stop before the broker does."""
+    """Run blocking work while the simulated transmitters publish jobs. Publishing ends before the broker stops."""
     publishing = asyncio.create_task(publish_sources(amqp_url, TORINO, CONDITIONS[MODEL]))
     try:
         return await asyncio.to_thread(work)

@@ -1,7 +1,7 @@
 """Simulate moving transmitters for `heimdall map`, and publish their recordings.
 
-Each follows a closed curve within the network, and has its own session. Captures have the time at which they are
-made. All resulting figures are of simulated scenes.
+Each transmitter follows a closed curve within the receiver network, and has its own session id. The recordings are
+timestamped with the current time. All results shown are simulated.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ ROUND_S: Final = 180.0
 """The time that a transmitter needs for one lap."""
 RADIUS_M: Final = 11_000.0
 TOO_SHORT: Final = 100
-"""Number of samples per receiver that is too small for every model."""
+"""A recording length, in samples per receiver, that every model rejects as too short."""
 CI16_BYTES: Final = 4
 SOURCES: Final = 5
 RATE_HZ: Final = 5.0
@@ -34,11 +34,11 @@ SEED: Final = 1
 
 @dataclass(frozen=True)
 class MovingSource:
-    """A transmitter on an ellipse around the network's origin.
+    """A transmitter that moves along an ellipse around the network's origin.
 
     Attributes:
         session_id: the session of its jobs.
-        phase: starting point, in turns.
+        phase: starting point, as a fraction of a lap.
         narrowness: ratio of the minor to the major axis.
         tilt_rad: angle of the major axis, counter-clockwise from east.
         shadowing_db: deviation of the level at each receiver from that expected by distance (R,).
@@ -51,7 +51,7 @@ class MovingSource:
     shadowing_db: np.ndarray[Any, np.dtype[np.float64]]
 
     def position_m(self, elapsed_s: float) -> np.ndarray[Any, np.dtype[np.float64]]:
-        """East and north of the network's origin, metres (2,)."""
+        """Return the transmitter's position at a given time, in metres east and north of the network's origin."""
         angle = 2 * np.pi * (self.phase + elapsed_s / ROUND_S)
         along, across = RADIUS_M * np.cos(angle), RADIUS_M * self.narrowness * np.sin(angle)
         cosine, sine = np.cos(self.tilt_rad), np.sin(self.tilt_rad)
@@ -59,7 +59,7 @@ class MovingSource:
 
 
 def moving_sources(network: Network, count: int, seed: int) -> list[MovingSource]:
-    """Create different sources; the same arguments give the same ones."""
+    """Create moving transmitters with different paths. The result is reproducible."""
     rng = np.random.default_rng(seed)
     return [
         MovingSource(
@@ -80,7 +80,7 @@ def capture_of(
     rng: np.random.Generator,
     conditions: Conditions = PLAIN,
 ) -> Capture:
-    """Simulate the network's recording of a source now."""
+    """Simulate a recording of a moving transmitter, timestamped with the current time."""
     truth_m = source.position_m(elapsed_s)[np.newaxis]
     received_dbm = mean_received_dbm(network, truth_m) + source.shadowing_db
     present = draw_present(received_dbm.shape, network.max_missing, rng)

@@ -3,8 +3,8 @@
     npm pack world-atlas@2.0.2 && tar xzf world-atlas-2.0.2.tgz
     python -m examples.map.world package/countries-50m.json heimdall/map/static/world.geojson
 
-Input is TopoJSON (its specification, section 2.1.2: arcs are delta-encoded and quantised), as the npm package
-`world-atlas` has it. An arc of two countries is a border; land is the union of all countries.
+The input is TopoJSON from the npm package `world-atlas`. Its arcs are delta-encoded and quantised (section 2.1.2 of the
+specification). An arc that two countries share is a border. Land is the union of all countries.
 """
 
 import json
@@ -19,7 +19,7 @@ from shapely import affinity
 from shapely.geometry.base import BaseGeometry
 
 TOLERANCE_DEG: Final = 0.03
-"""Tolerance of the simplification, about 3 km: the map is for orientation only."""
+"""Tolerance for simplifying outlines. About 3 km is enough, because the map serves only for orientation."""
 DECIMALS: Final = 2
 MIN_ISLAND_DEG2: Final = 3e-3
 SOURCE: Final = "Natural Earth 4.1, Admin 0 countries 1:50m, by the npm package world-atlas 2.0.2; simplified to 0.03°"
@@ -27,7 +27,7 @@ LICENCE: Final = "Natural Earth is in the public domain (naturalearthdata.com); 
 
 
 def decoded_arcs(topology: dict[str, Any]) -> list[list[tuple[float, float]]]:
-    """Longitudes and latitudes, degrees, of every arc."""
+    """Decode every TopoJSON arc to longitudes and latitudes in degrees."""
     (scale_x, scale_y), (move_x, move_y) = topology["transform"]["scale"], topology["transform"]["translate"]
     arcs = []
     for deltas in topology["arcs"]:
@@ -41,7 +41,7 @@ def decoded_arcs(topology: dict[str, Any]) -> list[list[tuple[float, float]]]:
 
 
 def rings_of(geometry: dict[str, Any]) -> Iterator[list[int]]:
-    """The arcs of each ring of a (Multi)Polygon; ~i is arc i backwards."""
+    """Return the arc indices of each ring of a Polygon or MultiPolygon. The index ~i means arc i reversed."""
     polygons = geometry["arcs"] if geometry["type"] == "MultiPolygon" else [geometry["arcs"]]
     for polygon in polygons:
         yield from polygon
@@ -69,7 +69,7 @@ def land(topology: dict[str, Any], arcs: Sequence[Sequence[tuple[float, float]]]
 
 
 def stitched(ring: Sequence[int], arcs: Sequence[Sequence[tuple[float, float]]]) -> list[tuple[float, float]]:
-    """One ring of points from its arcs; each begins where the one before ended."""
+    """Join arcs into one ring of points. Each arc begins where the previous arc ends."""
     points: list[tuple[float, float]] = []
     for arc in ring:
         part = arcs[arc] if arc >= 0 else arcs[~arc][::-1]
@@ -86,7 +86,7 @@ def unwrapped(ring: Sequence[tuple[float, float]]) -> Sequence[tuple[float, floa
 
 
 def whole_world(ring: Sequence[tuple[float, float]]) -> BaseGeometry:
-    """A polygon, cut at the antimeridian, all of it within ±180°."""
+    """Split a polygon at the antimeridian, so that all longitudes lie within ±180°."""
     polygon = shapely.Polygon(ring).buffer(0)
     parts = [
         affinity.translate(polygon.intersection(shapely.box(start, -90, start + 360, 90)), -180 - start)
@@ -96,7 +96,7 @@ def whole_world(ring: Sequence[tuple[float, float]]) -> BaseGeometry:
 
 
 def feature(kind: str, geometry: BaseGeometry) -> dict[str, Any]:
-    """A feature of the file, simplified."""
+    """Simplify a geometry and return it as a GeoJSON feature."""
     plain = shapely.set_precision(geometry.simplify(TOLERANCE_DEG), 10.0**-DECIMALS)
     if kind == "land":
         plain = shapely.MultiPolygon([part for part in shapely.get_parts(plain) if part.area > 0])
@@ -105,7 +105,7 @@ def feature(kind: str, geometry: BaseGeometry) -> dict[str, Any]:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Read the TopoJSON file that is named first, write the GeoJSON file that is named second."""
+    """Convert the TopoJSON file in the first argument to the GeoJSON file in the second."""
     topology = json.loads(Path(argv[0]).read_text())
     arcs = decoded_arcs(topology)
     features = [feature("land", land(topology, arcs)), feature("border", borders(topology, arcs))]

@@ -1,8 +1,8 @@
 """`make powder`: evaluate a model on measured powers, through the real queue.
 
-Without DATA: cross-validation. Each held-out part of the shared file is located by the model that was trained and
-calibrated without it, and the results are pooled. With DATA=FILE: `powder.onnx`, which was trained on all of the shared
-file, locates the samples of FILE, which it must not have seen.
+By default, this cross-validates on the POWDER data set. Each fold is located by the model that was trained and
+calibrated without it, and the results are pooled. With DATA=FILE, it evaluates `powder.onnx` on FILE instead. That
+model was trained on the whole data set, so FILE must contain new samples.
 
 Powers, geometry and true positions are measured; the waveforms are synthetic.
 """
@@ -31,17 +31,17 @@ HONEST: Final = f"Powers, geometry and truth are real ({SOURCE}); waveforms are 
 def cross_validate(
     stack: Stack, shared: tuple[Campus, Survey], out: Path, cells_m: Sequence[float], limit: int | None
 ) -> dict[float, str]:
-    """Locate every part of the shared file with the model that was trained without it.
+    """Locate each fold of the POWDER data set with the model that was trained without that fold.
 
     Args:
-        stack: broker, Redis and registry.
-        shared: receivers and samples of the shared file.
+        stack: the broker, Redis and model registry.
+        shared: the receivers and samples of the data set.
         out: directory for reports and plots.
-        cells_m: sizes of the held-out cells, in the order to run.
-        limit: samples per part; None = all.
+        cells_m: sizes of the grid cells that make up the folds. One cross-validation runs for each size.
+        limit: maximum number of samples per fold, or None to use all.
 
     Returns:
-        The summary line of the pooled results of each size.
+        One summary line of the pooled results for each cell size.
     """
     (campus, survey), lines = shared, {}
     for cell_m in cells_m:
@@ -82,7 +82,7 @@ def _keys(survey: Survey) -> set[tuple[str, float, float]]:
 
 
 def run_shared(out: Path, limit: int | None) -> str:
-    """Cross-validate on the shared file, and return the summary line."""
+    """Cross-validate on the POWDER data set, and return the summary line."""
     shared = load_campus(data_directory())
     with _stack() as stack:
         lines = cross_validate(stack, shared, out, (COARSE_CELL_M, CELL_M), limit)

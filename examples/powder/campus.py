@@ -21,7 +21,7 @@ OUTER_SEED: Final = 462_700
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One held-out part of the data: a fold of whole cells."""
+    """One cross-validation fold, which consists of all samples in certain cells of a map grid."""
 
     cell_m: float
     fold: int
@@ -33,7 +33,7 @@ class Part:
 
     @property
     def model(self) -> Path:
-        """File of the model that was trained without this part."""
+        """The path of the model that was trained without this fold."""
         return MODELS / "powder-folds" / f"{self.name}.onnx"
 
 
@@ -41,7 +41,10 @@ PARTS: Final = tuple(Part(cell_m, fold) for cell_m in (CELL_M, COARSE_CELL_M) fo
 
 
 def data_directory() -> Path:
-    """Where the data set is: `POWDER_DIR`, or else `powder` in `HEIMDALL_DATA` or in the current folder."""
+    """Return the data set's folder.
+
+    This is `POWDER_DIR` if set. The default is the subfolder `powder` of `HEIMDALL_DATA` or of the current folder.
+    """
     return Path(os.environ.get(DIRECTORY) or Path(os.environ.get(DATA, ""), "powder"))
 
 
@@ -67,6 +70,6 @@ def training_samples(campus: Campus, survey: Survey) -> Samples:
 
 
 def outer_folds(campus: Campus, survey: Survey, cell_m: float) -> Rows:
-    """Fold of each sample; deterministic."""
+    """Assign each sample to a cross-validation fold, reproducibly."""
     truth_m = campus.to_enu_m(survey.latitude_deg, survey.longitude_deg)
     return folds_of(truth_m, cell_m, np.random.default_rng([OUTER_SEED, round(cell_m)]))

@@ -52,7 +52,7 @@ THE SOFTWARE."""
 
 
 def markdown(card: dict[str, Any], near: dict[str, Any], far: dict[str, Any]) -> str:
-    """Write the text of the card.
+    """Return the model card as Markdown.
 
     Args:
         card: the descriptive fields of the model's contract.
@@ -165,7 +165,7 @@ def _licence() -> str:
 
 
 def main() -> None:
-    """Write the card and its pictures."""
+    """Write the model card and its plots."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--reports", type=Path, default=OUT)
     directory = parser.parse_args().reports

@@ -1,7 +1,8 @@
-"""Folds without leakage: whole map cells are held out, because neighbouring samples are nearly the same.
+"""Split samples into cross-validation folds by map grid cell.
 
-With 150 m cells at a random offset, the median distance from a held-out sample to the nearest training sample is about
-40 m. That matches the distance for a sample from a new position.
+Neighbouring samples are nearly identical, so whole cells are held out to prevent leakage. With 150 m cells, a held-out
+sample lies a median of about 40 m from the nearest training sample. A sample taken at a new position would be about
+equally far away.
 """
 
 from typing import Final
@@ -19,7 +20,7 @@ FOLDS: Final = 5
 
 
 def cells_of(east_north_m: Array, size_m: float, offset_m: Array) -> Rows:
-    """Number of the grid cell of each position.
+    """Return the index of the grid cell that contains each position.
 
     Args:
         east_north_m: positions (n, 2).
@@ -34,7 +35,9 @@ def cells_of(east_north_m: Array, size_m: float, offset_m: Array) -> Rows:
 
 
 def folds_of(east_north_m: Array, size_m: float, rng: np.random.Generator) -> Rows:
-    """Assign positions to `FOLDS` folds of about equal size, by whole cells of a grid at a random offset.
+    """Assign positions to `FOLDS` folds of about equal size.
+
+    The area is divided by a randomly offset grid, and all positions in one cell go to the same fold.
 
     Args:
         east_north_m: positions (n, 2).

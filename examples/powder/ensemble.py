@@ -1,13 +1,16 @@
-"""The locator: an ensemble of small networks that maps levels at fixed receivers to a position and covariance.
+"""An ensemble of small neural networks that maps signal levels at fixed receivers to a position and covariance.
 
     levels, presence ─→ (level + 80)/15 where present, presence, power-weighted centroids ─→ networks ─→ mixture
 
-Each member gives a Gaussian: an offset from one of the centroids and a Cholesky factor. The result has the mean of
-their equal mixture. Its covariance combines the members' own Gaussians with their spread within a group, averaged over
-the groups. The members of a group were trained without the same fold. Calibration sees only the spread among members
-that did not see a sample, so adding the spread between groups would make the ellipses too wide.
+Each network (member) predicts a Gaussian, as an offset from one of the centroids and a Cholesky factor. The ensemble's
+position is the mean of these predictions.
 
-Lengths are kilometres. Arrays carry members first, group by group: (M, n, …).
+Members that were trained with the same fold held out form a group. A group's covariance is the mean of its members'
+covariances plus the spread of their positions. The ensemble's covariance is the average over the groups. The spread
+between groups is left out: calibration evaluates each sample with only the group that never saw it, so including that
+spread would make the ellipses too wide.
+
+Lengths are in kilometres. Arrays have shape (M, n, …) for M members, ordered by group, and n samples.
 """
 
 from dataclasses import dataclass
@@ -23,7 +26,7 @@ LEVEL_OFFSET_DB: Final = 80.0
 LEVEL_SCALE_DB: Final = 15.0
 CENTROID_POWERS: Final = (0.1, 0.3, 1.0)
 ANCHOR: Final = 1
-"""Index of the centroid that the offset is relative to."""
+"""Index of the power-weighted centroid to which the networks' predicted offset is added."""
 OUTPUTS: Final = 5
 MIN_SIGMA_KM: Final = 0.02
 NEPER_PER_DB: Final = float(np.log(10.0) / 10.0)
@@ -57,7 +60,7 @@ def sigmoid(x: Floats) -> Floats:
 
 @dataclass(frozen=True)
 class Ensemble:
-    """Weights of M networks, with silu between the layers.
+    """The weights of M neural networks with SiLU activations.
 
     Attributes:
         weights: per layer (M, inputs, outputs).
@@ -69,7 +72,7 @@ class Ensemble:
 
     @classmethod
     def fresh(cls, members: int, inputs: int, hidden: int, layers: int, rng: np.random.Generator) -> Self:
-        """Draw random weights; the last layer starts near zero, so that the first estimate is the centroid."""
+        """Create a random ensemble. Its last layer is near zero, so the initial prediction is the centroid."""
         widths = [inputs, *([hidden] * layers), OUTPUTS]
         gains = [2.0] * layers + [0.01]
         weights = [
@@ -80,11 +83,11 @@ class Ensemble:
 
     @property
     def parameters(self) -> list[Floats]:
-        """All arrays, weights first."""
+        """All trainable arrays: the weights, followed by the biases."""
         return [*self.weights, *self.biases]
 
     def members(self, rows: slice) -> "Ensemble":
-        """Select members."""
+        """Return an ensemble that contains only the selected networks."""
         return Ensemble([weight[rows] for weight in self.weights], [bias[rows] for bias in self.biases])
 
     def rounded(self) -> "Ensemble":
@@ -110,7 +113,10 @@ class Ensemble:
         return x, entering, before
 
     def gradients(self, slope: Floats, entering: list[Floats], before: list[Floats]) -> list[Floats]:
-        """Backpropagate a loss gradient in the raw outputs (M, n, 5) to `parameters`, with the values of `trace`."""
+        """Backpropagate the loss gradient from the raw outputs (M, n, 5), and return the gradients of `parameters`.
+
+        This uses the intermediate values that `trace` recorded in the forward pass.
+        """
         of_weights: list[Floats] = []
         of_biases: list[Floats] = []
         for layer in reversed(range(len(self.weights))):
@@ -125,15 +131,16 @@ class Ensemble:
 
 @dataclass(frozen=True)
 class Gaussians:
-    """Means (…, 2) and Cholesky factors l11, l21, l22 (…, 3), kilometres."""
+    """An array of 2-D Gaussians, given by means (…, 2) and Cholesky entries l11, l21, l22 (…, 3) in kilometres."""
 
     mean: Floats
     factor: Floats
 
     def mixture(self, groups: int = 1) -> "Gaussians":
-        """Mean of the equal mixture over the first axis, and covariance averaged over the groups.
+        """Combine the ensemble members' Gaussians, which lie along the first axis, into one Gaussian.
 
-        With one group this is the law of total covariance.
+        The mean is the average of all members. The covariance is computed within each group of members by the law of
+        total covariance, and is then averaged over the groups.
         """
         mean, own = self.mean.mean(axis=0), self.mean.reshape(groups, -1, *self.mean.shape[1:])
         east, north = np.moveaxis((own - own.mean(axis=1, keepdims=True)).reshape(self.mean.shape), -1, 0)
@@ -144,22 +151,32 @@ class Gaussians:
         return Gaussians(mean, np.stack([first, below, second], axis=-1))
 
     def whitened(self, truth_km: Floats) -> Floats:
-        """L⁻¹·(truth - mean): standard normal if the Gaussians are calibrated (…, 2)."""
+        """Return the whitened errors L⁻¹·(truth - mean), with shape (…, 2), where L is the Cholesky factor.
+
+        These errors are standard normal if the Gaussians are calibrated.
+        """
         east, north = np.moveaxis(truth_km - self.mean, -1, 0)
         first = east / self.factor[..., 0]
         return np.stack([first, (north - self.factor[..., 1] * first) / self.factor[..., 2]], axis=-1)
 
 
 def gaussians(raw: Floats, anchor: Floats) -> Gaussians:
-    """Decode raw outputs (…, 5): offset east and north, two diagonal entries through softplus, and l21."""
+    """Convert raw network outputs (…, 5) to Gaussians.
+
+    The five outputs are the east and north offsets, the Cholesky factor's two diagonal entries before softplus, and its
+    off-diagonal entry l21.
+    """
     diagonal = np.logaddexp(0.0, raw[..., 2:4]) + np.float32(MIN_SIGMA_KM)
     return Gaussians(anchor + raw[..., :2], np.stack([diagonal[..., 0], raw[..., 4], diagonal[..., 1]], axis=-1))
 
 
 def loss_and_slope(raw: Floats, anchor: Floats, truth_km: Floats) -> tuple[Floats, Floats]:
-    """Gaussian negative log-likelihood without its constant (…), and its gradient in the raw outputs (…, 5).
+    """Return the Gaussian negative log-likelihood (…) and its gradient with respect to the raw outputs (…, 5).
 
-    With z = L⁻¹(truth - mean) and a = L⁻ᵀ z: d/d mean = -a, d/d L = diag(1/l) - a zᵀ on and below the diagonal.
+    Let L be the Cholesky factor, z = L⁻¹(truth - mean) the whitened error, and a = L⁻ᵀz. Up to a constant, the loss is
+    ln(l11·l22) + |z|²/2. Its gradient with respect to the mean is -a. Its gradient with respect to L is the lower
+    triangle of diag(1/l11, 1/l22) - a·zᵀ. The diagonal entries come from a softplus, so their gradients are also
+    multiplied by its derivative, the sigmoid.
     """
     found = gaussians(raw, anchor)
     l11, l21, l22 = np.moveaxis(found.factor, -1, 0)

@@ -46,7 +46,7 @@ class Run:
 
 
 def evaluate(stack: Stack, run: Run, out: Path, *, show: bool = False) -> str:
-    """Register the model, start a worker on it, send it the samples, and write report and plots.
+    """Register the model, send the samples to a worker that serves it, and write the report and plots.
 
     Args:
         stack: broker, Redis and registry.
@@ -85,7 +85,7 @@ def _served(stack: Stack, model: Path) -> Iterator[None]:
 
 
 def heimdall_evaluate(datasets: Sequence[Path], out: Path, url: str = "", *, show: bool = False) -> str:
-    """Run the command, and return its last line.
+    """Run `heimdall evaluate`, and return the last line of its output.
 
     Args:
         datasets: directories of recordings, or reports to pool.
@@ -108,7 +108,7 @@ def heimdall_evaluate(datasets: Sequence[Path], out: Path, url: str = "", *, sho
 
 
 def _check_model(report: Path, model: Path) -> None:
-    """Check which version located the samples: another one may have been trained on them."""
+    """Check that the expected model version located the samples, since other versions may have been trained on them."""
     digests = {entry["digest"] for entry in json.loads(report.read_bytes())["models"]}
     expected = file_digest(model)
     if digests != {expected}:

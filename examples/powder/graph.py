@@ -1,4 +1,4 @@
-"""The locator as an ONNX graph: the arithmetic of `ensemble`, from log-mel bands to position and Cholesky factor."""
+"""Build an ONNX graph of the `ensemble` model, which maps log-mel spectrograms to a position and Cholesky factor."""
 
 from typing import Final
 
@@ -29,15 +29,15 @@ class _Graph(Graph):
     """Graph operations that the ensemble needs."""
 
     def half(self, value: Floats) -> str:
-        """Add a constant, stored at half precision to halve the file."""
+        """Add a constant, stored at half precision to halve the file size."""
         return self("Cast", self.constant(value, np.float16), to=TensorProto.FLOAT)
 
     def mean(self, tensor: str) -> str:
-        """Mean over the members."""
+        """Add a node that averages over the ensemble's members."""
         return self("ReduceMean", tensor, axes=[0], keepdims=0)
 
     def less_group_mean(self, tensor: str, members: int) -> str:
-        """Subtract each group's mean from its members (M, B)."""
+        """Add nodes that subtract the group mean from each ensemble member's values, of shape (members, batch)."""
         grouped = self("Reshape", tensor, self.constant([FOLDS, members // FOLDS, -1], np.int64))
         rest = self("Sub", grouped, self("ReduceMean", grouped, axes=[1], keepdims=1))
         return self("Reshape", rest, self.constant([members, -1], np.int64))
@@ -52,8 +52,8 @@ def build(ensemble: Ensemble, sites_km: Floats, spectrum: tuple[int, float, floa
         spectrum: number of bands, mean and standard deviation of their fixed normalisation in dB, and n_fft.
 
     Returns:
-        `log_mel` (B, R, bands, frames) and `receiver_mask` (B, R), 1 = present, to `position` (B, 2) and `cholesky`
-        (B, 3): east and north, then l11, l21, l22, all in kilometres.
+        A model with the inputs `log_mel` (B, R, bands, frames) and `receiver_mask` (B, R), where 1 means present. Its
+        outputs, in kilometres, are `position` (B, 2) as east and north, and `cholesky` (B, 3) as l11, l21 and l22.
     """
     bands, mean_db, std_db, n_fft = spectrum
     graph, mask = _Graph(), INPUTS[1]
@@ -67,7 +67,7 @@ def build(ensemble: Ensemble, sites_km: Floats, spectrum: tuple[int, float, floa
 
 
 def _level_db(graph: _Graph, log_mel: str, mean_db: float, std_db: float, n_fft: int) -> str:
-    """Level within the band, dB re full scale (B, R): bands summed, frames averaged."""
+    """Add nodes that compute each receiver's level in dBFS (B, R), by summing over bands and averaging over frames."""
     power = graph("Exp", graph.scaled(log_mel, std_db * NEPER_PER_DB, mean_db * NEPER_PER_DB))
     of_frames = graph("ReduceMean", power, axes=[3], keepdims=0)
     total = graph("ReduceSum", of_frames, graph.constant([2], np.int64), keepdims=0)
@@ -75,7 +75,7 @@ def _level_db(graph: _Graph, log_mel: str, mean_db: float, std_db: float, n_fft:
 
 
 def _features(graph: _Graph, level: str, mask: str, sites_km: Floats) -> tuple[str, str]:
-    """`ensemble.features`: inputs of the networks (B, inputs), and the centroid that offsets count from (B, 2)."""
+    """Add nodes that compute the network inputs (B, inputs) and reference centroid (B, 2), like `ensemble.features`."""
     absent = graph.scaled(mask, 1e3, -1e3)
     strongest = graph("ReduceMax", graph("Add", level, absent), axes=[1], keepdims=1)
     relative = graph("Mul", graph("Sub", level, strongest), mask)
@@ -91,7 +91,7 @@ def _features(graph: _Graph, level: str, mask: str, sites_km: Floats) -> tuple[s
 
 
 def _networks(graph: _Graph, ensemble: Ensemble, inputs: str) -> str:
-    """Raw outputs of every member (M, B, 5)."""
+    """Add the nodes of the M neural networks, whose raw outputs have shape (M, B, 5)."""
     x = graph("Unsqueeze", inputs, graph.constant([0], np.int64))
     for weight, bias in zip(ensemble.weights, ensemble.biases, strict=True):
         x = graph("Add", graph("MatMul", x, graph.half(weight)), graph.half(bias))

@@ -1,4 +1,4 @@
-"""IQ at measured powers: a narrow-band FM voice in white noise, at the power that each receiver measured.
+"""Synthesise IQ recordings of narrowband FM voice in white noise, at the power that each receiver measured.
 
 The campaign recorded 10,000 samples at 2 MS/s, which is 5 ms, and stored the power in a 6 kHz filter. This module makes
 the same 5 ms at 100 kS/s, which keeps everything that the filter passed. Only the powers are real: the waveform is
@@ -25,7 +25,7 @@ CI16_FULL_SCALE: Final = 32_768
 
 
 def band_power(iq: Complex) -> Array:
-    """Mean power within the 6 kHz filter about the centre (…, N) → (…)."""
+    """Return the mean power within the 6 kHz band around the centre frequency, reducing the last axis."""
     frequency_hz = np.abs(np.fft.fftfreq(iq.shape[-1], 1.0 / SAMPLE_RATE_HZ))
     # A bin on the filter's edge counts half.
     inside = np.where(np.isclose(frequency_hz, FILTER_HZ / 2), 0.5, frequency_hz < FILTER_HZ / 2)
@@ -55,6 +55,6 @@ def receive(power_db: Array, noise_db: Array, rng: np.random.Generator) -> Compl
 
 
 def as_ci16(iq: Complex) -> bytes:
-    """Encode as `ci16_le`, interleaved as in SigMF: sample by sample, each channel's I then Q."""
+    """Encode samples in SigMF's `ci16_le` format, with the channels interleaved."""
     levels = np.rint(np.stack([iq.real, iq.imag], axis=-1).swapaxes(0, 1) * CI16_FULL_SCALE)
     return np.clip(levels, -CI16_FULL_SCALE, CI16_FULL_SCALE - 1).astype("<i2").tobytes()

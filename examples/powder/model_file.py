@@ -1,4 +1,4 @@
-"""A trained locator as one ONNX file that carries its contract, golden vectors, and the data for its evaluation."""
+"""Export a trained model as one ONNX file that includes its contract, golden vectors and evaluation data."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -56,11 +56,11 @@ class Campus:
         return round(float(np.mean(self.latitude_deg)), 4), round(float(np.mean(self.longitude_deg)), 4)
 
     def to_enu_m(self, latitude_deg: Array, longitude_deg: Array) -> Array:
-        """East and north of the origin, metres (n, 2)."""
+        """Convert latitudes and longitudes to metres east and north of the origin, with shape (n, 2)."""
         return np.column_stack(wgs84_to_enu(*self.origin, latitude_deg, longitude_deg))
 
     def receiver(self, index: int) -> dict[str, Any]:
-        """One receiver as `heimdall:receivers` and the contract's slots name it."""
+        """Describe one receiver in the format used by `heimdall:receivers` and by the model contract."""
         place = [float(self.longitude_deg[index]), float(self.latitude_deg[index])]
         return {"id": self.ids[index], "geolocation": {"type": "Point", "coordinates": place}}
 
@@ -153,7 +153,7 @@ def export(locator: Locator, campus: Campus, card: dict[str, Any], path: Path) -
 
 
 def _golden_scenes(campus: Campus) -> list[FreshScene]:
-    """Two recordings at made-up powers: one of nearly all receivers, one of the fewest that the model accepts."""
+    """Synthesise two recordings for the golden vectors: one with nearly all receivers, and one with the minimum."""
     rng = np.random.default_rng(GOLDEN_SEED)
     scenes = []
     for count in (min(12, len(campus.ids)), MIN_PRESENT):

@@ -19,7 +19,7 @@ DESCRIPTION: Final = "Powers, geometry and truth measured (Zenodo 7259895); wave
 
 
 def write_recordings(survey: Survey, campus: Campus, rows: Sequence[int], directory: Path) -> int:
-    """Write one recording per sample, with its true position and 150 m cell; deterministic.
+    """Write one reproducible recording per sample, labelled with its true position and its 150 m grid cell.
 
     Args:
         survey: samples, with columns in the order of the campus's receivers.

@@ -1,12 +1,12 @@
-"""The files of the data set: powers with true positions, receivers, and noise floors.
+"""Read the files of the POWDER data set.
 
-- `single_tx.csv`: a row per sample: power of each receiver in dB, -101 = absent; `tx_x_coord` is the LATITUDE and
-  `tx_y_coord` the LONGITUDE of the transmitter, WGS84.
-- `location_coordinates.json`: (latitude, longitude) of each receiver as a Python literal; None = it moves.
-- `no_tx.json`: samples without a transmitter: noise in the 6 kHz filter.
+- `single_tx.csv` has one row per sample, with each receiver's power in dB, or -101 if the receiver was absent. Note
+  that `tx_x_coord` is the transmitter's WGS84 LATITUDE and `tx_y_coord` is its LONGITUDE.
+- `location_coordinates.json` has each receiver's (latitude, longitude) as a Python literal, or None if it is mobile.
+- `no_tx.json` has the noise powers measured in the 6 kHz filter while no transmitter was active.
 
-Powers are relative and not calibrated between receivers. Moving receivers are skipped, because a slot has a fixed
-position.
+Powers are relative, and are not calibrated between receivers. Mobile receivers are skipped, because the model assumes
+fixed receiver positions.
 """
 
 import ast
@@ -36,7 +36,7 @@ class SurveyError(ValueError):
 
 @dataclass(frozen=True)
 class Survey:
-    """Samples of one transmitter each.
+    """A set of n power measurements by R receivers, each taken while a single transmitter was active.
 
     Attributes:
         times: local times without a time zone, as recorded (n).
@@ -101,7 +101,9 @@ def read_sites(path: Path) -> dict[str, tuple[float, float]]:
 
 
 def read_noise_floors(path: Path, receivers: Sequence[str]) -> Array:
-    """Median power without a transmitter, dB (R,); for a receiver without data, the median of the others.
+    """Read each receiver's noise floor in dB (R,), which is its median power while no transmitter was active.
+
+    A receiver without data gets the median of the other receivers' noise floors.
 
     Raises:
         SurveyError: unreadable, or it has none of the receivers.

@@ -2,10 +2,10 @@
 
     OPENBLAS_NUM_THREADS=1 python -m examples.powder.train
 
-Eleven models with one recipe: `powder.onnx` from all samples, and for each held-out part of the cross-validation (five
-folds of 150 m cells, five of 300 m cells) one without it. Training and calibration use no sample of the held-out
-part: each model splits the remaining samples into its own inner folds of 150 m cells. The same seed gives the same
-models on the same machine.
+Eleven models are trained with the same hyperparameters. `powder.onnx` uses all samples. Each of the other ten holds out
+one cross-validation fold: five folds consist of 150 m grid cells, and five of 300 m cells. The held-out fold is not
+used for calibration either, because each model splits its remaining samples into inner folds of 150 m cells. The same
+seed gives the same models on the same machine.
 """
 
 import argparse
@@ -29,7 +29,7 @@ PROCESSES: Final = 2
 
 
 def train_one(campus: Campus, survey: Survey, recipe: Recipe, part: Part | None, path: Path) -> str:
-    """Train a model with `part` held out, or on all samples if it is None. Saves the model, and returns a summary."""
+    """Train and save one model, and return a summary. The fold `part`, if given, is held out."""
     started = time.monotonic()
     samples = training_samples(campus, survey)
     seed = [SEED, 0, 0]

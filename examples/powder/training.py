@@ -1,4 +1,4 @@
-"""Training and calibration: an ensemble over folds and seeds, and one scale factor for its ellipses."""
+"""Train an ensemble over several folds and seeds, and calibrate one scale factor for its error ellipses."""
 
 import math
 from dataclasses import dataclass
@@ -45,7 +45,11 @@ class Recipe:
 
 @dataclass(frozen=True)
 class Samples:
-    """Training data: levels dB (n, R), presence (n, R), truth km (n, 2), receivers km (R, 2)."""
+    """Training data with n samples from R receivers.
+
+    It holds levels in dB (n, R), a presence mask (n, R), true positions in km (n, 2), and receiver positions in km (R,
+    2).
+    """
 
     level_db: Floats
     present: Floats
@@ -62,25 +66,25 @@ class Samples:
 
 @dataclass(frozen=True)
 class Locator:
-    """A trained ensemble and the factor on its standard deviations."""
+    """A trained ensemble, with the calibration factor that scales its standard deviations."""
 
     ensemble: Ensemble
     sites_km: Floats
     scale: float
 
     def __call__(self, level_db: Floats, present: Floats) -> Gaussians:
-        """Locate by levels (n, R) and presence (n, R): the members' mixture, before scaling."""
+        """Return the ensemble's uncalibrated position estimates for levels (n, R) and a presence mask (n, R)."""
         return each_member(self.ensemble, level_db, present, self.sites_km).mixture(FOLDS)
 
 
 def each_member(ensemble: Ensemble, level_db: Floats, present: Floats, sites_km: Floats) -> Gaussians:
-    """Each member's Gaussians for the same samples (M, n, …)."""
+    """Return each ensemble member's own Gaussian estimates, with shape (members, samples, …)."""
     inputs, anchor = features(level_db, present, sites_km)
     return gaussians(ensemble(inputs[np.newaxis]), anchor)
 
 
 def fit(samples: Samples, taken: list[Rows], recipe: Recipe, rng: np.random.Generator) -> Ensemble:
-    """Train one member on each set of rows.
+    """Train one ensemble member on each subset of the samples.
 
     Args:
         samples: training data of all members.
@@ -101,7 +105,7 @@ def fit(samples: Samples, taken: list[Rows], recipe: Recipe, rng: np.random.Gene
 
 
 def augmented(samples: Samples, recipe: Recipe, rng: np.random.Generator) -> tuple[Floats, Floats]:
-    """Augment levels and presence; at least `MIN_PRESENT` receivers are kept."""
+    """Augment training data by perturbing levels and dropping receivers. At least `MIN_PRESENT` receivers remain."""
     shape = samples.level_db.shape
     common = recipe.common_db * rng.standard_normal((*shape[:-1], 1), np.float32)
     level_db = samples.level_db + common + recipe.each_db * rng.standard_normal(shape, np.float32)
@@ -130,7 +134,7 @@ class _Adam:
 
 
 def _direction(gradient: Floats, moments: tuple[Floats, Floats], number: int) -> Floats:
-    """Update the running moments in place with a gradient, and return Adam's step at rate 1."""
+    """Update the running moments in place with a gradient, and return Adam's step for a learning rate of 1."""
     (beta1, beta2, least), (first, second) = _ADAM, moments
     np.add(beta1 * first, (1.0 - beta1) * gradient, out=first)
     np.add(beta2 * second, (1.0 - beta2) * gradient**2, out=second)
@@ -143,10 +147,13 @@ def _schedule(step: int, steps: int) -> float:
 
 
 def train(samples: Samples, recipe: Recipe, rng: np.random.Generator) -> tuple[Locator, Gaussians]:
-    """Train `seeds` members without each fold of 150 m cells; calibrate on the held-out samples.
+    """Train and calibrate an ensemble.
+
+    The samples are split into folds of 150 m grid cells. For each fold, `seeds` members are trained on the other folds.
+    Their predictions for the held-out fold are used for calibration.
 
     Returns:
-        The locator of all members, and the unscaled estimates of each sample by the members trained without it.
+        The complete ensemble, and the uncalibrated out-of-fold estimate for each sample.
     """
     fold = folds_of(1e3 * samples.truth_km.astype(np.float64), CELL_M, rng)
     without = [np.flatnonzero(fold != held_out) for held_out in range(FOLDS) for _ in range(recipe.seeds)]
@@ -156,7 +163,11 @@ def train(samples: Samples, recipe: Recipe, rng: np.random.Generator) -> tuple[L
 
 
 def calibration_scale(found: Gaussians, truth_km: Floats) -> float:
-    """Factor on the standard deviations so that 90 % ellipses cover 90 %: in theory, d² is below -2·ln(0.1)."""
+    """Return the factor by which to scale the standard deviations so that the 90 % ellipses have 90 % coverage.
+
+    For a calibrated 2-D Gaussian, the 90th percentile of the squared Mahalanobis distance is -2·ln(0.1). The factor is
+    the square root of the ratio between the observed percentile and this value.
+    """
     squared = (found.whitened(truth_km) ** 2).sum(axis=-1)
     return round(math.sqrt(float(np.quantile(squared, 0.9)) / (-2.0 * math.log(0.1))), 4)
 

@@ -1,4 +1,4 @@
-"""Write the solver for a signal in fixed bands as an ONNX file. `heimdall model solver` does the same, and more.
+"""Write an ONNX TDOA solver for a signal in known frequency bands. `heimdall model solver` has more options.
 
 The time signal DCF77 without its carrier, with receivers up to 900 km apart:
   python -m examples.timing.anywhere --bands=-400,-5 --bands=5,400 --max-lag-ms 3 --weighting phat --out dcf77.onnx
@@ -20,7 +20,7 @@ RECEIVERS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """What the model is used for: the options of `write_solver`."""
+    """The options for `write_solver`, which adapt the model to its use case."""
 
     bands: tuple[tuple[float, float], ...]
     max_lag_s: float

@@ -1,9 +1,9 @@
-"""Write the solver of a network as an ONNX file with its contract and golden vectors.
+"""Write a receiver network's TDOA solver as an ONNX file with its contract and golden vectors.
 
     python -m examples.timing.model_file
 
-The file is `examples/models/<network>-timing.onnx`; nothing is trained. Its check `unfamiliar` is that of
-`<network>.onnx`, which `python -m examples.training.familiar` writes.
+The file is `examples/models/<network>-timing.onnx`; nothing is trained. Its out-of-distribution check is copied from
+`<network>.onnx`, to which `python -m examples.training.familiar` adds it.
 """
 
 import argparse
@@ -87,7 +87,7 @@ def golden_scenes(network: Network) -> list[FreshScene]:
 
 
 def main() -> None:
-    """Write the files of all networks."""
+    """Write the TDOA model file of every example receiver network."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     for network in NETWORKS.values():
         path = export(network, MODELS / f"{network.name}-timing.onnx")

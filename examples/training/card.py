@@ -24,7 +24,7 @@ _LIMITS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """Figures on fresh simulated scenes; distances in metres, coverage by confidence."""
+    """A model's accuracy on simulated scenes. Distances are in metres, and coverage is keyed by confidence level."""
 
     scenes: int
     seed: int
@@ -38,7 +38,7 @@ class Figures:
 
     @property
     def ratio(self) -> float:
-        """Median error divided by that of the bound."""
+        """The model's median error divided by the median error of the optimal (MMSE) estimator."""
         return self.median_error_m / self.bound_median_m
 
 
@@ -63,7 +63,7 @@ def contract_card(network: Network, figures: Figures, training_scenes: int) -> d
 
 
 def one_line(network: Network, figures: Figures) -> str:
-    """Format the figures in a line."""
+    """Format the accuracy results as a one-line summary."""
     covered = " ".join(f"{level:.0%}: {share:.3f}" for level, share in figures.coverage.items())
     low, high = figures.ratio_interval
     return (

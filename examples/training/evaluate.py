@@ -2,9 +2,9 @@
 
     python -m examples.training.evaluate --network torino
 
-Recordings pass through the worker's preprocessing and decoding. The errors are compared with the grid MMSE of the
-same scenes (`examples.training.mmse`). The figures are written to the contract in the model and to the model card
-beside it.
+Recordings pass through the worker's preprocessing and decoding. The errors are compared with those of the optimal
+estimator (`examples.training.mmse`) on the same scenes. The results are written to the model's embedded contract and to
+its model card.
 """
 
 import argparse
@@ -80,12 +80,16 @@ def _errors(contract: ModelContract, rows: list[Array], batch: list[FreshScene],
 
 
 def coverage(errors: Errors, confidence: float) -> float:
-    """Share of true positions inside the ellipse: the squared distance is χ²-distributed (quantile -2·ln(1 - p))."""
+    """Return the fraction of true positions that lie inside the ellipse of a given confidence p.
+
+    A position is inside if its squared Mahalanobis distance is below -2·ln(1 - p), which is the p-quantile of the χ²
+    distribution with two degrees of freedom.
+    """
     return float(np.mean(errors.squared <= -2.0 * np.log1p(-confidence)))
 
 
 def ratio_interval(error_m: Array, bound_m: Array, seed: int) -> tuple[float, float]:
-    """95 % bootstrap interval of the ratio of medians, over scenes."""
+    """Return a 95 % bootstrap interval for the ratio of two median errors, by resampling the scenes."""
     picks = np.random.default_rng(seed).integers(0, error_m.size, (BOOTSTRAPS, error_m.size))
     ratios = np.median(error_m[picks], axis=1) / np.median(bound_m[picks], axis=1)
     low, high = np.quantile(ratios, [0.025, 0.975])

@@ -20,7 +20,7 @@ GOLDEN_SEED: Final = 20
 
 
 def golden_scenes(network: Network) -> list[FreshScene]:
-    """Three small recordings: with all receivers, without some, and with the minimum number."""
+    """Simulate three small recordings for the golden vectors, with all, some and the minimum number of receivers."""
     scenes = list(fresh_scenes(network, 40, GOLDEN_SEED, "ci8"))
     by_count = sorted(scenes, key=lambda scene: scene.metadata["global"]["core:num_channels"])
     return [by_count[-1], by_count[0], first_channels(by_count[0], MIN_PRESENT)]

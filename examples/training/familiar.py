@@ -1,9 +1,9 @@
-"""Add the check `unfamiliar` to the models of the networks, from simulated jobs.
+"""Fit the out-of-distribution check `unfamiliar` to simulated jobs, and add it to the example models.
 
     python -m examples.training.familiar
 
-Every job has an echo per receiver: jobs without echoes vary less, so fewer of them are flagged. This takes minutes per
-network. The same seed gives the same figures.
+The simulated jobs have one multipath reflection per receiver. Jobs without multipath vary less, so they are flagged
+less often. Fitting takes minutes per receiver network. The same seed gives the same results.
 """
 
 import argparse
@@ -29,21 +29,21 @@ ECHOES: Final = Conditions(echo_s=0.3e-6)
 
 
 def measured(network: Network, contract: ModelContract, count: int) -> Array:
-    """Statistics of simulated jobs (n, statistics)."""
+    """Simulate jobs and return their signal statistics, with one row per job."""
     scenes = fresh_scenes(network, count, SEED, conditions=ECHOES)
     recordings = (read_sigmf(json.dumps(scene.metadata), scene.body) for scene in scenes)
     return np.array(list(statistics_of(contract, recordings)))
 
 
 def write(path: Path, jobs: Array) -> float:
-    """Add the check to a model's contract. Returns its limit."""
+    """Add the out-of-distribution check to a model's contract, and return the check's threshold."""
     document = with_familiarity(read_contract(path), jobs[::2], jobs[1::2], FALSE_ALARM)
     write_contract(path, document)
     return float(document["checks"][-1]["above"])
 
 
 def main() -> None:
-    """Update the models of one network or of all."""
+    """Update the models of the selected receiver network, or of all networks."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--network", choices=sorted(NETWORKS))
     parser.add_argument("--jobs", type=int, default=JOBS)

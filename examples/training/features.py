@@ -1,6 +1,6 @@
 """Compute the demo model's inputs: log-mel spectrograms of all receivers at their true level, and a receiver mask.
 
-Training, calibration and evaluation use `heimdall.dsp`, like serving.
+Training, calibration and evaluation use the same `heimdall.dsp` code as the worker.
 """
 
 import json

@@ -31,7 +31,7 @@ def golden(
     outputs: Sequence[str] = OUTPUTS,
     atol: float = 1e-2,
 ) -> dict[str, Any]:
-    """Combine a recording with the model's outputs for it, without batch axis."""
+    """Build a golden vector from a recording and the model's outputs, which are stored without a batch axis."""
     rows = session.run(outputs, path([scene]))
     return {
         "sigmf": scene.metadata,

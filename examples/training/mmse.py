@@ -1,7 +1,8 @@
-"""Compute the bound on the accuracy: no estimate from powers alone can beat the posterior mean in mean square error.
+"""Compute the best accuracy that is achievable from received powers alone.
 
-The posterior is computed on a grid over the network's area (the scenes' own prior) from the true received powers,
-without noise, gain errors or recordings. A model that measures the powers in IQ can only approach it.
+The posterior mean has the minimum mean square error (MMSE) of all estimators. It is computed on a grid over the area
+from which the simulator draws transmitters. It uses the true received powers, without noise or gain errors, so a model
+that measures the powers from IQ data can only approach its accuracy.
 
     python -m examples.training.mmse --network torino
 """
@@ -26,7 +27,7 @@ _GRID_POINTS: Final = 20_000
 
 
 def grid_m(network: Network, points: int = _GRID_POINTS) -> Array:
-    """A square grid over the area, metres (about `points`, 2)."""
+    """Return a square grid of about `points` positions that covers the area, in metres with shape (n, 2)."""
     west, south, east, north = network.area.bounds
     step = float(np.sqrt(network.area.area / points))
     square = np.stack(np.meshgrid(np.arange(west, east, step), np.arange(south, north, step)), axis=-1).reshape(-1, 2)
@@ -36,8 +37,9 @@ def grid_m(network: Network, points: int = _GRID_POINTS) -> Array:
 def log_likelihood(scenes: Scenes, expected_dbm: Array) -> Array:
     """Log-likelihood of each scene's powers at each grid point, up to a constant (n, points).
 
-    Residuals have the covariance s²·I + t²·11ᵀ: shadowing s per receiver, and a transmitted power known to t, which all
-    receivers share. The Sherman-Morrison formula inverts it over the receivers that are present.
+    The power residuals have the covariance s²·I + t²·11ᵀ. Here s is the standard deviation of the shadowing, which is
+    independent for each receiver, and t is the uncertainty of the transmit power, which affects all receivers equally.
+    This matrix is inverted with the Sherman-Morrison formula, using only the receivers that are present.
 
     Args:
         scenes: the n scenes to evaluate.
@@ -53,7 +55,7 @@ def log_likelihood(scenes: Scenes, expected_dbm: Array) -> Array:
 
 
 def posterior_mean_m(network: Network, scenes: Scenes) -> Array:
-    """The estimate of least mean square error from the true powers, metres (n, 2)."""
+    """Return the MMSE position estimates (n, 2) in metres, computed from the true received powers."""
     grid = grid_m(network)
     expected_dbm = mean_received_dbm(network, grid)
     estimates = []
@@ -67,12 +69,12 @@ def posterior_mean_m(network: Network, scenes: Scenes) -> Array:
 
 
 def errors_m(network: Network, scenes: Scenes) -> Array:
-    """Distance of the estimate of least mean square error from the truth, metres (n,)."""
+    """Return the position error of the MMSE estimate for each scene, in metres."""
     return np.asarray(np.hypot(*(posterior_mean_m(network, scenes) - scenes.truth_m).T))
 
 
 def main() -> None:
-    """Print the bound on fresh scenes."""
+    """Print the MMSE estimator's accuracy on newly simulated scenes."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--network", choices=sorted(NETWORKS), default="torino")
     parser.add_argument("--scenes", type=int, default=10_000)

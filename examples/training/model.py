@@ -1,10 +1,10 @@
-"""The demo model: log-mel spectrograms of all receivers to a position with a full 2-D covariance.
+"""The demo model, which maps the receivers' log-mel spectrograms to a position with a full 2-D covariance.
 
     log_mel → band powers → received level per receiver ─┐
     receiver_mask ───────────────────────────────────────┴→ ensemble of small networks → position, Cholesky factor
 
-The first half is plain radio arithmetic without parameters, so that the networks learn geometry and nothing else. Each
-member gives a Gaussian; the answer has the mean and covariance of their mixture.
+The received levels are computed without trainable parameters, so the neural networks learn only the geometry. Each
+network predicts a Gaussian, and the model outputs the mean and covariance of their mixture.
 """
 
 from itertools import pairwise
@@ -38,7 +38,7 @@ MIN_SIGMA_KM: Final = 0.02
 
 
 class BandPowers(nn.Module):
-    """Mean power in the signal band and in the noise band, relative to the reference level."""
+    """A layer that computes the mean powers in the signal and noise bands, relative to the reference level."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,16 +48,17 @@ class BandPowers(nn.Module):
         self.register_buffer("bands", bands.T / WINDOW_ENERGY)
 
     def forward(self, log_mel: Tensor) -> Tensor:
-        """Normalised log-mel (B, R, mels, frames) to powers (B, R, 2)."""
+        """Convert normalised log-mel spectrograms (B, R, mels, frames) to signal and noise powers (B, R, 2)."""
         decibel = log_mel * STD_DB + (MEAN_DB - REFERENCE_DBM)
         power = torch.exp(decibel * float(np.log(10.0) / 10.0)).mean(dim=-1)
         return torch.matmul(power, self.bands)
 
 
 def received_level(powers: Tensor) -> Tensor:
-    """Level of the signal above the reference, dB, from band powers (…, 2): the noise is subtracted.
+    """Convert signal-band and noise-band powers (…, 2) to the signal's level, in dB above the reference level.
 
-    White noise puts the same power into each band, so the noise band tells what the signal band holds of it.
+    The noise is assumed to be white. The noise within the signal band is therefore the noise band's power scaled by the
+    ratio of the bandwidths, and is subtracted.
     """
     width = np.array(
         [np.sum(np.abs(BAND_CENTRES_HZ) <= SIGNAL_BAND_HZ), np.sum(np.abs(BAND_CENTRES_HZ) >= NOISE_BAND_HZ)]
@@ -68,9 +69,10 @@ def received_level(powers: Tensor) -> Tensor:
 
 
 class Geometry(nn.Module):
-    """Levels and presence of all receivers (B, 2R + 2·centroids) to Gaussians (members, B, 5), by an ensemble.
+    """An ensemble of independent neural networks that each predict a Gaussian position estimate.
 
-    The members are independent networks; batched products run them together.
+    The input (B, 2R + 2·centroids) holds each receiver's level and presence flag, and the power-weighted centroids. The
+    output has shape (members, B, 5). All networks run together in batched matrix products.
     """
 
     def __init__(self, inputs: int) -> None:
@@ -83,7 +85,7 @@ class Geometry(nn.Module):
         self.biases = nn.ParameterList(nn.Parameter(torch.zeros(MEMBERS, 1, b)) for b in widths[1:])
 
     def forward(self, features: Tensor) -> Tensor:
-        """Features (B, inputs) to raw outputs (members, B, 5)."""
+        """Map features (B, inputs) to raw outputs (members, B, 5)."""
         x = features.unsqueeze(0)
         last = len(self.weights) - 1
         for layer, (weight, bias) in enumerate(zip(self.weights, self.biases, strict=True)):
@@ -93,7 +95,7 @@ class Geometry(nn.Module):
 
 
 class Locator(nn.Module):
-    """Level and presence of each receiver to a position and the Cholesky factor of its covariance, kilometres."""
+    """A module that maps receiver levels and a presence mask to a position and its Cholesky factor, in kilometres."""
 
     def __init__(self, network: Network) -> None:
         super().__init__()
@@ -120,13 +122,16 @@ class Locator(nn.Module):
         return mixture(*self.members(level, mask))
 
     def _centroid(self, relative: Tensor, mask: Tensor, power: float) -> Tensor:
-        """Mean of the receivers' positions, each weighted by a power of what it received (B, 2)."""
+        """Return the receivers' centroid (B, 2), weighted by signal strength raised to the exponent `power`."""
         weight = mask * torch.exp(relative * (power * float(np.log(10.0) / 10.0)))
         return torch.matmul(weight, self.sites) / weight.sum(dim=1, keepdim=True).clamp_min(1e-6)
 
 
 def mixture(means: Tensor, factors: Tensor) -> tuple[Tensor, Tensor]:
-    """Mean and Cholesky factor of an equal mixture of Gaussians (members, B, …): law of total covariance."""
+    """Return the mean and Cholesky factor of an equally weighted mixture of Gaussians.
+
+    The inputs have shape (members, B, …). The covariance follows from the law of total covariance.
+    """
     mean = means.mean(dim=0)
     l11, l21, l22 = factors.unbind(-1)
     east, north = (means - mean).unbind(-1)
@@ -141,7 +146,10 @@ def mixture(means: Tensor, factors: Tensor) -> tuple[Tensor, Tensor]:
 
 
 def negative_log_likelihood(mean: Tensor, factor: Tensor, truth: Tensor) -> Tensor:
-    """Gaussian negative log-likelihood of truth (…, 2), without its constant (…,); all in one unit."""
+    """Return the Gaussian negative log-likelihood of each true position (…, 2), omitting the constant term.
+
+    All arguments must use the same unit of length.
+    """
     east, north = (truth - mean).unbind(-1)
     l11, l21, l22 = factor.unbind(-1)
     first = east / l11
@@ -158,7 +166,10 @@ class DemoModel(nn.Module):
         self.locator = locator
 
     def forward(self, log_mel: Tensor, receiver_mask: Tensor) -> tuple[Tensor, Tensor]:
-        """Log-mel (B, R, mels, frames) and mask (B, R) to position (B, 2) and Cholesky factor (B, 3), km."""
+        """Map log-mel spectrograms (B, R, mels, frames) and a mask (B, R) to a position estimate.
+
+        Returns the position (B, 2) and the Cholesky factor (B, 3), both in kilometres.
+        """
         level = received_level(self.band_powers(log_mel))
         position, cholesky = self.locator(level, receiver_mask)
         return position, cholesky

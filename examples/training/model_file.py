@@ -54,7 +54,7 @@ def read_contract(path: Path) -> dict[str, Any]:
 
 
 def write_contract(path: Path, document: dict[str, Any]) -> None:
-    """Validate a contract and put it inside a model file, in place of one that is there."""
+    """Validate a contract and embed it in a model file, replacing any existing contract."""
     ModelContract.model_validate(document)
     model = onnx.load(path, load_external_data=False)
     del model.metadata_props[:]

@@ -1,4 +1,4 @@
-"""Read labelled recordings, such as those that workers keep, as scenes to train on."""
+"""Load labelled recordings, such as those saved by workers, as training scenes."""
 
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,15 +1,15 @@
-"""Train the model of a network, and write it as ONNX with its contract inside.
+"""Train the model for a receiver network, and write it as an ONNX file with an embedded contract.
 
     python -m examples.training.train --network torino
 
 The same seed gives the same model on the same machine. It takes minutes; `requirements/train.txt` lists the
 dependencies. `python -m examples.training.familiar` then adds the check `unfamiliar`.
 
-Recording every training scene would take hours. A bank of waveforms and noises is recorded once through the same signal
-processing that serves, and mixed at the powers of each fresh scene: band power is linear in signal power, noise power
-and their cross term, so this is exact up to quantisation.
+Simulating IQ data for every training scene would take hours. Instead, a bank of signal and noise waveforms is passed
+through the worker's preprocessing once. Their band powers are then scaled to each new scene's levels and added. This is
+exact up to quantisation, because band power is linear in the signal power, the noise power and their cross term.
 
-With `--recordings FOLDER`, every step also learns from real recordings with a truth, such as those that workers keep.
+With `--recordings FOLDER`, every step also trains on real recordings with ground truth, such as those saved by workers.
 """
 
 import argparse
@@ -59,7 +59,7 @@ RECORDED_PER_STEP: Final = BATCH // 4
 
 @dataclass(frozen=True, slots=True)
 class Bank:
-    """Band powers (bank, 2) of waveforms and noises of power 1 mW, and their cross terms."""
+    """Precomputed band powers of 1 mW signals, of 1 mW noise, and of their cross terms, each of shape (entries, 2)."""
 
     signal: np.ndarray
     noise: np.ndarray
@@ -67,13 +67,16 @@ class Bank:
 
 
 def band_powers(iq: Complex) -> np.ndarray:
-    """Band powers of recordings (n, samples) through the serving path, relative to the reference level (n, 2)."""
+    """Compute the band powers (n, 2) of recordings (n, samples) with the worker's preprocessing.
+
+    The powers are relative to the reference level.
+    """
     log_mel = torch.from_numpy(LOG_MEL(iq.astype(np.complex64)))
     return np.asarray(BandPowers()(log_mel).numpy(), np.float64)
 
 
 def record_bank(network: Network, rng: np.random.Generator) -> Bank:
-    """Waveforms with the frequency errors of a network's channel, and noise."""
+    """Simulate FM signals with random frequency errors, as well as white noise, and precompute their band powers."""
     sent = fm_voice(BANK_SIZE, SAMPLES, SAMPLE_RATE_HZ, rng)
     offset_hz = TRANSMITTER_SIGMA_PPM * 1e-6 * network.frequency_hz * rng.standard_normal(BANK_SIZE)
     sent = shifted(sent, offset_hz, SAMPLE_RATE_HZ)
@@ -83,7 +86,7 @@ def record_bank(network: Network, rng: np.random.Generator) -> Bank:
 
 
 def heard_levels(bank: Bank, scenes: Scenes, rng: np.random.Generator) -> Tensor:
-    """Levels above the reference that the model would measure in recordings of the scenes, dB (n, R)."""
+    """Predict the signal levels (n, R) that the model would measure for the scenes, in dB above the reference level."""
     gain_db = GAIN_ERROR_SIGMA_DB * rng.standard_normal(scenes.received_dbm.shape)
     signal_mw = 10.0 ** (scenes.received_dbm[..., np.newaxis] / 10.0)
     noise_mw = 10.0 ** (thermal_noise_dbm(SAMPLE_RATE_HZ) / 10.0)
@@ -95,7 +98,7 @@ def heard_levels(bank: Bank, scenes: Scenes, rng: np.random.Generator) -> Tensor
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Levels (n, R), presence (n, R) and truth in km (n, 2)."""
+    """A training batch of signal levels (n, R), a receiver presence mask (n, R) and true positions in km (n, 2)."""
 
     level: Tensor
     mask: Tensor
@@ -103,7 +106,7 @@ class Batch:
 
 
 def draw_batch(network: Network, bank: Bank, count: int, rng: np.random.Generator, sparse: float = 0.0) -> Batch:
-    """Draw fresh scenes, as the model measures them.
+    """Draw random scenes and return them as a training batch.
 
     Args:
         count: number of scenes.
@@ -142,14 +145,14 @@ def with_recorded(batch: Batch, recorded: Batch, rng: np.random.Generator) -> Ba
 
 
 def learning_rate(step: int, steps: int) -> float:
-    """Linear warm-up, then half a cosine down to zero, as a share of the peak."""
+    """Return the learning rate as a fraction of its peak, with linear warm-up followed by cosine decay to zero."""
     if step < WARM_UP_STEPS:
         return (step + 1) / WARM_UP_STEPS
     return 0.5 * (1.0 + math.cos(math.pi * (step - WARM_UP_STEPS) / max(steps - WARM_UP_STEPS, 1)))
 
 
 def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator, recorded: Batch | None = None) -> Locator:
-    """Train every member on the same stream of fresh scenes, and on the recordings."""
+    """Train all ensemble members on the same stream of simulated scenes, and on any real recordings."""
     locator = Locator(network)
     optimiser = torch.optim.AdamW(locator.parameters(), lr=LEARNING_RATE, weight_decay=1e-4)
     schedule = torch.optim.lr_scheduler.LambdaLR(optimiser, lambda step: learning_rate(step, steps))
@@ -171,7 +174,7 @@ def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator, reco
 
 @torch.no_grad()
 def calibrate(locator: Locator, batch: Batch) -> float:
-    """Factor on the standard deviations that makes the 90 % ellipse hold 90 % of held-out scenes.
+    """Return the scale factor for the standard deviations that gives 90 % ellipses 90 % coverage on held-out scenes.
 
     The squared Mahalanobis distance of a Gaussian in two dimensions stays below -2·ln(1 - p) with probability p.
     """
@@ -186,7 +189,7 @@ def calibrate(locator: Locator, batch: Batch) -> float:
 
 
 def train(network: Network, seed: int, steps: int = STEPS, recorded: Batch | None = None) -> tuple[DemoModel, float]:
-    """Train a model. Returns it with the scale of its uncertainty."""
+    """Train a model, and return it with the calibration factor for its standard deviations."""
     torch.manual_seed(seed)
     torch.set_num_threads(1)  # The order of sums, and so the model, must not depend on the number of cores.
     torch.use_deterministic_algorithms(True)

@@ -30,7 +30,7 @@ async def declare_queues(channel: AbstractChannel) -> None:
 def attack(number: int, user: str | None) -> Job:
     """Return the message arguments of the `number`-th hostile job.
 
-    Alternate passes through the list of attacks omit `user_id`, which gains the attacker a second quota.
+    Every second pass through the list of attacks omits `user_id`. Those jobs count against a separate quota.
     """
     round_, index = divmod(number, len(_attacks()))
     job = _attacks()[index]

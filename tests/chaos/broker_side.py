@@ -19,7 +19,7 @@ UNROUTED: Final = "heimdall.unrouted"
 QUEUES: Final = (JOBS, DEAD, UNROUTED, REPLIES, EVENTS)
 _TIMEOUT_S: Final = 30.0
 _ALL_LETTERS_S: Final = 600.0
-"""Timeout for reading all dead letters. They are read one by one, and a scenario can leave 20,000."""
+"""Timeout for reading all dead letters. It is long because they are read singly, and there can be 20,000."""
 
 ResultT = TypeVar("ResultT")
 

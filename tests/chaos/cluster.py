@@ -47,7 +47,7 @@ class Member(RabbitNode):
         return f"heimdall-{self.port}@localhost"
 
     def configure(self, text: str) -> None:
-        """Add to the node's rabbitmq.conf before it starts."""
+        """Append settings to the node's rabbitmq.conf. Call this before the node starts."""
         with (self._home / "rabbitmq.conf").open("a", encoding="utf-8") as file:
             file.write(text)
 

@@ -79,7 +79,7 @@ class FrameStream:
 
 
 def acknowledging_at_once(chunk: bytes, queue: str) -> bytes:
-    """Rewrite client frames so that `queue` is consumed in no-ack mode, and drop all acknowledgement frames."""
+    """Rewrite a client's frames so that `queue` is consumed in no-ack mode, and drop the client's acknowledgements."""
     kept = bytearray(chunk)
     name = bytes((len(queue),)) + queue.encode()
     for frame in reversed(list(frames(chunk))):

@@ -26,7 +26,10 @@ _QUIET_S: Final = 2.0
 
 
 def until_confirmed(load: OwnedProcess, directory: Path, jobs: int) -> bool:
-    """Stop the load generator once `jobs` jobs are confirmed. Return whether all its jobs got confirmed."""
+    """Stop the load generator once the broker has confirmed the given number of jobs.
+
+    Returns whether every published job was confirmed.
+    """
     wait_for(lambda: len(journal.confirmed(directory)) >= jobs or not load.running, PATIENCE_S, _POLL_S)
     if load.running:
         load.signal(signal.SIGUSR1)

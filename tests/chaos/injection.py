@@ -26,7 +26,7 @@ ARMED: Final = "HEIMDALL_CHAOS_ARMED"
 The file may be created after the worker starts. The worker deletes it just before crashing.
 """
 DEADLY: Final = "HEIMDALL_CHAOS_DEADLY"
-"""Environment variable with the mean log-mel level above which a model run simulates a native crash."""
+"""Environment variable that holds a log-mel level. Inputs with a higher mean level trigger a simulated crash."""
 TASKS: Final = "HEIMDALL_CHAOS_TASKS"
 """Environment variable naming a file to which the number of asyncio tasks is appended every second."""
 CLOCK: Final = "HEIMDALL_CHAOS_CLOCK"
@@ -104,9 +104,9 @@ def install(environ: Mapping[str, str]) -> None:
 
 
 def job_items(feed: Feed) -> int:
-    """Count the rows of a model input that come from jobs.
+    """Count the rows of a model input that belong to real jobs.
 
-    Jobs have exactly one receiver, whereas golden vectors have two and warm-up inputs have none.
+    Rows are told apart by their receiver count: one for jobs, two for golden vectors, and none for warm-up inputs.
     """
     return int((feed["mask"].sum(axis=1) == 1).sum())
 
@@ -155,7 +155,7 @@ def _watch_store(death: Death) -> None:
 
 
 def store_answers(command: bytes | Iterable[bytes]) -> int:
-    """Return how many Redis replies to `command` must arrive before its outcomes are known to be stored.
+    """Return the number of Redis replies to wait for before the job outcomes in `command` are known to be stored.
 
     Each SET NX counts as one reply, and so does a script. Commands that store no outcome give 0.
     """
@@ -196,7 +196,7 @@ def _acknowledge_at_once() -> None:
 
 
 def _shift_clock(path: Path) -> None:
-    """Offset the wall clock by the seconds in `path`. Call this before any module binds `time.time`."""
+    """Shift the wall clock by the offset in the file `path`. Call this before any module binds `time.time`."""
     now, now_ns = time.time, time.time_ns
     ahead_s = [0]
 

@@ -71,8 +71,8 @@ class Options:
 class Load:
     """Publishes jobs and records their replies.
 
-    The two use separate connections, because a broker alarm blocks publishing connections and replies must still
-    arrive.
+    Publishing and recording use separate connections, so that replies still arrive while a broker alarm blocks
+    publishers.
     """
 
     def __init__(self, options: Options) -> None:

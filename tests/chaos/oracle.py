@@ -65,7 +65,7 @@ class Evidence:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The delivery guarantee violations and counts found for one scenario.
+    """The delivery guarantee violations found in one scenario, together with its job counts.
 
     Attributes:
         lost: confirmed jobs without any outcome.
@@ -142,7 +142,7 @@ def recovery_s(disturbances: Iterable[tuple[float, float]], answered: Sequence[f
 
 
 def _ours(evidence: Evidence, answered: AbstractSet[str]) -> AbstractSet[str]:
-    """Return the answered jobs that the load generator published and the scenario does not exclude."""
+    """Return the load generator's answered jobs, except for those that the scenario excludes."""
     return (answered & evidence.published) - evidence.excluded
 
 

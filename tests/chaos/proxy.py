@@ -176,7 +176,7 @@ class _Passage:
             await asyncio.sleep(_POLL_S)
 
     def reset_after_flush(self) -> None:
-        """Reset the client, but close the server's side normally, so that the data before the cut arrives."""
+        """Reset the client's connection, but close the server's normally so that it receives the data already sent."""
         _reset(self._client[1])
         self._server[1].close()
 

@@ -49,7 +49,7 @@ class Scale:
     soak_minutes: float = 30.0
 
     def pick(self, quick: Any, full: Any) -> Any:
-        """Return `quick` in a quick run and `full` otherwise."""
+        """Return the argument `quick` if this is a `--quick` run, and the argument `full` otherwise."""
         return quick if self.quick else full
 
 
@@ -179,7 +179,7 @@ class World:
         time.sleep(seconds)
 
     def silence(self, seconds: float) -> None:
-        """Wait, and check that a fault has stopped all replies once in-flight jobs have finished."""
+        """Wait for in-flight jobs to finish, then check that no more replies arrive during the fault."""
         time.sleep(_UNDER_WAY_S)
         before = len(journal.answered(*self.journals))
         time.sleep(max(0.0, seconds - _UNDER_WAY_S))
@@ -191,7 +191,7 @@ class World:
         time.sleep(self.rng.uniform(0.4, 1.6) * mean_s)
 
     def answers(self, more: int, timeout: float = 60.0) -> None:
-        """Wait until `more` additional jobs have been answered, and record a failed check on timeout."""
+        """Wait until the given number of further jobs have been answered. On timeout, record a failed check."""
         goal = len(journal.answered(*self.journals)) + more
         took = wait_for(lambda: len(journal.answered(*self.journals)) >= goal, timeout, 0.2)
         if took is None:

@@ -23,7 +23,10 @@ PEAK_PER_BYTE: Final = 100
 ADDRESS_SPACE_BYTES: Final = 1024 * 1024 * 1024
 """Memory that a fuzzing process may map in addition to what it has at the start."""
 ATTEMPTS: Final = 3
-"""Number of times an input must exceed a limit to fail, since garbage collection can disturb one attempt."""
+"""Number of attempts in which an input must exceed a limit before it counts as a failure.
+
+A single measurement can be distorted by garbage collection.
+"""
 _SHOWN_FRAMES: Final = 3
 
 

@@ -133,7 +133,7 @@ class MemoryBroker:
             self.acked[queued.message.correlation_id] += 1
 
     def on_nack(self, session, tag):
-        """Return the message to the head of the queue, and count the delivery."""
+        """Return the message to the head of the queue, and increment its delivery count."""
         if not self._knows(session, tag):
             return
         self.settled[session.number, tag] += 1

@@ -22,7 +22,7 @@ from tests.fuzz.targets import TARGETS
 
 STALLED_S: Final = 60.0
 MEASURED_EVERY: Final = 250
-"""The interval, in inputs, at which memory use is traced."""
+"""Memory use is traced for one in this many inputs."""
 CHUNK: Final = 2000
 _MAX_FINDINGS: Final = 20
 _SPAWN: Final = multiprocessing.get_context("spawn")
@@ -56,7 +56,7 @@ class Tally:
 
 
 def input_of(target: str, number: int) -> bytes:
-    """Generate structured input `number` of a target."""
+    """Generate a fuzz target's reproducible input with the given index."""
     return TARGETS[target].make(Random(f"{target} {number}"))
 
 
@@ -70,7 +70,7 @@ def run_inputs(target: str, numbers: Iterator[int]) -> Tally:
 
 
 def run_structured(names: list[str], inputs: int, processes: int) -> dict[str, Tally]:
-    """Run `inputs` inputs in total, divided evenly among the targets, in `processes` processes."""
+    """Run the given total number of inputs in parallel processes, dividing them evenly among the fuzz targets."""
     each, rest = divmod(inputs, len(names))
     spans = [
         (name, first, min(first + CHUNK, count))

@@ -85,7 +85,7 @@ def test_memory_for_parsing_hostile_metadata_is_linear_in_its_size():
     ],
 )
 def test_header_parser_does_not_copy_the_buffer_for_each_entry(make):
-    """Parsing headers copies a linear number of bytes. With 128 KiB allowed, quadratic copying would be slow."""
+    """The number of bytes copied is linear in the header size. Quadratic copying would be slow for 128 KiB headers."""
     copied = []
 
     class Counted(bytes):

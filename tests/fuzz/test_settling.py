@@ -51,7 +51,7 @@ def quiet():
 
 
 def versions():
-    """Return two cached model versions. The first fails on loud recordings and the second does not."""
+    """Return two cached model versions. The first fails on high-amplitude recordings and the second does not."""
     if not _versions:
         for number, shape in (("7", Shape(fails_above=0.0)), ("8", Shape())):
             with tempfile.TemporaryDirectory() as directory:
@@ -102,7 +102,7 @@ class Settling(RuleBasedStateMachine):
 
     @initialize(kinds=st.lists(st.sampled_from(sorted(KINDS)), max_size=10))
     def arrive(self, kinds):
-        """Publish jobs before anything else happens."""
+        """Publish the initial jobs at the start of a test run."""
         for kind in kinds:
             self.publish(kind)
 
@@ -158,12 +158,12 @@ class Settling(RuleBasedStateMachine):
 
     @rule(calls=st.integers(1, 3))
     def store_away(self, calls):
-        """Make the next `calls` store operations fail."""
+        """Make the given number of upcoming store operations fail."""
         self.store.away = calls
 
     @rule()
     def swap(self):
-        """Switch back to the model version that fails on loud recordings."""
+        """Switch back to the model version that fails on high-amplitude recordings."""
         self.models.replace(Rollout(self.fragile))
 
     @rule(milliseconds=st.sampled_from([0, 5]))
@@ -236,7 +236,7 @@ class Settling(RuleBasedStateMachine):
         assert set(self.store.outcomes) == named
 
     def _check_failed(self):
-        """Check that every job whose error code calls for a dead letter has one."""
+        """Check that every failed job was dead-lettered if its error code requires that."""
         lettered = {self.sent[correlation_id].message_id for correlation_id in self.broker.dead}
         for correlation_id, bodies in self.broker.replies.items():
             code = json.loads(bodies[-1]).get("code")

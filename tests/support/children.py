@@ -1,4 +1,4 @@
-"""Do the work of child processes in the test's own process, which saves seconds of imports for each.
+"""Run the work of child processes inside the test process, which saves seconds of import time per child.
 
 Importing the fixture applies it to all tests of a module:
 

@@ -1,6 +1,6 @@
-"""A worker that crashes when a loud sample reaches the model, to test recovery.
+"""A worker that crashes when a high-amplitude job reaches the model, to test recovery.
 
-It crashes in the model's run, because that is native code, where real crashes happen.
+The crash happens during inference, because real crashes occur in that native code.
 """
 
 import os

@@ -40,7 +40,7 @@ def add_constants(model: onnx.ModelProto, **values: np.generic | np.ndarray) -> 
 
 
 def before_column(model: onnx.ModelProto, *nodes: onnx.NodeProto, answer: str) -> None:
-    """Insert nodes before the test graph's `column` node, and make the tensor `answer` that node's input."""
+    """Insert nodes into the test graph, and connect their output tensor `answer` to the existing `column` node."""
     column = _column(model)
     index = list(model.graph.node).index(column)
     column.input[0] = answer

@@ -21,8 +21,8 @@ def raising(path):
 def _with_fault(path, output, operators, **contract):
     """Write a test model with one output passed through extra operators.
 
-    `operators` is in ONNX text syntax. It must compute the tensor `faulty`, and may use the original output `sound` and
-    the number of high-amplitude jobs `loud_jobs`.
+    `operators` is in ONNX text syntax. It must compute the tensor `faulty`. It can read the tensors `sound` (the
+    original output) and `loud_jobs` (the number of high-amplitude jobs).
     """
     model = onnx.load(write_model(path, **contract))
     for node in model.graph.node:

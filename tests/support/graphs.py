@@ -120,7 +120,10 @@ def graph(shape: Shape = LINEAR) -> onnx.ModelProto:
 
 
 def _failing(shape: Shape, constants: dict[str, Any]) -> list[onnx.NodeProto]:
-    """Return nodes that copy the tensor `mean` to `safe`, or fail with an index error if `shape` says so."""
+    """Return nodes that copy the tensor `mean` to the tensor `safe`.
+
+    The nodes raise an index error under the failure conditions configured in `shape`.
+    """
     if shape.fails_above is not None:
         constants |= {"limit": np.float32(shape.fails_above), "table": np.zeros(1, np.float32)}
         return [

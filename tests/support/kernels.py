@@ -24,7 +24,10 @@ def library_of(build):
 
 @contextmanager
 def using(name, library=None):
-    """Temporarily select the DSP kernels `name`, which is "numpy" or a C build. `library` can mock that build."""
+    """Temporarily select a DSP kernel implementation.
+
+    `name` is "numpy" or the name of a C build. Pass `library` to replace that build with a mock.
+    """
     chosen = kernels.Kernels(name, None if name == "numpy" else library or library_of(name))
     with mock.patch.object(kernels, "chosen_kernels", return_value=chosen):
         yield

@@ -19,7 +19,7 @@ LATITUDE, LONGITUDE = 45.0, 7.6
 DEGREES_PER_DB = 1e-3
 SIGMA_DEG = 0.01
 POISON_ABOVE_DB = 40.0
-"""Mean log-mel level above which the test model fails. It corresponds to about 100 times full scale."""
+"""Mean log-mel level above which the test model fails. It corresponds to an amplitude about 100 times full scale."""
 
 
 def contract(**changes: Any) -> dict[str, Any]:
@@ -86,7 +86,7 @@ def write_model(
 
 
 def graph(latitude: float, poison_above_db: float) -> onnx.ModelProto:
-    """Build an ONNX graph that derives a position from the spectrogram's mean, and fails if that is too high."""
+    """Build an ONNX graph that derives a position from the spectrogram's mean, and fails if the mean is too high."""
     nodes = [
         helper.make_node("ReduceMean", ["mel"], ["mean"], axes=[1, 2, 3], keepdims=0),
         helper.make_node("Greater", ["mean", "limit"], ["loud"]),

@@ -79,7 +79,7 @@ class Terminal:
             process.wait()
 
     def shows_a_fix(self, output: str) -> bool:
-        """Return whether `output` contains a position. If it does not, submit the example recording to produce one."""
+        """Return whether `output` contains a position. If not, submit the example recording to be located."""
         if "lat" in output:
             return True
         scene = ["heimdall", "locate", "examples/scene.sigmf-meta"]

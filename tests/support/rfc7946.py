@@ -15,7 +15,10 @@ SMALL_SEMI_MINOR_M = 6.0
 
 
 def assert_rfc7946(feature_collection: dict[str, Any]) -> None:
-    """Assert that a FeatureCollection follows RFC 7946 and has at most 6 decimals unless an ellipse is small."""
+    """Assert that a FeatureCollection follows RFC 7946.
+
+    Coordinates must also have at most 6 decimals, unless they describe a small ellipse.
+    """
     assert feature_collection["type"] == "FeatureCollection"
     features = feature_collection["features"]
     assert features, "a collection of nothing"

@@ -19,7 +19,7 @@ _SPEED_M_S = 299_702_547
 
 
 def samples(second, name, place=PLACE_M, length=6000, paths=((1, 0),)):
-    """Simulate receiver `name` recording a 30 kHz wide signal in noise.
+    """Simulate the named receiver's recording of a 30 kHz wide signal in noise.
 
     `paths` lists the multipath components as (gain, extra delay in seconds).
     """
@@ -32,7 +32,7 @@ def samples(second, name, place=PLACE_M, length=6000, paths=((1, 0),)):
 
 
 def write(stem, second, iq, frequency_hz=145e6):
-    """Write IQ of shape (N,) or (R, N) as SigMF, starting `second` seconds after noon. Return the file name."""
+    """Write IQ of shape (N,) or (R, N) as SigMF and return the file name. `second` is the start time after noon."""
     iq = np.atleast_2d(iq)
     iq.T.astype("<c8").tofile(f"{stem}.sigmf-data")
     start = format_datetime_ns(NOON_NS + round(second * 1e9) + 1)
@@ -69,5 +69,5 @@ def locate(*line, table="rx.csv"):
 
 
 def ids(fix, member="receivers_used"):
-    """Return the ids of the receivers listed in the field `member` of a fix."""
+    """Return the receiver ids listed in one field of a fix. `member` is the field's name."""
     return {receiver["id"] for receiver in fix[member]}

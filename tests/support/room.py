@@ -14,7 +14,7 @@ FREE = dict(zip(PLACES, [(0, 1), (3e9, -2), (7e9, 0.5), (1.2e10, 3), (5e6, -1), 
 
 
 class Heard(NamedTuple):
-    """One anchor's reception of a tag's blink."""
+    """The reception of one UWB tag transmission (blink) by one receiver (anchor)."""
 
     number: int
     tag: str

@@ -25,7 +25,7 @@ PATIENCE_S = 120.0
 STATE = "state"
 """Name of the directory next to the registry database that holds a prepared worker state."""
 AS_IN_SERVICE = {"COVERAGE_PROCESS_CONFIG": "", "HEIMDALL_LOG_LEVEL": "INFO"}
-"""Worker settings that disable coverage and debug logging, either of which takes longer than a job."""
+"""Worker settings that disable code coverage and debug logging, since each costs more time than the job itself."""
 
 
 @dataclass

@@ -137,7 +137,10 @@ def _address(rng: Random) -> str:
 
 
 def _rightful(address: str) -> bool:
-    """Return whether docs/wire.md lets the user `guest` use this reply address, without using the worker's code."""
+    """Return whether docs/wire.md allows the user `guest` this reply address.
+
+    The rule is implemented here independently of the worker's code.
+    """
     for prefix in ("amq.gen-", "amq.rabbitmq.reply-to"):
         rest = address.removeprefix(prefix)
         if rest != address and all("!" <= character <= "~" for character in rest):

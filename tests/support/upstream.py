@@ -1,4 +1,4 @@
-"""Test models that mimic the upstream project's models and their training inputs.
+"""Test models that mimic the models and training inputs of the upstream project, github.com/fulgidus/heimdall.
 
 The inputs are one-second recordings, scaled either to full scale or to square roots of watts.
 
@@ -53,9 +53,9 @@ _FADING = 0.4
 def recording(
     seed: int, places: Sequence[Place], level: Level, silent: Sequence[int] = (), seconds: float = 1.0
 ) -> Scene:
-    """Generate a fading carrier with a random level and offset per receiver; silent receivers only have noise.
+    """Generate a fading carrier with a random level and frequency offset per receiver. Silent receivers get only noise.
 
-    Offsets lie on bins of a chunk's DFT, so that no two bins are nearly equal.
+    Each frequency offset falls exactly on a DFT bin of a 200 ms chunk, so that the spectral peak is unambiguous.
     """
     rng = np.random.default_rng(seed)
     samples = round(RATE * seconds)
@@ -106,10 +106,10 @@ def centroid(heard: Scene) -> tuple[float, float]:
 
 
 class Upstream(Family):
-    """A test model of the upstream project's kind, which needs at least 200 ms of samples."""
+    """A test model that mimics one of the upstream project's models. It needs at least 200 ms of samples."""
 
     def document(self) -> dict[str, Any]:
-        """Return the contract with a golden vector for each amplitude scale, one including a silent receiver."""
+        """Return the contract with one golden vector per amplitude scale. One vector has a silent receiver."""
         first, second = LEVELS
         scenes = [
             recording(101, NETWORK[1:3], first, seconds=0.25),

@@ -20,7 +20,7 @@ def wait_until(condition: Callable[[], Any], what: str = "", *, timeout: float =
 
 
 async def until(condition: Callable[[], Any], what: str = "", *, timeout: float = PATIENCE_S) -> Any:
-    """Poll `condition` asynchronously and return its first true value. It may be a coroutine function."""
+    """Poll `condition`, which may be a coroutine function, until it returns a true value, and return that value."""
     began = time.monotonic()
     while True:
         result = condition()

@@ -26,7 +26,8 @@ _FIRST_PAUSE_S: Final = 0.5
 _UNDELIVERABLE_PAUSE_S: Final = 0.05
 """Delay before reconnecting after the broker failed to deliver a message.
 
-Such a message blocks the queue until it reaches the delivery limit. The short delay gets it there within seconds.
+Such a message blocks the queue until it reaches the delivery limit. Each reconnect counts as one delivery, so with a
+short delay the limit is reached within seconds.
 """
 _SHORT_LIVED_S: Final = 5.0
 _MAX_DOUBLINGS: Final = 5

@@ -33,7 +33,9 @@ def unavailable(url: str, error: BaseException) -> Unavailable:
 
 
 async def on_next_node(urls: deque[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
-    """Call `attempt` with each URL until one succeeds. The URLs rotate, so the next call tries that node last.
+    """Call `attempt` with each broker node's URL until one succeeds.
+
+    The URLs are rotated, so that the next call starts with the following node.
 
     Raises:
         Unavailable: every node failed. The message lists the reasons.

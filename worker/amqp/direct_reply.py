@@ -1,8 +1,8 @@
 """Validate direct reply-to addresses, and check that their cluster nodes are reachable.
 
 The broker decodes the address when a reply is published. If decoding fails, it closes the publisher's whole connection
-with code 541. Up to RabbitMQ 4.0, malformed addresses trigger this. Before 3.10.11 and 3.11.3, so does the address of a
-cluster node that is not running.
+with code 541. Up to RabbitMQ 4.0, malformed addresses trigger this. Before 3.10.11 and 3.11.3, an address that refers
+to a stopped cluster node triggers it too.
 """
 
 import asyncio

@@ -15,7 +15,7 @@ class Flow:
 
     @property
     def reasons(self) -> tuple[str, ...]:
-        """The reasons why consumption is paused. Empty while the flow is open."""
+        """The reasons why consumption is paused. Empty if it is not paused."""
         return tuple(sorted(self._reasons))
 
     @property
@@ -34,7 +34,7 @@ class Flow:
         self._wake()
 
     async def wait(self, *, open_: bool) -> None:
-        """Wait until the flow is open if `open_` is true, or closed if it is false."""
+        """Wait until consumption is allowed (`open_=True`) or paused (`open_=False`)."""
         while self.open != open_:
             waker = asyncio.Event()
             self._wakers.add(waker)

@@ -4,7 +4,7 @@
 class AckLedger:
     """The unsettled delivery tags of one channel.
 
-    `basic.ack` with `multiple` settles all tags up to the given one, so it is only sent if all of these are finished.
+    `basic.ack` with `multiple` settles all tags up to the given one, so it is sent only once all those jobs are done.
     """
 
     def __init__(self) -> None:

@@ -66,7 +66,8 @@ class Message:
 def tolerate_bad_content() -> None:
     """Make pamqp decode properties and headers leniently in this process.
 
-    pamqp has no public hook for this, so pyproject.toml bounds its version, and a test fails if `METHODS` is gone.
+    pamqp has no public hook for this, so its `METHODS` table is patched. pyproject.toml therefore restricts the pamqp
+    version, and a test fails if the table disappears.
     """
     pamqp.decode.METHODS |= {"shortstr": read_short_string, "table": read_headers, "timestamp": read_timestamp}
 

@@ -1,7 +1,7 @@
 """Publish a batch of messages in one write, and await all confirms together.
 
-For each message, aiormq's `basic_publish` takes a lock, a write, several futures and a timer. For small jobs this costs
-more than all other work on them. A `Publisher` therefore has its own channel: it numbers the messages, writes their
+For each message, aiormq's `basic_publish` takes a lock, a write, several futures and a timer. For a small job, that
+costs more than processing the job. A `Publisher` therefore has its own channel: it numbers the messages, writes their
 frames, and receives confirms and returns from the stream (see `worker.amqp.stream`). aiormq only opens and closes the
 channel.
 """
@@ -101,7 +101,7 @@ class Publisher:
         self._name = uuid4().hex
         self._tag = 0
         self._open: dict[int, tuple[_Confirms, int]] = {}
-        """The batch and index of each unconfirmed message, keyed by tag in ascending order."""
+        """Maps the tag of each unconfirmed message to its batch and its index there. Tags are in ascending order."""
         self._returned: set[int] = set()
         channel.closing.add_done_callback(self._on_closed)
         connection.reader.intercept(channel.number, (ACK, NACK, RETURN), self._on_method)
@@ -190,7 +190,7 @@ class _Confirms:
             self.all.set_result(None)
 
     def fail(self, error: Exception) -> None:
-        """Fail the batch: no further confirms will arrive."""
+        """Mark the batch as failed, because no further confirms will arrive."""
         if not self.all.done():
             self.all.set_exception(error)
 

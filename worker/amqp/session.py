@@ -57,7 +57,7 @@ class AmqpSession:
         self.missing: list[str] = []
         """Exchanges and bindings that were missing at the last topology check and could not be declared."""
         self.recurring: list[TopologyStep] = []
-        """Steps that the periodic topology check runs."""
+        """The declarations and existence checks that are repeated periodically to detect deleted exchanges."""
         self.idle = asyncio.Event()
         """Event that is set while the session is not consuming."""
         self.idle.set()
@@ -97,7 +97,7 @@ class AmqpSession:
         self._publisher = Publisher(self.publisher, await self._out.get_underlay_channel())
 
     async def consume(self, flow: Flow, take: Callable[[Message], None], *, one_by_one: int = 0) -> None:
-        """Consume while the flow is open. Returns only by an exception or cancellation.
+        """Consume jobs whenever consumption is not paused, until cancelled or an error occurs.
 
         All deliveries are settled before the queue is consumed again. The prefetch count applies to each consumer, so a
         new consumer would otherwise receive a full prefetch in addition to the jobs already held.
@@ -169,7 +169,7 @@ class AmqpSession:
             self.missing = []
 
     async def _until_consumer_changes(self, flow: Flow) -> None:
-        """Wait until consumption must stop, or may use the full prefetch count."""
+        """Wait until the consumer must either stop or switch to the full prefetch count."""
         full = () if self._full_prefetch.is_set() else (self._full_prefetch.wait(),)
         await first_of(flow.wait(open_=False), *full)
 
@@ -252,7 +252,7 @@ class AmqpSession:
         return channel
 
     def lose(self, reason: str) -> None:
-        """Mark the session as lost. The first reason is kept."""
+        """Mark the session as lost. If this is called repeatedly, only the first reason is recorded."""
         if not self.lost.is_set():
             self.reason = reason
         self.lost.set()

@@ -65,14 +65,14 @@ class FrameReader(asyncio.StreamReader):
         self._body_frame = 0
         """Remaining bytes of a body frame, including its end octet."""
         self._method = b""
-        """The method whose content is being received."""
+        """Payload of the AMQP method frame whose message content is currently being received."""
         self._header = b""
         self._missing = 0
         """Number of bytes of the current message body that have yet to arrive."""
         self._pieces: list[memoryview] = []
         self._heartbeat_at = 0.0
         self._opening = b""
-        """The last bytes received before `intercept` was called."""
+        """The last bytes of the connection handshake, kept to find the broker's reason if it rejects the connection."""
 
     @property
     def refusal(self) -> str:
@@ -89,7 +89,7 @@ class FrameReader(asyncio.StreamReader):
         return False
 
     def intercept(self, channel: int, methods: Collection[bytes], take: Take) -> None:
-        """Intercept methods of a channel. Call it before the broker can send them.
+        """Divert the given AMQP methods on one channel to a callback. Call this before the broker can send them.
 
         Args:
             methods: method ids from `worker.amqp.frames`.

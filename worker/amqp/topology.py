@@ -36,7 +36,7 @@ The limit is a last resort. The worker itself dead-letters a poison message much
 """
 
 BINDING: Final = "binding"
-"""Prefix of `TopologyStep.what` for bindings. Other steps start with `exchange` or `queue`."""
+"""The word with which a binding step's description starts. Other steps start with `exchange` or `queue`."""
 
 _USED_EXCHANGES: Final = (job.EXCHANGE, DEAD, events.EXCHANGE, control.EXCHANGE)
 _NO_QUEUE: Final = "heimdall.no-queue"
@@ -73,7 +73,7 @@ async def prove_may_publish(connection: AbstractConnection, route: Route, timeou
         timeout: seconds to wait for the broker.
 
     Raises:
-        aiormq.exceptions.AMQPError: the user may not publish, or the exchange does not exist.
+        aiormq.exceptions.AMQPError: the user lacks permission to publish, or the exchange does not exist.
         TimeoutError: the broker did not reply.
     """
     async with asyncio.timeout(timeout), connection.channel() as channel:

@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 @record
 class CanaryAttempt:
-    """The canary's result for each sample of a job that was then retried on production."""
+    """The canary model's per-sample results for a job that was then retried on the production model."""
 
     version: ModelVersion
     results: Sequence[LocatedSample | JobError]
@@ -121,7 +121,7 @@ def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> A
 def hand_over(
     job: AdmittedJob, results: Sequence[LocatedSample | JobError], production: ModelVersion, rules: AdmissionRules
 ) -> AdmittedJob | RefusedJob:
-    """Reassign a job from the canary to production, and attach the canary's results to it."""
+    """Reassign a job from the canary model to the production model, keeping the canary's results with the job."""
     readmitted, attempt = readmit(job, production, rules), CanaryAttempt(job.version, results)
     if isinstance(readmitted, RefusedJob):
         return replace(
@@ -133,7 +133,7 @@ def hand_over(
 def _bypass_canary(
     job: AdmittedJob | RefusedJob, production: ModelVersion, rules: AdmissionRules, error: JobError | None
 ) -> AdmittedJob | RefusedJob:
-    """Reassign a job to production if the canary rejected it, or failed on it earlier with `error`."""
+    """Reassign a job to the production model if the canary rejected the job or previously failed with `error`."""
     if isinstance(job, RefusedJob):
         assert job.parsed is not None, "a version has refused it"
         error, job = job.error, job.parsed
@@ -208,7 +208,7 @@ def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes
 
 
 def _check_overlap(recording: JobDataset, limit: float) -> None:
-    """Raise `TooLarge` if a job's samples overlap so much that the work far exceeds the size of its dataset."""
+    """Raise `TooLarge` if a job's sample ranges overlap so much that their total length far exceeds the dataset's."""
     if recording.datatype is None:
         return
     frame = recording.datatype.sample_bytes * recording.channels

@@ -62,7 +62,7 @@ class ComputedJob:
 
     @property
     def rescued(self) -> list[tuple[JobError, LocatedSample]]:
-        """The canary's error and production's fix, for each sample that only production could locate."""
+        """For each sample that only the production model located, the canary's error paired with that fix."""
         if self.job.canary_attempt is None or self.error is not None:
             return []
         pairs = zip(self.job.canary_attempt.results, self.results, strict=True)
@@ -223,7 +223,7 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
 
 
 def _was_sent_by_earlier_release(delivery: Delivery, stored_digest: object) -> bool:
-    """Return whether the stored digest matches this job in the encoding used by clients before 0.5.0."""
+    """Return whether the stored digest belongs to this same job, as a client older than 0.5.0 would have encoded it."""
     if delivery.content_type != JSON_CONTENT_TYPE or delivery.headers.within is not None:
         return False
     return str(stored_digest) in earlier_digests(delivery.publisher, delivery.message.body)

@@ -21,7 +21,7 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class BatchSlot:
-    """Callbacks with which a running batch frees capacity for later batches before it has finished.
+    """Callbacks that a running batch calls to let later batches start before it has finished.
 
     Both callbacks may be called more than once.
 

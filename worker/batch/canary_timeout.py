@@ -1,4 +1,4 @@
-"""Timeout for canary inference, after which the affected jobs are retried on production."""
+"""Enforce a timeout on the canary model's inference. Jobs that time out are retried on the production model."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,19 +9,20 @@ from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 
 _PRODUCTION_BATCHES: Final = 16
-"""Minimum canary timeout, as a multiple of production's time for a full batch.
+"""Minimum canary timeout, as a multiple of the time that the production model needs for a full batch.
 
-The value allows for four batches in flight on a canary that is four times as slow as production.
+Up to four batches may queue for the canary, and the canary may be four times as slow, which gives a factor of 16.
 """
 _CLEARLY_FASTER: Final = 0.25
-"""Fraction of the timeout within which production must finish a job for the canary's timeout to count as a fault.
+"""Threshold for blaming a timeout on the canary, as a fraction of the timeout.
 
-If production is slow too, the cause may be a long recording or a busy machine.
+The canary is blamed only if the production model finishes the same job within this time. If both models are slow, the
+cause may be a long recording or a busy machine.
 """
 
 
 class CanaryRunner:
-    """Runs the canary for one micro-batch, in a separate thread so that it cannot block production.
+    """Runs the canary model for one micro-batch, in a separate thread so that it cannot block other inference.
 
     Attributes:
         timeout: the error shared by all samples on which the canary timed out, or None if it has not timed out.
@@ -47,5 +48,5 @@ class CanaryRunner:
         raise self.timeout
 
     def excuses(self, error: JobError, production_s: float) -> bool:
-        """Return whether `error` is a canary timeout that should be ignored because production was slow too."""
+        """Return whether `error` is a canary timeout to be ignored because the production model was also slow."""
         return error is self.timeout and production_s > _CLEARLY_FASTER * self._limit_s

@@ -1,7 +1,7 @@
 """Execute planned inference runs: compute the features and run the ONNX model, using the cache where possible.
 
-The cache is used twice. A lookup by input digest saves both features and inference. A lookup by the computed tensors
-saves inference, if the model is slower than the lookup.
+The cache is used twice. A hit on the raw input's digest skips both feature computation and inference. A hit on the
+feature tensors skips only inference, which helps if the model is slower than the lookup.
 """
 
 import time
@@ -176,7 +176,7 @@ class Executor:
             times.inference += elapsed_s
 
     async def _recall_rows(self, cache: OutputCache, filled: FilledRun, outputs: BatchOutputs) -> FilledRun:
-        """Look up cached outputs by feature digest, and return a run of the samples that missed the cache."""
+        """Look up cached outputs by feature digest, and return an inference run with only the uncached samples."""
         run = filled.run
         keys = {sample: outputs.row_keys[sample] for sample in run.samples if sample in outputs.row_keys}
         rows = await cache.rows(list(keys.values()))
@@ -210,9 +210,10 @@ class Executor:
             outputs.samples.update(zip(samples, filled.outputs, strict=True))
 
     def _compute_merged(self, filled: FilledRun) -> None:
-        """Compute a run, merged with other waiting runs where possible.
+        """Execute an inference run, merging it with other waiting runs where possible.
 
-        The run is skipped if an earlier merged run already covered it. If a merged run fails, its parts run separately.
+        Nothing is done if this run was already merged into an earlier one. If a merged run fails, its parts are retried
+        separately.
         """
         was_waiting = self._waiting.pop(filled, False)
         others = self._pop_mergeable(filled) if was_waiting else []

@@ -42,7 +42,7 @@ class FaultCheck:
         self._limits = limits
 
     async def evidence(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> str | None:
-        """Return a description of the evidence that production caused these failures, or None if there is none."""
+        """Describe the evidence that the production model caused these failures. Return None if there is none."""
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 is_at_fault, finding = await self._examine(production, failed)

@@ -32,7 +32,7 @@ DIAGNOSTICS_VERSION: Final = 1
 Increase it when a header changes its meaning or type. Dead letters that carry no version have version 1.
 """
 MAX_BATCH_JOB_IDS: Final = 32
-"""Maximum number of other job IDs from the same batch that a dead letter lists.
+"""Maximum number of job IDs that a dead letter lists for the other jobs in its micro-batch.
 
 An ID has up to 128 characters, and the broker closes the connection if the headers exceed 128 KiB.
 """

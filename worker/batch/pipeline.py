@@ -52,7 +52,7 @@ _MAX_SOLO_CRASHES: Final = 2
 Only crashes while the job ran alone count. A single crash may be a coincidence.
 """
 _LARGE_AT_ONCE: Final = 2
-"""Number of runs from large jobs that may be in progress at once: one computing features, one in inference."""
+"""Maximum number of concurrent inference runs for large jobs: one computing features, and one in the model."""
 
 
 @dataclass(slots=True)
@@ -217,7 +217,7 @@ class Pipeline:
         return jobs, answers
 
     async def _early_rejections(self, batch: _Batch) -> list[JobError | None]:
-        """Return the error that rejects each delivery before parsing, or None for a delivery that may proceed.
+        """For each delivery, return the error with which to reject it unparsed, or None if it can proceed.
 
         A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
         """
@@ -256,9 +256,9 @@ class Pipeline:
     # Large jobs
 
     async def _compute_large(self, batch: _Batch, group: JobGroup) -> None:
-        """Compute a large job one run at a time, at low priority.
+        """Compute a large job at low priority, as a sequence of separate inference runs.
 
-        Small jobs can overtake between runs, and several large jobs take turns.
+        Small jobs can be processed between these runs, and several large jobs take turns.
         """
         executor = self._large_executor
         for run in group.runs:
@@ -279,7 +279,7 @@ class Pipeline:
     async def _rescue_from_canary(
         self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion
     ) -> list[ComputedJob]:
-        """Retry on production each job in which the canary failed to locate a sample, and return all jobs."""
+        """Use the production model to retry the jobs on which the canary failed. Return all jobs, retried or not."""
         incomplete = {
             index: computed
             for index, computed in enumerate(jobs)

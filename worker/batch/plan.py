@@ -30,7 +30,7 @@ _RUNS_AT_ONCE: Final = 4
 _IQ_COUNT: Final = attrgetter("iq_count")
 
 RunKind = tuple[ModelVersion, tuple[int, ...]]
-"""Model version and feature shape, which must be equal for all samples of one run."""
+"""The model version and feature shape, which all samples in one inference run must share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class BatchPolicy:
         return max(0.0, first_arrival + self.max_wait - now)
 
     def cut(self, waiting: "deque[Waiting]", size_of: Callable[[Waiting], int]) -> list[Waiting]:
-        """Remove and return the next batch: the first item, and all later ones that fit.
+        """Remove and return the next batch, which consists of the oldest item and all later items that fit.
 
         Args:
             waiting: items in order of arrival.
@@ -186,7 +186,7 @@ def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: 
 
 
 def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
-    """Split samples with the same version and shape into runs.
+    """Split samples that share a model version and feature shape into inference runs.
 
     Each run fits into one time slice, and leaves enough memory for other runs.
     """

@@ -67,7 +67,7 @@ class Settler:
         self.policy = policy
 
     async def count_start(self, suspect: Delivery) -> int:
-        """Record in Redis that a suspected poison message is starting, and return its number of earlier crashes.
+        """Record in Redis an attempt at a suspected poison message, and return how often it has crashed a worker.
 
         The record survives if the job crashes the worker.
         """

@@ -1,7 +1,7 @@
-"""Run the shadow version on jobs that production has answered, and compare the results.
+"""Run the shadow model on jobs that the production model has already answered, and compare the results.
 
-The shadow has its own thread and runs one batch at a time. Jobs that arrive while it is busy, or under load, are
-skipped and counted.
+The shadow model has its own thread and runs one batch at a time. Jobs are skipped, and counted as such, while that
+thread is busy or the worker is under load.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 
 
 class Shadow:
-    """Runs the shadow version and compares its fixes with production's.
+    """Runs the shadow model, and compares its fixes with the production model's fixes.
 
     Args:
         under_load: whether the worker is too busy for comparisons.

@@ -21,7 +21,7 @@ SMALL_BYTES: Final = 1 << 20
 SMALL_IQ: Final = 200_000
 """Maximum number of IQ values for which features are computed in one step on the event loop."""
 SMALL_RUN_S: Final = 0.002
-"""Maximum inference time of a full batch for which a model still runs on the event loop."""
+"""A model runs directly on the event loop if a full batch takes at most this many seconds."""
 SMALL_SAMPLES: Final = 32
 """Maximum number of samples whose fixes are derived and encoded in one step on the event loop."""
 _BACKGROUND_LIMIT_S: Final = 120.0
@@ -29,7 +29,7 @@ _BACKGROUND_LIMIT_S: Final = 120.0
 _WAITS: Final = 20
 """Number of short waits into which a timeout is divided.
 
-A stall of the whole process then uses up only one wait, and does not cause a false timeout.
+If the whole process freezes for a while, only one of these waits expires, so the freeze does not cause a timeout.
 """
 
 ResultT = TypeVar("ResultT")
@@ -43,10 +43,10 @@ class Lane(ABC):
         """Run `work` and return its result. Set `small` if the work is short enough to run on the event loop."""
 
     async def run_each(self, work: Callable[[range], None], sizes: Sequence[int], limit: int) -> None:
-        """Call `work` on consecutive index ranges that together cover `sizes`.
+        """Split a list of items into consecutive index ranges, and call `work` on each range.
 
-        Small elements are grouped into ranges with a total size of up to `limit`, which may run on the event loop.
-        Adjacent elements that each exceed `limit` go to the thread as one range.
+        `sizes` gives the size of each item. Small items are grouped up to a total size of `limit`, and may run on the
+        event loop. Adjacent items that each exceed `limit` are sent to the thread as one range.
         """
         for small, parts in groupby(split(sizes, limit), key=lambda part: sizes[part.start] <= limit):
             pieces = list(parts)

@@ -53,7 +53,7 @@ class VersionMonitor:
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
     async def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
-        """Record production's failures in a batch, and start a rollback if the model turns out to be faulty.
+        """Record the production model's failures in a batch, and start a rollback if the model is faulty.
 
         Raises:
             VersionAtFault: production is at fault; the batch's failures must not be sent.
@@ -78,7 +78,7 @@ class VersionMonitor:
             raise VersionAtFault(rollout)
 
     def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
-        """Pass the jobs that production answered to the shadow version, if any, for comparison in the background."""
+        """Pass the production model's finished jobs to the shadow model, if any, for a background comparison."""
         if rollout.shadow is not None:
             self._shadow.offer(
                 [computed for computed in jobs if computed.job.version is rollout.primary], rollout.shadow
@@ -87,9 +87,9 @@ class VersionMonitor:
     def judge_canary(
         self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None
     ) -> None:
-        """Record the canary's failures in a batch, and roll it back if it crashed, timed out or fails too often.
+        """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
 
-        Samples that production cannot locate either are not counted.
+        Samples that the production model cannot locate either are not counted.
         """
         handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
         answered = [computed for computed in jobs if computed.job.version is version]
@@ -133,11 +133,10 @@ class VersionMonitor:
 
 
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """Return the canary's errors on samples that production located.
+    """Return the canary's errors on samples that the production model located.
 
-    Some models return a position even for pure noise. If the canary reports that the input has no usable signal, the
-    error therefore counts only if production checked the input too and accepted it. Otherwise a quiet channel would
-    roll back the better model.
+    A "no usable signal" error counts only if the production model also checked for a signal and found one. Some models
+    return a position even for pure noise, so without this rule a quiet channel would roll back the better model.
     """
     return [
         error
@@ -153,5 +152,5 @@ def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
 
 
 def _count_samples_with_signal(jobs: Sequence[ComputedJob]) -> int:
-    """Count the samples that enter a version's failure rate, which excludes samples without a common signal."""
+    """Count the samples used for a model's failure rate, skipping any in which the receivers share no signal."""
     return sum([not isinstance(result, NoCommonSignal) for job in jobs for result in job.results])

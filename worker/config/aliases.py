@@ -27,7 +27,7 @@ STAGE: Final = "MLFLOW_MODEL_STAGE"
 _SCHEMES: Final = {"amqp_url": "amqp", "redis_url": "redis"}
 _DEFAULT_PATH: Final = {"amqp_url": "", "redis_url": "0"}
 _KUBERNETES: Final = "tcp://"
-"""Prefix of port variables that Kubernetes injects, which are ignored.
+"""Prefix that identifies port values injected by Kubernetes. Such values are ignored.
 
 If a service is named `redis`, Kubernetes sets `REDIS_PORT` to a `tcp://` URL in every container.
 """
@@ -48,7 +48,7 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def variables_of(setting: str, environment: Mapping[str, str]) -> str:
-    """Return the alternative variables that are set for a setting, as text such as `REDIS_HOST, REDIS_DB`."""
+    """Return the names of a setting's alias variables found in the environment, such as `REDIS_HOST, REDIS_DB`."""
     direct = [name for name, known in DIRECT.items() if known == setting and environment.get(name)]
     parts = [name for name in COMPOSED.get(setting, ()) if environment.get(name)]
     return ", ".join(direct or parts)

@@ -297,7 +297,7 @@ class Settings(BaseSettings):
     @field_validator("processes", mode="before")
     @classmethod
     def _is_count(cls, value: object) -> object:
-        """Validate `processes` with a single error message, where pydantic would give one per union member."""
+        """Validate `processes`, reporting one error instead of pydantic's separate error for each allowed type."""
         text = str(value)
         if text != "auto" and not (text.isdecimal() and 1 <= int(text) <= MAX_PROCESSES):
             raise ValueError(f"must be a number from 1 to {MAX_PROCESSES}, or `auto`")

@@ -1,4 +1,4 @@
-"""Score each serving version against ground truth, and roll back a canary that is clearly worse than production.
+"""Score model versions against ground truth, and roll back a canary that is clearly worse than the current model.
 
 Scoring runs in its own thread after a job is acknowledged, so it neither changes nor delays a reply.
 """
@@ -124,7 +124,7 @@ class Accuracy:
         self.metrics.truth_jobs.labels("repeated").inc(len(batch) - sum(wanted))
 
     def _locate(self, batch: Sequence[_Waiting], chosen: Sequence[bool], version: ModelVersion) -> _Fixes:
-        """Return `version`'s fixes for the chosen jobs, recomputing only the jobs that another version handled."""
+        """Return a model version's fixes for the chosen jobs, recomputing any job that another version handled."""
         jobs = dict(compress(enumerate(job for job, _ in batch), chosen))
         others = {number: computed for number, computed in jobs.items() if computed.job.version is not version}
         recomputed = dict(zip(others, locate_each(list(others.values()), version, self.limits), strict=True))
@@ -139,7 +139,9 @@ class Accuracy:
 
 
 def _judge(pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, str | None]:
-    """Add pairs of fixes to the stored canary comparison. Return the new state and any reason for a rollback.
+    """Update the stored canary comparison with pairs of canary and production fixes.
+
+    Returns the new state, and the reason for a rollback or None.
 
     A rollback clears the state, so that the comparison starts afresh if the version is tried again.
     """

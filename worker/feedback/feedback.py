@@ -17,7 +17,10 @@ from worker.feedback.truths import Truths, states_truth, truths_of
 log = structlog.get_logger(__name__)
 
 _MAX_WARNINGS: Final = 100
-"""Maximum number of publishers for which ignored ground truth is logged. It bounds memory use and log size."""
+"""Maximum number of publishers for which to log a warning that their ground truth was ignored.
+
+The limit bounds memory use and log size.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Save finished jobs to a folder or object store for retraining. Jobs that cannot be saved are only counted."""
+"""Save finished jobs to a folder or object store for retraining. If saving fails, the job is counted and skipped."""
 
 import asyncio
 import random

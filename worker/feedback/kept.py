@@ -1,4 +1,4 @@
-"""Encode a job saved for retraining as files: a SigMF recording with its ground truth, and the JSON result."""
+"""Convert a finished job to training data files: a SigMF recording with ground truth, and the JSON result."""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -40,7 +40,10 @@ class KeptJob:
     result: bytes
 
     def files(self) -> dict[str, bytes]:
-        """Return the file contents by name, in writing order. The metadata comes last because readers look for it."""
+        """Return the file contents keyed by file name, in the order in which to write them.
+
+        The metadata file comes last, because readers use it to discover the recording.
+        """
         dataset, ranges = self._dataset()
         metadata = orjson.dumps(self._metadata(ranges))
         name = blake3(dataset).update(metadata).hexdigest(16)  # A repeat replaces its first copy.

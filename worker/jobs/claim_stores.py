@@ -34,7 +34,7 @@ FILE: Final = "file://"
 _NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied", "403", "404"})
 """S3 error codes that are treated as a missing object.
 
-S3 returns 403 for a missing key if the user may not list the bucket.
+S3 returns 403 for a missing key if the user lacks permission to list the bucket.
 """
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
 USER: Final = "{user}"
@@ -221,7 +221,9 @@ class ClaimStores:
         )
 
     def check_claim(self, claim: Claim, user: str | None) -> None:
-        """Check that a claim's URL is allowed, and that it has a size and digest unless the location is immutable.
+        """Check that a dataset reference has an allowed URL, a size and a digest.
+
+        The size and digest are optional for locations that are configured as immutable.
 
         Raises:
             ClaimRefused: the reference is not allowed, or size and digest are missing.
@@ -234,7 +236,10 @@ class ClaimStores:
             )
 
     def sized(self, claim: Claim, user: str | None) -> Claim:
-        """Return the claim with its size, querying the store if it is missing. Raises the same errors as `read`."""
+        """Return a dataset reference with its size filled in, querying the store if necessary.
+
+        Raises the same errors as `read`.
+        """
         if claim.size is not None:
             return claim
         with self.check(claim.url, user).opened(claim.url) as (size, _):
@@ -278,7 +283,8 @@ class ClaimStores:
 def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:
     """Return the prefixes with `{user}` replaced by the publisher's name.
 
-    Per-user prefixes are omitted if the name is missing or unsafe. A slash in it could reach another user's datasets.
+    Per-user prefixes are omitted if the name is missing or unsafe. For example, a name that contains a slash
+    could give access to another user's datasets.
     """
     known = user is not None and _PLAIN_USER.fullmatch(user) is not None
     return tuple(prefix.replace(USER, user or "") for prefix in prefixes if known or f"/{USER}/" not in prefix)
@@ -299,7 +305,7 @@ def _verified(claim: Claim, size: int, chunks: Chunks, ends: float) -> bytes:
 
 
 def _mismatch(claim: Claim) -> ClaimMismatch:
-    """Build the error for a dataset that does not match its claim.
+    """Build the error for a dataset whose size or digest differs from what the job declared.
 
     A wrong size and a wrong digest give the same message, so that a publisher cannot discover either by guessing.
     """

@@ -63,7 +63,7 @@ class Claims:
         """
 
     def take(self, delivery: Delivery, put: Callable[[Delivery], None]) -> None:
-        """Pass a job to `put`, after fetching its external dataset in the background if it has one.
+        """Pass a job to the callback `put`. If the job has an external dataset, fetch it in the background first.
 
         This method never blocks or raises.
 
@@ -163,7 +163,7 @@ class Claims:
         self.progress_at = time.monotonic()
 
     def _check(self, delivery: Delivery, claims: Sequence[Claim]) -> None:
-        """Validate a job's claims as far as is possible without contacting the store."""
+        """Validate a job's dataset references as far as possible without contacting the store."""
         if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.message.body:
             raise MalformedEnvelope(
                 f"a claim replaces the body of a SigMF Recording: content_type must be {SIGMF_CONTENT_TYPE}, and the "

@@ -37,7 +37,10 @@ _LARGEST_SINGLE: Final = 3.4028234e38
 _EXACT_SINGLE: Final = 2**24
 """Limit up to which float32 represents every integer exactly."""
 _HALF_STEP: Final = 2**28
-"""Half a float32 ULP, expressed in float64 ULPs."""
+"""Half the spacing between adjacent float32 values, in units of the float64 spacing (ULP).
+
+A float64 has 29 more mantissa bits, so one float32 step equals 2**29 float64 steps.
+"""
 _UUID_URN: Final = re.compile(r"urn:uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII)
 # How RabbitMQ marks AMQP 1.0 messages that AMQP 0-9-1 cannot express: by their `type`, and by a header.
 _AMQP_1_0: Final = "amqp-1.0"
@@ -51,7 +54,7 @@ _METADATA: Final = frozenset({"sigmf"})
 
 
 class _PartlyReadHeaders(JobHeaders):
-    """The headers of a job, with a warning for each one that was ignored."""
+    """A job's parsed headers, together with a warning for each header that was ignored."""
 
     unparsed: tuple[str, ...] = ()
 
@@ -295,8 +298,8 @@ def _plain(name: str, value: Any) -> Any:
 def _unrounded(value: float) -> float:
     """Undo the rounding of a header value that was sent as float32.
 
-    A short decimal such as 0.9 is restored exactly. A large value can only be a deadline, and cannot be restored. It is
-    rounded up to the latest time that it could have been, so that no job expires early.
+    A short decimal such as 0.9 is restored exactly. A value above 2**24 must be a deadline timestamp, and has lost
+    precision for good. It is raised to the latest time that rounds to the same float32, so that no job expires early.
     """
     if not abs(value) <= _LARGEST_SINGLE or struct.unpack("f", struct.pack("f", value))[0] != value:
         return value

@@ -24,7 +24,7 @@ LOOP_TIMEOUT_S: Final = 15.0
 
 
 class Readiness:
-    """Pauses and resumes job consumption as the model, Redis and the operator's commands require.
+    """Pauses and resumes job consumption, depending on the model's state, Redis's state and operator commands.
 
     Consumption starts only when a model is loaded and Redis is up.
 
@@ -58,11 +58,11 @@ class Readiness:
         self._set_blocker("store", active=not up)
 
     def on_registry(self, paused: str | None) -> None:
-        """Apply the fleet's pause tag after a registry poll. `paused` is None if the fleet is not paused."""
+        """Pause or resume according to the fleet-wide pause tag in the registry. `paused` is None if it is not set."""
         self._set_blocker("fleet_paused", active=paused is not None)
 
     def pause_fleet(self) -> None:
-        """Pause for a fleet-wide command. The next registry poll confirms or lifts the pause."""
+        """Pause in response to a fleet-wide command. The next registry poll confirms or lifts the pause."""
         self.flow.stop("fleet_paused")
 
     def on_stopping(self) -> None:
@@ -168,7 +168,7 @@ class Probes:
         return problems
 
     def ready(self) -> list[str]:
-        """Return each readiness blocker with its last error, or an empty list if the worker is ready."""
+        """Return the reasons why the worker is not ready, if any, each with the error that caused it."""
         last_errors = self.troubles()
         return [": ".join(filter(None, (obstacle, last_errors.get(obstacle)))) for obstacle in self.obstacles()]
 

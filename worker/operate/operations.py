@@ -71,7 +71,7 @@ class Operations:
         return self._swapper.named
 
     def rollbacks(self) -> list[Rollback]:
-        """Return the rollbacks of versions that still have an alias in the registry."""
+        """Return the rollback records of failed model versions that still have an alias in the registry."""
         return self._swapper.rollbacks
 
     async def pause(self, *, fleet: bool) -> str:
@@ -97,8 +97,8 @@ class Operations:
     async def drain(self, *, fleet: bool) -> str:
         """Stop consuming jobs, and wait until all jobs in progress have finished.
 
-        If a fleet-wide drain finds the registry's pause tag set, the pause ends when the tag is removed. Otherwise it
-        lasts until `resume` is called.
+        The worker then stays paused until `resume` is called. The exception is a fleet-wide drain while the registry's
+        pause tag is set: that pause ends when the tag is removed.
         """
         self._readiness.pause()
         if fleet:
@@ -107,7 +107,7 @@ class Operations:
         return "nothing is held"
 
     async def _follow_tag(self) -> None:
-        """Poll the registry so that its pause tag takes control of this worker's pause.
+        """Poll the registry, so that its pause tag decides from now on whether this worker is paused.
 
         If the poll takes longer than `LOOK_S`, it continues in the background.
         """

@@ -28,7 +28,7 @@ INFO: Final = "/model/info"
 VERSIONS: Final = "/model/versions"
 PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
-"""Internal endpoint from which the front process fetches one worker process's metrics for merging."""
+"""Internal endpoint that serves one worker process's metrics to the HTTP front end, which merges them."""
 FIGURES: Final = "/share/figures"
 _SHARED_INTERVAL_S: Final = 2.0
 _SHARED_TTL_S: Final = 10
@@ -66,7 +66,7 @@ class ServedModelPages:
         return {INFO: self.info(fleet), VERSIONS: self.versions(), PERFORMANCE: self.performance(fleet)}
 
     def report(self, *, exact: bool = False) -> ProcessReport:
-        """Return this process's statistics. `exact` is passed on to `Performance.figures`."""
+        """Return this process's statistics. Unless `exact` is set, values are binned to keep the report small."""
         hits, lookups = self._metrics.cache_counts
         return ProcessReport(versions=self._performance.figures(exact=exact), cache_hits=hits, cache_lookups=lookups)
 

@@ -82,7 +82,7 @@ class RollbackRelay:
         return sorted({*serving, *named, *(rollback.version for rollback in self._known)})
 
     def _follow(self, rollback: Rollback) -> None:
-        """Apply another worker's rollback. If it affects production, pause until the previous version is loaded."""
+        """Apply another worker's rollback. If the production version failed, pause until its predecessor is loaded."""
         log.warning("model.rollback_followed", version=rollback.version, reason=rollback.reason)
         self._swapper.failures.reported[rollback.version] = rollback
         self._sync_due.set()

@@ -143,7 +143,7 @@ class Supervisor:
     def _on_end(self, process: _Process, code: int) -> None:
         """Handle a process's exit by scheduling a restart.
 
-        If the process rejected a setting, a restart would fail too, so the whole worker stops instead.
+        If the process exited because of an invalid setting, a restart would fail too, so all processes stop instead.
         """
         if code == SettingRefused.exit_code:
             self._code = code

@@ -1,17 +1,21 @@
-"""Sequential tests that use ground truth to decide whether a canary is clearly worse than production.
+"""Sequential tests that use ground truth to decide whether a canary model is clearly worse than the production model.
 
-Each of the four checks accumulates an e-value. A pair of fixes multiplies it by 1 + stake * score, where the score has
-a mean of at most 0 if the canary is as good as production. The probability that the e-value ever reaches `ODDS` is then
-at most 1 / `ODDS`, however often it is inspected (Ville's inequality; Ramdas, Grünwald, Vovk and Shafer, Statistical
-Science 38, 2023). Scores only count events, so heavy-tailed errors do not matter.
+Both models locate the same samples, which gives pairs of fixes. Four checks look for larger errors, ellipses that are
+too small, ellipses that are too large, and gross errors.
 
-Much of the error for a fixed beacon is a bias that repeats in every job, and that may favour either model by chance.
-Three checks therefore use only one pair per position. The fourth uses all pairs, but counts only errors too large to be
-such a bias: errors outside the 99 % ellipse. If production's fixes scatter, which shows that the bias is small, the 80
-% ellipse is used instead.
+Each check gives every pair a score, whose mean is at most 0 if the canary is as good as the production model. The check
+keeps a running product, called an e-value, of the factors 1 + stake * score, where the stake is a fixed weight. For a
+good canary, the probability that this product ever reaches `ODDS` is at most 1 / `ODDS`, however often it is inspected
+(Ville's inequality; Ramdas, Grünwald, Vovk and Shafer, Statistical Science 38, 2023). A score depends only on whether
+thresholds are exceeded, so heavy-tailed errors do not matter.
 
-A canary is rejected only if the totals quoted in the reason also support the finding. This condition can only delay a
-rejection, so the bound still holds.
+For a stationary beacon, much of the error is a bias that repeats in every job and may favour either model by chance.
+The first three checks therefore use only one pair per position. The fourth uses all pairs, but counts only errors
+outside the 99 % ellipse, which are too large to be such a bias. If the production model's fixes vary from job to job,
+the bias must be small, and the 80 % ellipse is used instead.
+
+Before a canary is rejected, the overall error or coverage statistics must also support the check's finding. This extra
+condition can only delay a rejection, so the false-alarm bound still holds.
 """
 
 import math
@@ -20,34 +24,40 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 ODDS: Final = 1000
-"""E-value at which a check rejects the canary. With four checks, the false-alarm rate is at most 0.4 %."""
+"""E-value at which a check rejects the canary.
+
+Each check rejects a good canary with a probability of at most 1/1000, so the four checks together stay within 0.4 %.
+"""
 PLACES: Final = 256
 """Maximum number of distinct transmitter positions that are remembered."""
 CLEARLY: Final = 2.0
-"""Factor by which the canary's error or ellipse must exceed production's to count as clearly worse.
+"""The canary counts as clearly worse if its error or ellipse exceeds the production model's by this factor.
 
 Smaller differences are left to the operator's judgement.
 """
 _LARGER_MEAN: Final = 1.25
-"""Factor by which the canary's mean error must exceed production's before it is reported as larger."""
+"""The canary's mean error is reported as larger only if it exceeds the production model's by this factor."""
 _MORE_MISSES: Final = 0.1
-"""Tolerated shortfall of the canary's ellipse coverage relative to production's, as a fraction of positions."""
+"""How much lower the canary's ellipse coverage may be than the production model's (0.1 is 10 percentage points)."""
 _TOLERATED: Final = 0.3
-"""Tolerated fraction of gross errors.
+"""Tolerated fraction of the canary's fixes that are gross errors.
 
-In simulation, independent fixes from equally good models stay below this fraction, whatever their ellipses.
+In simulations with independent fixes, a canary as good as the production model stays below this fraction, regardless of
+the size of the ellipses.
 """
 _FAR_BEYOND: Final = 4.0**2
-"""Ratio of squared Mahalanobis distances that defines a gross error when production's ellipse also misses.
+"""Threshold for a gross canary error in cases where the production model's ellipse also misses the true position.
 
-The canary must then be four times as far off, which adds few false alarms even with heavy tails.
+The canary's Mahalanobis distance must then be four times the production model's. The factor is squared because squared
+distances are compared. Such a large margin adds few false alarms, even with heavy-tailed errors.
 """
 # The squared Mahalanobis distance of a calibrated fix stays below -2 ln(1 - p) with probability p.
 _ELLIPSE_20, _ELLIPSE_80, _ELLIPSE_95, _ELLIPSE_99 = (-2 * math.log1p(-p) for p in (0.2, 0.8, 0.95, 0.99))
 _SCATTER_SIGMAS: Final = 1.2
-"""Distance in sigmas between successive fixes of one beacon above which they count as scattered.
+"""Distance, in standard deviations, above which two successive fixes of a beacon count as randomly scattered.
 
-Independent fixes exceed it 70 % of the time. If a constant bias makes up 90 % of the variance, only 3 % do.
+Two independent fixes are further apart than d with probability exp(-d²/4), which is 70 % for d = 1.2. If a constant
+bias accounts for 90 % of the error variance, the probability drops to 3 %.
 """
 
 
@@ -71,7 +81,7 @@ class Score(NamedTuple):
 
 
 class Pair(NamedTuple):
-    """The scores of production and the canary on the same sample.
+    """The accuracy of the production model and of the canary model on the same sample.
 
     Attributes:
         place_m: the true position, in Cartesian coordinates.
@@ -91,7 +101,10 @@ class Pair(NamedTuple):
 
 
 def _errors_m(pair: Pair) -> tuple[float, float]:
-    """Return the canary's and production's errors, each floored at the ground truth's own 95 % radius."""
+    """Return the position errors of the canary and the production model.
+
+    Errors smaller than the ground truth's own 95 % uncertainty radius are raised to that radius.
+    """
     floor_m = math.sqrt(_ELLIPSE_95) * pair.truth_sigma_m
     return max(pair.canary.error_m, floor_m), max(pair.production.error_m, floor_m)
 
@@ -129,7 +142,7 @@ def _covers_less(totals: "Comparison") -> bool:
 
 
 def _covers_less_without_erring_less(totals: "Comparison") -> bool:
-    """Return whether the canary has lower coverage than production without being far more accurate.
+    """Return whether the canary has lower ellipse coverage than the production model and is not far more accurate.
 
     A far more accurate canary is exempt, because its small ellipses would always miss a beacon whose surveyed position
     is slightly off.

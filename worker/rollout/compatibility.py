@@ -1,4 +1,4 @@
-"""Compare two model contracts to find the kinds of job that production accepts but a new version would reject.
+"""Compare two model contracts to find the jobs that the current model accepts but a new version would reject.
 
 The rules mirror `heimdall.model.admission`, but apply to a whole contract instead of a single job.
 """

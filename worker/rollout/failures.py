@@ -21,7 +21,7 @@ def rollback_now(version: str, reason: str) -> Rollback:
 
 
 class FailedVersions:
-    """Failed model versions that may not be tagged as failed in the registry yet.
+    """Tracks failed model versions until their failure has been recorded in the registry.
 
     Args:
         registry: the registry in which the versions are tagged.
@@ -36,7 +36,7 @@ class FailedVersions:
 
     @property
     def pending(self) -> dict[str, Rollback]:
-        """All rollbacks that the registry may not show yet, from this worker and other workers, keyed by version."""
+        """Rollbacks by any worker that might still be missing from the registry, keyed by model version."""
         return self.reported | self._unmarked
 
     def note(self, reasons: Mapping[str, str]) -> None:

@@ -88,7 +88,7 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
 
 
 def batch_buckets(max_batch_size: int) -> list[int]:
-    """Return the batch sizes to warm up: the powers of two below `max_batch_size`, and that size itself."""
+    """Return the batch sizes to warm up, which are `max_batch_size` and all smaller powers of two."""
     return sorted({min(1 << power, max_batch_size) for power in range(max_batch_size.bit_length() + 1)})
 
 

@@ -1,7 +1,7 @@
 """Check that a model computes each item of a batch independently of the others.
 
-A graph exported for a fixed batch of one, in training mode, or with dynamic quantisation runs on larger batches without
-an error, but its jobs affect each other. Running golden vectors one by one does not show this.
+Items can affect each other if the graph was exported for a fixed batch size of one, in training mode, or with dynamic
+quantisation. Such a graph raises no error on larger batches, and running golden vectors singly does not reveal the bug.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,7 +24,7 @@ _CHANGE: Final = 0.01
 
 
 def check_independence(model: Model, feeds: Iterable[Tensors], max_batch_size: int) -> None:
-    """Run items of golden vectors alone and in batches of several sizes, and compare the outputs.
+    """Run the golden vectors' inputs singly and in batches of several sizes, and check that the outputs match.
 
     Args:
         feeds: inputs of golden vectors in the graph's axis order, each with one or more items.

@@ -79,7 +79,7 @@ class ModelCache:
                 self._keep(directory, cached)
 
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
-        """Save the current rollout, and delete cached files of other versions that are over a day old.
+        """Save the current rollout. Cached files of other versions are deleted once they are a day old.
 
         Raises:
             OSError: the state directory is not writable.
@@ -106,7 +106,7 @@ class ModelCache:
         return self._home is not None and 0 < _age_s(self._home / _ROLLOUT) <= age_s
 
     def last_known(self) -> Rollout[VersionRecord]:
-        """Return the saved rollout that served last. Its files are verified later, when they are loaded.
+        """Return the most recently saved rollout. Its model files are verified later, when they are loaded.
 
         Raises:
             Unavailable: no readable rollout is saved.

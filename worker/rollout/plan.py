@@ -24,16 +24,16 @@ SERVED_TAG: Final = "heimdall.served"
 FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
 ROLLBACK_TAG: Final = "heimdall.rollback.v1"
-"""Tag that accompanies `FAILED_TAG` with the full `Rollback` record as JSON, including the time.
+"""Tag that holds a failed version's full `Rollback` record as JSON, including the time.
 
-These are the only two tags that workers write.
+Workers write only this tag and `FAILED_TAG`.
 """
 SOURCE_TAG: Final = "heimdall.source"
 """Tag that holds the URI of the MLflow model from which a version was registered."""
 TRAINING_RUN_TAG: Final = "heimdall.training_run"
-"""Tag that holds the ID of the MLflow run that logged the source model.
+"""Tag that holds the ID of the MLflow run in which the model was originally logged.
 
-The version's own run is created at registration, and holds only its files and metrics.
+The tag is needed because registering a version creates a separate run, which holds only its files and metrics.
 """
 PAUSED_TAG: Final = "heimdall.paused"
 """Tag on the registered model that pauses all workers. Its value says who paused the fleet and why."""
@@ -134,7 +134,7 @@ class RegistryView:
 def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
     """Compute the roll-out from the registry's aliases and tags.
 
-    Versions marked as failed are ignored; the previous version takes the place of a failed production.
+    Versions marked as failed are ignored. If the production version has failed, its predecessor takes its place.
 
     Raises:
         ModelRejected: no version can serve as production.
@@ -171,7 +171,7 @@ def rollbacks_in(view: RegistryView) -> list[Rollback]:
 
 
 def version_before(view: RegistryView) -> VersionRecord | None:
-    """Return the predecessor of the production version, or None if it is unknown or has failed."""
+    """Return the previous production version, or None if that version is unknown or has failed."""
     production = view.records.get(view.aliases.get(PRODUCTION, ""))
     previous = view.records.get(production.tags.get(PREVIOUS_TAG, "")) if production is not None else None
     return None if previous is None or previous.failed else replace(previous, alias=PRODUCTION)

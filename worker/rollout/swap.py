@@ -37,7 +37,7 @@ Refused = list[tuple[VersionRecord, HeimdallError]]
 
 MAX_BACKOFF_S: Final = 30.0
 _SPREAD: Final = (0.5, 1.5)
-"""Random factor on the polling interval, so that workers do not all poll at once."""
+"""Range of the random factor applied to the polling interval, so that workers do not all poll at once."""
 
 
 class Installer:
@@ -54,7 +54,7 @@ class Installer:
         self._failures = failures
         self._remembered: Rollout[VersionRecord] | None = None
         self.at_fault = False
-        """Whether production has failed and no rollout has been installed since.
+        """Whether the production version has failed and no rollout has been installed since then.
 
         While this is set, even an unchanged rollout is installed afresh.
         """
@@ -94,7 +94,7 @@ class Installer:
     async def install_last_known(self, *, otherwise: VersionRecord | None = None) -> None:
         """Install a fallback at start-up, when the registry's versions cannot be served.
 
-        The last saved rollout is tried first, and then the version `otherwise`.
+        The last saved rollout is tried first, followed by the version passed as `otherwise`.
         """
         for plan in (await self._last_known(), Rollout(otherwise) if otherwise else None):
             if plan is None:
@@ -132,7 +132,7 @@ class Installer:
     async def _remember(self, served: Rollout[VersionRecord]) -> None:
         """Save the serving rollout to disk if it differs from the last one saved.
 
-        This can happen without a swap, after an earlier write failed or a canary was dropped.
+        The two can differ even without a model swap, if an earlier write failed or a canary was dropped.
         """
         if self._remembered != served:
             await asyncio.to_thread(self._source.cache.remember, served)
@@ -355,7 +355,10 @@ class Swapper:
         return describe(plan)
 
     async def _raise_refused(self, failed: Refused) -> NoReturn:
-        """Raise an error for the canary or shadow that failed to load, after tagging rejected versions as failed."""
+        """Raise an error that lists the canary or shadow versions that could not be loaded.
+
+        Versions that did not pass validation are first tagged as failed in the registry.
+        """
         refused = {record.version: str(error) for record, error in failed if isinstance(error, ModelRejected)}
         self.failures.note(refused)
         await self._mark_failures()

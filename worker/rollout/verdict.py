@@ -6,9 +6,9 @@ from typing import Final
 
 CANARY_WINDOW: Final = 100
 CANARY_FAILURES: Final = 5
-"""Number of failures among a canary's last 100 samples that triggers its rollback.
+"""A canary is rolled back once it has failed on this many of its last 100 samples.
 
-Only failures on samples that production could locate are counted.
+A failure counts only if the production model could locate the same sample.
 """
 
 MOSTLY: Final = 0.5
@@ -22,7 +22,7 @@ Most samples must fail in `FAULTY_BATCHES` consecutive batches, with at least `F
 
 @dataclass(slots=True)
 class CanaryWatch:
-    """Sliding window of a canary's successes and failures, excluding bad inputs on which production fails too."""
+    """Sliding window of a canary's successes and failures, ignoring inputs on which both models fail."""
 
     _items: deque[bool] = field(default_factory=lambda: deque(maxlen=CANARY_WINDOW))
 
@@ -42,7 +42,7 @@ class CanaryWatch:
 
 @dataclass(slots=True)
 class ProductionWatch:
-    """Counts consecutive production batches in which most items failed.
+    """Counts the consecutive batches in which the production model failed on most items.
 
     Attributes:
         evidence: the fault check's finding, once it has shown that the model caused the failures.
@@ -53,7 +53,7 @@ class ProductionWatch:
     _failed: int = 0
 
     def observe(self, items: int, failed: int) -> str | None:
-        """Record how many samples of a batch production processed, and how many of them failed.
+        """Record how many samples of a batch the production model processed, and how many of them failed.
 
         Returns:
             The reason if the version may be at fault, else None.

@@ -23,7 +23,7 @@ log = structlog.get_logger(__name__)
 READY_S: Final = 90.0
 """Time in seconds for which a validated version stays loaded while it awaits promotion.
 
-It must exceed the minute that a promotion gives all workers to validate the version.
+A promotion waits up to a minute for all workers to validate the version, so this time must be longer.
 """
 
 
@@ -70,7 +70,7 @@ class VersionSource:
             self._prepared = None
 
     async def version(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion:
-        """Return the loaded version of a record, loading it if necessary.
+        """Return the model version that a registry record describes, loading it if necessary.
 
         Raises:
             ModelRejected: the version fails validation, or has failed it before.

@@ -1,4 +1,4 @@
-"""Loaded model versions, and the holder through which they are swapped while batches are running."""
+"""Loaded model versions, and a container that allows swapping them while batches are running."""
 
 import asyncio
 from collections import Counter

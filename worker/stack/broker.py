@@ -53,7 +53,10 @@ class BrokerServer(Server):
         return self._management_url
 
     def alarm_changes(self) -> list[tuple[str, bool]]:
-        """Return the `disk` and `memory` alarm changes since the last call, as (resource, raised) pairs."""
+        """Return the changes in the broker's `disk` and `memory` alarms since the last call.
+
+        Each change is a pair of the resource name and whether its alarm is now active.
+        """
         return [(resource, change == "set") for resource, change in _ALARM.findall(self._controls.news())]
 
     def ctl(self, *arguments: str) -> str:
@@ -113,9 +116,10 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
 
 
 def _preferred(home: Home | None) -> Source | None:
-    """Return where the previous run got RabbitMQ from, if known.
+    """Return how the previous run obtained RabbitMQ (installed, Docker or conda-forge), if known.
 
-    Data folders of format 1 do not record the source, so conda-forge is inferred from the queues' RabbitMQ version.
+    Data folders of format 1 do not record this. For them, conda-forge is assumed if the queues were written by the
+    RabbitMQ version that Heimdall used to download.
     """
     if last := last_source(home):
         return last

@@ -1,4 +1,4 @@
-"""Download a server from conda-forge into the user's cache folder. It needs neither root nor conda."""
+"""Download a server from conda-forge into the user's cache folder, without needing root privileges or conda."""
 
 import asyncio
 import fcntl

@@ -23,7 +23,7 @@ START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 30
 
 _GUARD = "import sys, docker; sys.stdin.read(); docker.from_env().api.remove_container(sys.argv[1], v=True, force=True)"
-"""Script for a watchdog process that removes a container when this process closes its pipe or dies.
+"""Script for a watchdog process that removes a container when the parent closes the pipe to it or dies.
 
 It replaces testcontainers' reaper, which listens on all interfaces and has Docker's socket mounted.
 """
@@ -133,8 +133,9 @@ class ContainerControls(Controls):
 def volume_name(directory: Path, password: str | None) -> str:
     """Return the name of the Docker volume that replaces a server's data folder.
 
-    A bind mount is avoided because its files would belong to another user. The name depends on the password, because a
-    volume outlives its folder and a recreated folder must not inherit data with an old password.
+    A bind mount is avoided because its files would belong to another user. The name depends on the server's
+    password, because deleting the folder does not delete the volume. A recreated folder has a new password, and so gets
+    a new volume.
     """
     return f"heimdall-{directory.name}-{hashlib.sha256(bytes(directory) + (password or '').encode()).hexdigest()[:12]}"
 

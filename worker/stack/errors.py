@@ -14,7 +14,7 @@ class StartFailed(LocalStackError):
 
     @property
     def headline(self) -> str:
-        """The message without the log."""
+        """The error message without the appended log output."""
         return str(self).partition("\n")[0]
 
 
@@ -23,4 +23,4 @@ class NotControllable(LocalStackError):
 
 
 class AlreadyRunning(LocalStackError):
-    """Another `heimdall up` uses the same folder."""
+    """Raised when another `heimdall up` is already using the same data folder."""

@@ -163,8 +163,8 @@ def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Reg
 def serve_model(registry: Registry, model: Path | None, data: Path) -> str:
     """Ensure that a model is in production, and return the production version.
 
-    If `model` is None, the current production version is kept. The built-in model is registered instead if production
-    is empty or holds the built-in model of another release.
+    If `model` is None, the current production version is kept. The built-in model is registered if there is no
+    production version, or if that version is the built-in model of another Heimdall release.
     """
     last_builtin = data / "builtin.digest"
     production = _production(registry)

@@ -24,8 +24,8 @@ class Source(StrEnum):
 def choose(package: str, *, installed: bool, forced: Source | None = None, preferred: Source | None = None) -> Source:
     """Choose where to get a server from.
 
-    `forced` or `HEIMDALL_TEST_SERVERS` decides if set. Otherwise `preferred` is used if it is available, and failing
-    that the first available source.
+    A source given in `forced` or `HEIMDALL_TEST_SERVERS` is always used. The next choice is `preferred`, if it is
+    available. The last resort is the first available source.
 
     Raises:
         MissingProgram: the forced source is not available.
@@ -45,14 +45,14 @@ def choose(package: str, *, installed: bool, forced: Source | None = None, prefe
 
 
 def last_source(home: Home | None) -> Source | None:
-    """Return the source used in the previous run, if recorded. That source can open the existing data."""
+    """Return how the previous run obtained the server, if recorded. That installation can open the existing data."""
     with suppress(OSError, ValueError):
         return Source((home.directory / _LAST).read_text()) if home else None
     return None
 
 
 def remember(home: Home | None, source: Source, package: str) -> None:
-    """Record the server's source for the next run.
+    """Record how the server was obtained (installed, Docker or conda-forge), for use in the next run.
 
     After a switch to or from Docker, tell the user where the earlier data remains.
     """

@@ -1,10 +1,10 @@
 """Two-level Redis cache of raw model outputs. A cache failure counts as a miss.
 
-The row level stores the model's outputs for one sample. Its key covers the model, the contract, the input tensors and
-everything else needed to decode the outputs. A hit skips inference.
+A "row" entry stores the model's outputs for one sample. Its key is derived from the model, the contract, the input
+tensors and everything else needed to decode the outputs. A hit skips inference.
 
-The front level maps a job's body and canonical metadata to a row key, plus the by-products of feature computation
-(receiver assignment and clipping). A hit skips feature computation too.
+A "front" entry is keyed by a job's body and canonical metadata. It holds the key of a row entry, plus the by-products
+of feature computation (receiver assignment and clipping). A hit skips feature computation too.
 
 The final result is always recomputed from the cached outputs.
 """
@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 Row = dict[str, NDArray[np.generic]]
 Entry = TypeVar("Entry")
 _CROWDED: Final = 1 / 3
-"""Fraction of `maxmemory` in use above which nothing is cached."""
+"""Caching stops while Redis uses more than this fraction of its `maxmemory`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,7 +48,7 @@ _REMEDIES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
     (NoPermissionError, "grant the login the permissions of `worker` in deploy/redis/users.acl"),
     (OutOfMemoryError, "Redis is full: raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"),
 )
-"""Remedies for known Redis errors, which are matched by exception type or by part of the message."""
+"""Suggested fixes for known Redis errors. Each error is matched by its exception type or by part of its message."""
 
 
 def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
@@ -97,7 +97,7 @@ class StoreConnection:
         self.used_memory = 0
         """Bytes in use at the last check."""
         self.trouble = ""
-        """Last error of Redis, with its remedy if known; empty while Redis is up."""
+        """The last Redis error, with a suggested fix if one is known. Empty while Redis is up."""
         self._warned = False
         self._down = asyncio.Event()
         self._down.set()
@@ -178,7 +178,7 @@ class StoreConnection:
             )
 
     def explain(self, error: BaseException) -> str:
-        """Describe an error, with the remedy if it is known."""
+        """Describe a Redis error, adding a suggested fix if one is known."""
         described = explain(error, encrypted=self.commands.encrypted)
         remedy = next((remedy for refusal, remedy in _REMEDIES if _is(error, refusal)), "")
         return f"{described} - {remedy}" if remedy else described

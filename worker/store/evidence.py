@@ -40,8 +40,8 @@ class EvidenceStore:
     async def update(self, name: str, change: Callable[[bytes], tuple[bytes, Verdict]]) -> Verdict:
         """Update a stored value with compare-and-set, retrying if another worker wrote it concurrently.
 
-        `change` takes the old value, initially empty, and returns the new value and a verdict. That verdict is
-        returned.
+        The callback `change` receives the old value, which is empty at first. It returns a pair: the new value to
+        store, and a verdict that this method passes back to its caller.
         """
         key = f"{KEY_PREFIX}canary:{name}"
         while True:

@@ -14,7 +14,7 @@ The keys are under `heimdall:probe:*` because the Redis ACL of every release let
 _REPORT_TTL_S: Final = 10
 """TTL of a process's statistics report. A process drops out of the totals after missing five reports."""
 NOTICE_TTL_S: Final = 5
-"""TTL of a rollback notice, long enough for a busy worker to see it. Afterwards only the registry applies."""
+"""TTL of a rollback notice, long enough for a busy worker to see it. After that, workers rely on the registry."""
 
 
 class FleetBoard:

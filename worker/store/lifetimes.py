@@ -8,7 +8,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 REMEMBERED_S: Final = 60.0
-"""Time for which a shortened TTL stays in the metrics after its last use, so that no scrape misses it."""
+"""Seconds for which the metrics keep reporting a shortened TTL after it was last applied, so no scrape misses it."""
 
 
 class _Shortened(NamedTuple):

@@ -74,7 +74,7 @@ class OutcomeStore:
         await self._connection.commands.execute("DEL", suspect)
 
     async def _count(self, key: str, starts: int) -> int:
-        """Add `starts` to an attempt counter, renew its TTL, and return the new count."""
+        """Increase a job's attempt counter by `starts`, renew the counter's TTL, and return the new count."""
         commands = [("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s)]
         count, _ = await self._connection.commands.pipeline(commands, atomic=True)
         return int(count)

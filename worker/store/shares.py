@@ -10,9 +10,9 @@ and Redis's memory use have reached it:
 | 1.5 to 2 | 60 to 70 % | TTL of a few seconds |
 | above 2 | above 70 % | large results are rejected, and all results from 85 % |
 
-Outcomes stored between 60 and 70 % expire within seconds, so a rejected job can soon be retried. Several publishers
-together could still fill Redis within their quotas. Quotas therefore shrink above 70 %, which affects the largest
-publishers first.
+Over-quota outcomes stored while Redis is 60 to 70 % full expire within seconds. That frees memory, so a rejected job
+can soon be retried. Several publishers together could still fill Redis within their quotas. All quotas therefore shrink
+once Redis is over 70 % full, which affects the largest publishers first.
 
 A publisher's usage (its "level") is a counter in Redis that all workers share. Each stored outcome adds its size, and
 the counter decays exponentially with the full TTL as its time constant. At a steady rate, it equals the memory that the
@@ -42,36 +42,36 @@ log = structlog.get_logger(__name__)
 
 KEY_PREFIX: Final = "heimdall:publisher:"
 SHORTEST_LIFE_S: Final = 10
-"""Minimum TTL of an outcome, long enough for a job redelivered after a lost connection to find it."""
+"""Minimum TTL of an outcome. A job that is redelivered after a lost connection must still find its outcome."""
 SMALL_BYTES: Final = 16_384
-"""Size up to which a result counts as small and is rejected last. A one-sample result fits."""
+"""Maximum size of a "small" result, such as a single fix. As Redis fills up, small results are rejected last."""
 OVERHEAD_BYTES: Final = 300
 """Memory that Redis needs for a key and its entry, without the value."""
 FULL_LIFE_USAGE: Final = 0.5
-"""Fraction of `maxmemory` up to which every outcome gets the full TTL."""
+"""Every outcome gets the full TTL while Redis uses at most this fraction of its `maxmemory`."""
 _BORROWING: Final = (FULL_LIFE_USAGE, 0.6)
-"""Range of Redis memory use over which the TTL of over-quota outcomes falls to the minimum.
+"""Range of Redis memory use, as fractions of `maxmemory`, over which over-quota TTLs fall to the minimum.
 
 Memory above this range is reserved for publishers within their quota.
 """
 _REFUSES_LARGE: Final = 0.7
 _REFUSES_SMALL: Final = 0.85
-"""Fractions of `maxmemory` above which large and small over-quota results are rejected.
+"""Fractions of `maxmemory` above which over-quota results are rejected: first large results, then small ones too.
 
-The remaining memory is needed for errors, which are always stored.
+The remaining memory is needed for error outcomes, which are always stored.
 """
 _SHORTENING: Final = (1.0, 1.5)
 """Range of a publisher's usage, in multiples of its quota, over which the TTL falls to the minimum."""
 _FULL: Final = 2.0
 """Usage, in multiples of the quota, above which a publisher's results may be rejected."""
 _SHRINKING: Final = (_REFUSES_LARGE, 0.8)
-"""Range of Redis memory use over which all quotas shrink."""
+"""Range of Redis memory use, as fractions of `maxmemory`, over which all publishers' quotas shrink."""
 _SMALLEST: Final = 0.05
-"""Smallest fraction to which a quota can shrink, so that small publishers are never affected."""
+"""Quotas never shrink below this fraction of their normal size, which protects low-volume publishers."""
 _CHECK_AFTER: Final = 0.01
 """Fraction of `maxmemory` that a worker may write before it queries Redis's memory use again."""
 _MARGIN_S: Final = 1.0
-"""Delay after an outcome's expiry before its key is read, which makes Redis free the memory."""
+"""Seconds to wait after an outcome expires before reading its key. The read makes Redis free the memory."""
 _CLOSE_S: Final = 1.0
 """Timeout for the final usage update at shutdown, so that an unresponsive Redis does not delay the exit."""
 _MAX_PUBLISHERS: Final = 10_000
@@ -181,7 +181,10 @@ class Shares:
         return await self._check_memory()
 
     async def close(self) -> None:
-        """Subtract pending short-lived outcomes from their publishers' usage, since no other worker will."""
+        """At shutdown, subtract this worker's remaining minimum-TTL outcomes from their publishers' usage.
+
+        They would normally be subtracted when they expire, but no other worker tracks them.
+        """
         if self._connection.up:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CLOSE_S):
@@ -214,7 +217,7 @@ class Shares:
         return self._share * self._connection.max_memory * max(_SMALLEST, _remaining(usage, *_SHRINKING))
 
     def _filled(self, name: str, now: float) -> float:
-        """Return a publisher's usage in bytes, decayed to the time `now`."""
+        """Return a publisher's storage usage in bytes, after applying exponential decay up to the time `now`."""
         known = self._levels.get(name)
         return 0.0 if known is None else known.filled * math.exp((known.at - now) / self._life_s)
 
@@ -236,5 +239,5 @@ class Shares:
 
 
 def _remaining(value: float, start: float, end: float) -> float:
-    """Return a linear ramp that is 1 for values up to `start` and 0 from `end` on."""
+    """Evaluate a ramp function that falls linearly from 1 at `start` to 0 at `end`, and is constant outside."""
     return min(1.0, max(0.0, (end - value) / (end - start)))

@@ -83,8 +83,8 @@ def _may_block() -> bool:
 class _DroppingHandler(logging.Handler):
     """Writes to standard error, and drops lines while nobody reads it: a blocked write would freeze the event loop.
 
-    The descriptor stays blocking, because other processes share that mode. A write of at most `PIPE_BUF` bytes does not
-    block after `poll` has allowed one.
+    The descriptor is not made non-blocking, because that would affect other processes that share it. Instead, the
+    handler waits until `poll` reports it writable, and then writes at most `PIPE_BUF` bytes, which cannot block.
     """
 
     def __init__(self) -> None:

@@ -34,7 +34,10 @@ SECONDS: Final = _decades(-4, 2)
 QUEUE_SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *_decades(-1, 4))
 MILLISECONDS: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0, 30_000.0)
 SIZES: Final = (*range(1, 33), 40, 48, 64, 80, 96, 128, 160, 192, 256, 384, 512, 768, 1024)
-"""Histogram buckets for batch sizes. Each size up to 32 has its own bucket, so rounded-up quantiles are exact."""
+"""Histogram buckets for batch sizes.
+
+Each size up to 32 has its own bucket, so rounding an interpolated quantile up gives the exact batch size.
+"""
 SQUARE_METRES: Final = _decades(-2, 11)
 METRES: Final = _decades(-1, 6, _FINE_STEPS)
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
@@ -75,7 +78,7 @@ class _Described:
 
 
 def counter(name: str, text: str, *labels: str) -> Counter:
-    """Define a counter of the catalogue. `Metrics` creates the actual metric."""
+    """Declare a counter. Each `Metrics` instance creates the actual metric from this declaration."""
     return cast("Counter", _Described(Counter, name, text, labels, {}))
 
 
@@ -248,7 +251,7 @@ class Metrics:
         self._hits = self._misses = 0
 
     def serving(self, parts: Iterable[tuple[str, str, str]], accuracy_m: object) -> None:
-        """Export the name, version and alias of each serving model, and the accuracy in production's model card."""
+        """Export each serving model's name, version and alias, and the production model's stated accuracy."""
         self.model.clear()
         for name, version, alias in parts:
             self.model.labels(name, version, alias).set(1)
@@ -257,7 +260,7 @@ class Metrics:
         self.up_accuracy.set(accuracy_m if isinstance(accuracy_m, int | float) else 0.0)
 
     def running_on(self, providers: Iterable[str], missing: int) -> None:
-        """Export the production model's execution providers, and the number of configured providers it lacks."""
+        """Export the production model's ONNX execution providers, and how many configured providers are unavailable."""
         self.providers.clear()
         for provider in providers:
             self.providers.labels(provider).set(1)
@@ -312,7 +315,7 @@ class Metrics:
         self.truth_covered.labels(version).inc(covered)
 
     def flagged(self, flags: Iterable[str]) -> None:
-        """Count the flags of samples."""
+        """Count the warning flags raised on located samples."""
         for flag, count in collections.Counter(flags).items():
             self.flags.labels(flag).inc(count)
 

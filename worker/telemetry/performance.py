@@ -43,7 +43,7 @@ class Performance:
         self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
 
     def count_jobs(self, version: str, *, located: int = 0, errors: int = 0, rescued: int = 0) -> None:
-        """Count jobs assigned to a version. `rescued` counts canary jobs that production had to take over."""
+        """Count the jobs assigned to a model version. `rescued` counts canary jobs retried on the production model."""
         recorded = self._versions[version]
         recorded.jobs += located + errors + rescued
         recorded.errors += errors
@@ -56,7 +56,7 @@ class Performance:
         recorded.samples += samples
 
     def record_truths(self, version: str, fixes: Sequence[Scored], no_fixes: int = 0) -> None:
-        """Record the scores of fixes with ground truth, and the number of such samples that got no fix."""
+        """Record the accuracy on samples with ground truth, including how many of those samples got no fix."""
         recorded = self._versions[version]
         recorded.scored.extend(fixes)
         recorded.truth_fixes += len(fixes)

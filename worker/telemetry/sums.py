@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
 Series = tuple[str, frozenset[tuple[str, str]]]
-"""Name and labels of a sample."""
+"""The metric name and labels that identify one Prometheus time series."""
 ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_store_up": min,
     "heimdall_result_lifetime_seconds": min,

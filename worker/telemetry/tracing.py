@@ -71,7 +71,7 @@ class _Spans:
 
     @contextmanager
     def batch(self, jobs: Sequence[TracedJob], answers: Sequence[Any]) -> Iterator[None]:
-        """Open spans for the jobs, and one for the batch with links to them."""
+        """Open a span for each job, and a batch span that links to the job spans."""
         from opentelemetry.trace import Link  # noqa: PLC0415
 
         spans = [self._start(job) for job in jobs]

@@ -1,1 +1,1 @@
-"""Simulated busy bands, and how well `heimdall.locate_all` finds their transmitters."""
+"""Benchmark of how well `heimdall.locate_all` finds the transmitters in simulated busy bands."""

@@ -1,4 +1,4 @@
-"""`python -m bench.accuracy.band`: simulate busy bands, find their transmitters, and print how well that went."""
+"""`python -m bench.accuracy.band`: simulate busy bands, locate their transmitters, and print the accuracy."""
 
 import argparse
 from collections.abc import Iterator, Sequence
@@ -20,7 +20,10 @@ _HEADER: Final = (
 
 
 class Trial(NamedTuple):
-    """The result for one simulated scene. `told_m` holds the baseline errors, with the true bands and times given."""
+    """The result for one simulated scene.
+
+    As a baseline, `told_m` holds the position errors obtained when each transmitter's true band and times are known.
+    """
 
     setting: Setting
     matches: list[Match]

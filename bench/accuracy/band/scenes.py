@@ -47,7 +47,7 @@ class Setting:
 
 
 class Placed(NamedTuple):
-    """A station with its position in degrees."""
+    """A simulated transmitting station, with its latitude and longitude in degrees."""
 
     station: Station
     latitude: float
@@ -62,7 +62,7 @@ class Scene(NamedTuple):
 
 
 def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Station] | None = None) -> Scene:
-    """Simulate a scene with receivers on a ring of about 18 km, and random or given stations inside it."""
+    """Simulate a scene with receivers on a ring of about 18 km, and random or given transmitters inside the ring."""
     count, size = setting.receivers, round(setting.rate_hz * setting.duration_s)
     origin = setting.origin or (rng.uniform(-60, 60), rng.uniform(-180, 180))
     own = rng if setting.network is None else np.random.default_rng(setting.network)
@@ -141,7 +141,7 @@ def _fading(time_s: Array, count: int, rng: np.random.Generator) -> Signal:
 
 
 def _received(spectrum: Signal, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """One receiver's samples, from the spectrum at its antenna."""
+    """Convert the spectrum at a receiver's antenna to the samples that the receiver records."""
     size = len(spectrum)
     frequency = scipy.fft.fftfreq(size).astype(np.float32)
     response = (1 + rng.uniform(-0.2, 0.2) * frequency) / np.sqrt(

@@ -23,7 +23,7 @@ _TOLD_EMISSIONS: Final = 5
 
 
 class Match(NamedTuple):
-    """A true transmitter and its match: the nearest located one that overlaps it in time and frequency."""
+    """A true transmitter, paired with the nearest detection that overlaps it in time and frequency."""
 
     truth: Placed
     found: LocatedTransmitter | None
@@ -57,7 +57,10 @@ def match(scene: Scene, found: Sequence[LocatedTransmitter]) -> tuple[list[Match
 
 
 def error_when_told_m(scene: Scene, truth: Placed) -> float:
-    """Compute a baseline error: locate the longest emissions from their true band and time, and average the fixes."""
+    """Compute the baseline position error that results when a transmitter's true band and times are known.
+
+    Its longest emissions are located separately, and the fixes are averaged with inverse-covariance weights.
+    """
     capture, half_hz, iq = scene.capture, truth.station.mode.width_hz / 2, scene.capture.array()
     emissions = [(middle_hz, span) for middle_hz, spans in truth.station.channels.items() for span in spans]
     information, weighted_m = np.zeros((2, 2)), np.zeros(2)

@@ -23,7 +23,7 @@ _RASTER: Final = 1.15
 
 
 def speech(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
-    """FM with 2.5 kHz of deviation, whose speech has pauses in which only the carrier is left."""
+    """Generate FM speech with 2.5 kHz deviation. During pauses in the speech, only the carrier is transmitted."""
     syllables_s = np.arange(0, time_s[-1] + 0.2, 0.12)
     syllables = np.interp(time_s, syllables_s, rng.normal(0.6, 0.6, len(syllables_s)))
     audio = np.clip(2 * voice(1, len(time_s), rate_hz, rng)[0] * np.maximum(syllables, 0.02), -1, 1)
@@ -31,13 +31,13 @@ def speech(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 
 def gfsk(time_s: Array, rate_hz: float, rng: np.random.Generator, baud: float, tones_hz: tuple[float, ...]) -> Signal:
-    """Frequency shift keying, smoothed with a Gaussian filter of half the symbol rate."""
+    """Generate a GFSK signal whose Gaussian filter has a bandwidth of half the symbol rate."""
     symbols = rng.choice(tones_hz, int(time_s[-1] * baud) + 1)[(time_s * baud).astype(int)]
     return phasor(np.cumsum(gaussian_filter1d(symbols, 0.265 * rate_hz / baud)) / rate_hz)
 
 
 def qpsk(time_s: Array, rate_hz: float, rng: np.random.Generator, baud: float) -> Signal:
-    """QPSK with a root-raised-cosine filter of roll-off 0.35, at the nearest whole number of samples per symbol."""
+    """Generate root-raised-cosine QPSK with roll-off 0.35. The samples per symbol are rounded to an integer."""
     pulses, step = np.zeros(len(time_s), np.complex64), round(rate_hz / baud)
     pulses[::step] = 1j ** rng.integers(4, size=len(pulses[::step]))
     slope = np.clip((np.abs(scipy.fft.fftfreq(len(pulses)) * step) - 0.325) / 0.35, 0, 1)
@@ -70,7 +70,7 @@ CARRIER: Final = Mode("carrier", lambda time_s, _rate, _rng: np.ones(len(time_s)
 
 @dataclass(frozen=True, slots=True)
 class Station:
-    """A transmitter or a decoy.
+    """A simulated signal source: either a transmitter to be located, or a decoy that should be ignored.
 
     Attributes:
         channels: the time spans in which it transmits, keyed by frequency offset.
@@ -93,14 +93,14 @@ class Station:
 
 
 class _Plan:
-    """Hands out channels that do not overlap."""
+    """An allocator of non-overlapping frequency channels."""
 
     def __init__(self, rate_hz: float, rng: np.random.Generator) -> None:
         self._half_hz, self._rng = _USABLE * rate_hz / 2, rng
         self._taken: list[tuple[float, float]] = []
 
     def channel(self, mode: Mode) -> float | None:
-        """A free channel, often right beside another; None if there is no room."""
+        """Allocate a free channel, often adjacent to an occupied one. Return None if the band is full."""
         reach_hz = _RASTER * mode.width_hz / 2
         for _ in range(200):
             middle_hz = self._rng.uniform(-self._half_hz, self._half_hz)
@@ -115,7 +115,10 @@ class _Plan:
 
 
 def stations(rate_hz: float, duration_s: float, rng: np.random.Generator, *, decoys_only: bool) -> Iterator[Station]:
-    """Three decoys and about ten transmitters: continuous ones, some that take turns, packets, and a hopper."""
+    """Generate about ten transmitters, plus three decoy signals that should not be located.
+
+    The transmitters send continuously, take turns on a shared channel, send packets, or hop in frequency.
+    """
     plan, always, is_wide = _Plan(rate_hz, rng), [(0.0, duration_s)], rate_hz > 1e6
 
     def pick(*modes: Mode) -> Mode:

@@ -1,7 +1,8 @@
-"""The Cramér-Rao bound for times of arrival: the least variance of any unbiased estimate.
+"""The Cramér-Rao bound for times of arrival, which is the lowest variance of any unbiased estimate.
 
-For a delay with unknown phase and frequency and a known waveform it is 1/(2·N·SNR·(2πβ)²), with β the rms bandwidth of
-the transmission. The variance of the clock is added. Echoes are not included.
+For a known waveform with unknown phase and frequency, the variance of a delay is at least 1/(2·N·SNR·(2πβ)²).
+Here N is the number of samples, and β is the signal's RMS bandwidth. The variance of the receiver's clock is added to
+this bound. Multipath is not modelled.
 """
 
 from typing import Final
@@ -20,7 +21,7 @@ _BAND_HZ: Final = 9_000.0
 
 
 def rms_bandwidth_hz(scene: FreshScene) -> float:
-    """Rms bandwidth of the transmission at the receiver with the best signal, after subtracting the noise."""
+    """Estimate the signal's RMS bandwidth at the receiver with the best signal, after subtracting the noise."""
     channels = scene.metadata["global"]["core:num_channels"]
     pairs = np.frombuffer(scene.body, "<i2").reshape(-1, channels, 2)
     # Without a taper, leakage from the ends of the recording would widen the spectrum and make the bound too low.
@@ -37,7 +38,7 @@ def rms_bandwidth_hz(scene: FreshScene) -> float:
 
 
 def bound_m2(network: Network, truth_m: Array, received_dbm: Array, clock_sigma_s: float, bandwidth_hz: float) -> Array:
-    """Least covariance of a position, square metres (2, 2).
+    """Compute the Cramér-Rao bound on the position covariance, as a (2, 2) matrix in square metres.
 
     Args:
         network: the receivers.
@@ -59,14 +60,17 @@ def delay_bound_s2(energy: Array, bandwidth_hz: float) -> Array:
 
 
 def position_bound_m2(slope: Array, variance_s2: Array) -> Array:
-    """Least covariance of a position (2, 2), given the slope of each path (R, 2) and each arrival's variance (R,)."""
+    """Convert arrival time variances (R,) to the Cramér-Rao bound on the position covariance (2, 2).
+
+    `slope` (R, 2) is the gradient of each receiver's path length with respect to the transmitter's position.
+    """
     weight = 1.0 / (SPEED_IN_AIR_M_S**2 * variance_s2)
     centred = slope - weight @ slope / weight.sum()
     return np.asarray(np.linalg.inv((centred * weight[:, np.newaxis]).T @ centred))
 
 
 def errors_m(covariances_m2: Array, rng: np.random.Generator) -> Array:
-    """Draw errors of an estimator at the bound, metres (n · DRAWS,)."""
+    """Draw `DRAWS` random position errors from each covariance, and return their lengths in metres as a flat array."""
     factors = np.linalg.cholesky(covariances_m2)
     drawn = factors[:, np.newaxis] @ rng.standard_normal((len(factors), DRAWS, 2, 1))
     return np.asarray(np.hypot(drawn[..., 0, 0], drawn[..., 1, 0]).ravel())

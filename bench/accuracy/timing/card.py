@@ -1,4 +1,4 @@
-"""The card of a timing model: its purpose, its accuracy, and the faults that it detects. All figures are simulated."""
+"""Write the model card of a TDOA model: its purpose, and its accuracy and fault detection in simulations."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from heimdall.solver import solver
 
 
 def markdown(network: Network, figures: dict[str, Any]) -> str:
-    """The card as Markdown."""
+    """Format the model card as Markdown."""
     sections = [_head(network), _accuracy(figures), _flags(figures), _limits(), _again(network)]
     return "\n\n".join(sections) + "\n"
 

@@ -1,4 +1,4 @@
-"""Measure the timing model of a network on fresh simulated scenes, and write its card.
+"""Evaluate a receiver network's TDOA model on newly simulated scenes, and write its model card.
 
     python -m bench.accuracy.timing.evaluate
 
@@ -46,7 +46,7 @@ FLAGS: Final = ("inconsistent", "poor_geometry", "unfamiliar")
 
 @dataclass(frozen=True, slots=True)
 class Accuracy:
-    """A row of the card: errors in metres, coverage of the 90 % ellipse, shares of flags; all simulated."""
+    """A row of the model card's accuracy table: errors in metres, coverage of the 90 % ellipse, and flag rates."""
 
     conditions: str
     scenes: int
@@ -61,7 +61,7 @@ class Accuracy:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A row of the card: the share of scenes with a fault that get the right flag."""
+    """A row of the model card's fault table: how often a simulated fault raises the expected flag."""
 
     fault: str
     flag: str
@@ -76,7 +76,7 @@ def simulated(network: Network, count: int, seed: int, conditions: Conditions) -
 
 
 def with_clocks(scenes: Sequence[FreshScene], sigma_s: float) -> list[FreshScene]:
-    """Replace the exact clocks of scenes by clocks with this standard deviation."""
+    """Add random clock errors with the given standard deviation to scenes that have perfect clocks."""
     rng = np.random.default_rng([SEED, round(sigma_s * 1e9)])
     return [clocks(scene, sigma_s, rng) for scene in scenes]
 
@@ -95,7 +95,7 @@ def accuracies(model: Model, network: Network, echo_s: float, count: int) -> lis
 
 
 def accuracy(conditions: Conditions, answers: Answers, bound_m: float | None) -> Accuracy:
-    """Summarise located scenes in a row."""
+    """Summarise the located scenes as one row of the accuracy table."""
     return Accuracy(
         conditions=str(conditions),
         scenes=len(answers.each),
@@ -108,7 +108,7 @@ def accuracy(conditions: Conditions, answers: Answers, bound_m: float | None) ->
 
 
 def bound_median_m(network: Network, clock_sigma_s: float, scenes: Sequence[FreshScene]) -> float:
-    """Median error of an estimator at the Cramér-Rao bound, on the same scenes."""
+    """Return the median error that an estimator attaining the Cramér-Rao bound would have on the given scenes."""
     drawn, _ = fresh_draws(network, len(scenes), SEED)
     heard = np.where(drawn.present, drawn.received_dbm, np.nan)
     covariances: list[Array] = [
@@ -119,7 +119,7 @@ def bound_median_m(network: Network, clock_sigma_s: float, scenes: Sequence[Fres
 
 
 def found(model: Model, network: Network, fault: Fault, count: int) -> Found:
-    """Measure how often fresh scenes with a fault get its flag."""
+    """Simulate scenes with a fault, and measure how often the expected flag is raised."""
     rng = np.random.default_rng(SEED)
     scenes = with_clocks(simulated(network, count, SEED + 1, fault.conditions), FAULTS_CLOCK_S)
     faulty = [scene if fault.tamper is None else fault.tamper(scene, rng) for scene in scenes]
@@ -127,7 +127,10 @@ def found(model: Model, network: Network, fault: Fault, count: int) -> Found:
 
 
 def through_the_queue(model: Model, network: Network, count: int) -> dict[str, float]:
-    """Compare a real worker's results with local ones. Returns the largest distance, and how often the flags differ."""
+    """Locate the same scenes with a real worker and in this process.
+
+    Returns the largest distance between corresponding fixes, and how often their flags differ.
+    """
     scenes = list(fresh_scenes(network, count, SEED + 2, conditions=Conditions(echo_s=ECHOES_S[-1])))
     with Stack.running() as stack:
         register_demo_model(stack.tracking_uri, network=network.name, kind="timing")
@@ -145,7 +148,7 @@ def through_the_queue(model: Model, network: Network, count: int) -> dict[str, f
 
 
 def run(network: Network, counts: argparse.Namespace, console: Console) -> int:
-    """Measure everything, and write figures and card."""
+    """Run all measurements, and write the results and the model card."""
     model = load(MODELS / f"{network.name}-timing.onnx")
     figures: dict[str, Any] = {"network": network.name, "seed": SEED, "rows": [], "faults": []}
     for echo_s in ECHOES_S:
@@ -163,7 +166,7 @@ def run(network: Network, counts: argparse.Namespace, console: Console) -> int:
 
 
 def write(network: Network, figures: dict[str, Any]) -> None:
-    """Write the figures and the card next to the model."""
+    """Write the results and the model card next to the model file."""
     stem = MODELS / f"{network.name}-timing"
     stem.with_suffix(".json").write_text(json.dumps(figures, indent=1, ensure_ascii=False) + "\n", "utf-8")
     stem.with_suffix(".card.md").write_text(card.markdown(network, figures), "utf-8")

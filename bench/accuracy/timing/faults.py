@@ -1,4 +1,7 @@
-"""Faults that checks should detect: wrong clocks and positions, other signals, a deaf receiver, a spurious tone."""
+"""Simulated faults that a model's checks should detect.
+
+They include wrong clocks and positions, unexpected signal types, a receiver with no signal, and a spurious tone.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,13 +22,13 @@ FAINT_DB: Final = -20.0
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault in a job.
+    """A fault that can be injected into a simulated job.
 
     Attributes:
         title: the fault's name in the table.
         flag: the flag that the worker should raise.
         conditions: conditions of the simulation.
-        tamper: modifies the job; None = no change.
+        tamper: optional function that modifies the job.
     """
 
     title: str
@@ -35,14 +38,14 @@ class Fault:
 
 
 def am(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator) -> Complex:
-    """A carrier with unit power, amplitude-modulated with voice."""
+    """Generate a unit-power carrier that is amplitude-modulated with voice."""
     envelope = 1.0 + AM_DEPTH * voice(count, samples, sample_rate_hz, rng)
     envelope /= np.sqrt(np.mean(envelope**2, axis=-1, keepdims=True))
     return np.asarray(envelope * np.exp(2j * np.pi * rng.random((count, 1))))
 
 
 def cw(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator) -> Complex:  # noqa: ARG001
-    """An unmodulated carrier."""
+    """Generate an unmodulated carrier."""
     return np.repeat(np.exp(2j * np.pi * rng.random((count, 1))), samples, axis=1)
 
 
@@ -55,7 +58,7 @@ def faint(antenna: Complex, rng: np.random.Generator) -> Complex:
 
 
 def deaf(antenna: Complex, rng: np.random.Generator) -> Complex:
-    """Replace one receiver's signal by its own noise."""
+    """Replace one receiver's recording with noise at that receiver's noise floor."""
     row = int(rng.integers(len(antenna)))
     changed = antenna.copy()
     changed[row] = np.sqrt(_floor_mw(antenna)[row]) * white_noise(antenna[row].shape, rng)
@@ -84,7 +87,7 @@ def clocks(scene: FreshScene, sigma_s: float, rng: np.random.Generator) -> Fresh
 
 
 def clock_off(error_ns: float) -> Tamper:
-    """Make one receiver's clock wrong in either direction, without stating it."""
+    """Add a positive or negative offset to one receiver's clock, without declaring it in the metadata."""
 
     def tamper(scene: FreshScene, rng: np.random.Generator) -> FreshScene:
         receivers = _receivers(scene)
@@ -117,7 +120,7 @@ FAULTS: Final = (
 
 
 def _floor_mw(antenna: Complex) -> np.ndarray[Any, np.dtype[np.float64]]:
-    """Noise power of each receiver (R, 1), from the quarter of the spectrum that no transmission reaches."""
+    """Estimate each receiver's noise power (R, 1) from the outer quarter of the spectrum, which has no signal."""
     spectrum = np.abs(np.fft.fft(antenna, axis=-1)) ** 2 / antenna.shape[-1]
     middle = antenna.shape[-1] // 2
     quarter = antenna.shape[-1] // 8

@@ -1,4 +1,4 @@
-"""Locate simulated scenes in this process with the worker's own model code: thousands in a minute."""
+"""Locate simulated scenes in this process with the worker's model code, at thousands of scenes per minute."""
 
 import json
 from collections.abc import Iterable
@@ -57,7 +57,7 @@ class Answers:
         return float(np.mean([answer.covered for answer in self.each]))
 
     def share(self, flag: str) -> float:
-        """Share of the fixes with a flag."""
+        """Return the fraction of fixes that have the given flag."""
         return float(np.mean([flag in answer.flags for answer in self.each]))
 
 

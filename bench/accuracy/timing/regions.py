@@ -1,4 +1,6 @@
-"""Compare the coverage of the HTML report's 95 % region and of the ellipse, far outside three receivers.
+"""Compare the coverage of the error ellipse with the coverage of the HTML report's 95 % confidence region.
+
+The simulated transmitters lie far outside a network of three receivers.
 
 python -m bench.accuracy.timing.regions
 """
@@ -13,7 +15,12 @@ from heimdall.simulation.situations import Situation, simulate
 
 
 def coverage(situation: Situation, scenes: int, seed: int = 0) -> tuple[float, float, float]:
-    """Return the share of fixes that get a shaded region, the coverage of the ellipse, and the report's coverage."""
+    """Simulate and locate scenes, and measure how often the displayed uncertainty contains the transmitter.
+
+    Returns:
+        The fraction of fixes for which the HTML report draws a confidence region, the coverage of the ellipse, and the
+            coverage of what the report shows (the region if there is one, and otherwise the ellipse).
+    """
     rng, found = np.random.default_rng(seed), []
     for _ in range(scenes):
         scene = simulate(situation, rng)

@@ -3,7 +3,7 @@
     python -m bench.accuracy.timing.situations
     python -m bench.accuracy.timing.situations hopping FT8 --scenes 20
 
-Exits with 1 if a target is missed.
+Exits with 1 if an accuracy target is missed.
 """
 
 import argparse
@@ -29,7 +29,7 @@ SCENES: Final = 200
 CONFIDENCE: Final = 0.95
 MAX_MISLEADING: Final = 0.1
 MAX_OVER_PLAIN: Final = 2.0
-"""The largest acceptable ratio of the model's median error to a plain correlation's."""
+"""The largest acceptable ratio between the median errors of the model and of a plain cross-correlation."""
 _TABLE: Final = re.compile(r"(?<=<!-- situations -->\n).*?(?=<!-- /situations -->)", re.DOTALL)
 _NO_DOUBT: Final = frozenset({"few_receivers", "stale"})
 """Flags that do not count as a warning of a wrong fix, because they say nothing about the signal."""
@@ -59,14 +59,15 @@ class SituationTargets:
 
 @dataclass(frozen=True, slots=True)
 class SituationFigures:
-    """Results of a row. `refused` is a share of the scenes; the other shares are of the fixes.
+    """The accuracy measured in one simulated situation.
 
     Attributes:
-        covered: the ellipse contains a transmitter.
-        misleading: the ellipse contains no transmitter, and the fix has no flag.
-        warned: the fix has a flag or a warning other than those of `_GEOMETRY`.
+        refused: fraction of the scenes that the model rejected.
+        covered: fraction of fixes whose ellipse contains a transmitter.
+        misleading: fraction of fixes that have no flag, although their ellipse contains no transmitter.
+        warned: fraction of fixes with a flag or a warning that is not in `_GEOMETRY`.
         axis_m: the median semi-major axis.
-        plain_m: the median error of a plain correlation.
+        plain_m: the median error of a plain cross-correlation.
     """
 
     refused: float
@@ -109,7 +110,7 @@ def _signal(waveform: waveforms.Waveform, frequency_hz: float, rate_hz: float, d
 
 
 def _ordinary(name: str, situation: Situation, plain_band_hz: tuple[float, float] | None = None) -> SituationTargets:
-    """A signal that must be located without a warning and without a needlessly large ellipse."""
+    """Build the accuracy targets for a signal that must be located without warnings or an oversized ellipse."""
     return SituationTargets(name, situation, max_warned=0.1, max_axis_over_error=6, plain_band_hz=plain_band_hz)
 
 
@@ -177,7 +178,7 @@ class _Fix(NamedTuple):
 
 
 def measure(row: SituationTargets, scenes: int, seed: int = 0) -> SituationFigures:
-    """Simulate and locate a row's situation."""
+    """Simulate and locate the scenes of one situation, and return their accuracy."""
     rng = np.random.default_rng([seed, zlib.crc32(row.name.encode()), row.situation.receivers])
     fixes = [fix for _ in range(scenes) if (fix := _locate(simulate(row.situation, rng), row.plain_band_hz))]
     if not fixes:

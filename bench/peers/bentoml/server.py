@@ -13,7 +13,7 @@ from bench.recipe import Recipe
 
 settings = RunSettings.from_environment()
 MAX_LATENCY_MS = 60_000
-"""BentoML refuses requests that it expects to take longer. Below this limit, it adapts its waiting time."""
+"""BentoML's latency limit. BentoML adapts its batching delay to it, and rejects requests expected to exceed it."""
 
 
 @bentoml.service(
@@ -24,13 +24,13 @@ MAX_LATENCY_MS = 60_000
     logging={"access": {"enabled": False}},
 )
 class Locator:
-    """Locates the jobs in encoded requests."""
+    """A BentoML service that decodes jobs from requests and computes their positions."""
 
     def __init__(self) -> None:
         self._recipe = Recipe(settings.model, settings.threads)
 
     @bentoml.api(batchable=True, max_batch_size=settings.max_batch, max_latency_ms=MAX_LATENCY_MS)
     def locate(self, jobs: list[str]) -> list[str]:
-        """Compute a batch. The frames are base64, because JSON cannot contain bytes."""
+        """Process a batch of jobs. They are base64-encoded, because JSON cannot contain bytes."""
         found = self._recipe.locate([unpack_job(base64.b64decode(job)) for job in jobs])
         return [pack_answer(answer).decode() for answer in found]

@@ -56,5 +56,5 @@ def locate(requests: Sequence[Any]) -> None:
 
 @worker_ready.connect
 def started(**_: Any) -> None:
-    """Report that the worker consumes."""
+    """Tell the parent process that the worker has started consuming."""
     say_ready()

@@ -24,16 +24,16 @@ reply_to: dict[str, pika.BasicProperties] = {}
 
 
 class ExistingQueue(RabbitmqBroker):
-    """Uses the queue as it is, and remembers the reply address of each job, which dramatiq does not pass to actors."""
+    """A broker that uses an existing queue, and records each job's reply address because actors do not receive it."""
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 5000) -> Any:  # noqa: ARG002 - like the others
-        """Consume like the overridden method, without declaring the queue, and with the prefetch of all subjects."""
+        """Create a consumer without declaring the queue, using the same prefetch count as all benchmarked programs."""
         consumer = self.consumer_class(self, queue_name, settings.prefetch, timeout)
         consumer.iterator = self._remembered(consumer.iterator)
         return consumer
 
     def declare_queue(self, queue_name: str, *, ensure: bool = False) -> None:  # noqa: ARG002 - like the overridden one
-        """Only register the queue. dramatiq would declare it as a classic one, and another for delayed jobs."""
+        """Register the queue without declaring it. By default, dramatiq would declare a classic and a delay queue."""
         self.queues.add(queue_name)
 
     def _remembered(self, deliveries: Iterator[Any]) -> Iterator[Any]:
@@ -45,7 +45,7 @@ class ExistingQueue(RabbitmqBroker):
 
 
 class Encoder(dramatiq.PickleEncoder):
-    """Fills in the queue's name, by which dramatiq finds the consumer that acknowledges a job."""
+    """An encoder that adds the queue name to each decoded message. dramatiq needs the name to acknowledge the job."""
 
     def decode(self, data: bytes) -> Any:
         """Decode a message."""

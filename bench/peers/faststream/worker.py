@@ -1,4 +1,4 @@
-"""A FastStream application. Its subscriber publishes the reply itself, to confirm reply and event together."""
+"""A FastStream application. Its subscriber publishes the reply and the event, and awaits both confirms together."""
 
 # mypy: disable-error-code="import-not-found, untyped-decorator"
 # The library is installed in the peer's own environment, not in the one that checks types.
@@ -58,7 +58,7 @@ async def locate(request: Request) -> None:
 
 @app.after_startup
 async def started() -> None:
-    """Report that the application consumes."""
+    """Tell the parent process that the application has started consuming."""
     say_ready()
 
 

@@ -16,12 +16,12 @@ from bench.recipe import Answer, RawJob, Recipe
 
 
 async def raw_body(request: Request) -> bytes:
-    """The raw body. By default, LitServe parses requests as JSON or forms."""
+    """Return the unparsed request body. By default, LitServe parses requests as JSON or forms."""
     return await request.body()
 
 
 class Locator(litserve.LitAPI):
-    """Locates the jobs in encoded requests."""
+    """A LitServe API that decodes jobs from requests and computes their positions."""
 
     def setup(self, device: str) -> None:  # noqa: ARG002 - LitServe's signature
         """Load the model in the process that runs it."""
@@ -29,7 +29,7 @@ class Locator(litserve.LitAPI):
         self.recipe = Recipe(settings.model, settings.threads)
 
     def decode_request(self, request: Annotated[bytes, Depends(raw_body)]) -> RawJob:
-        """Decode a frame."""
+        """Decode the job in a request body."""
         return unpack_job(request)
 
     def batch(self, inputs: Sequence[RawJob]) -> list[RawJob]:
@@ -45,7 +45,7 @@ class Locator(litserve.LitAPI):
         return output
 
     def encode_response(self, output: Answer) -> Response:
-        """Encode an answer as two lines."""
+        """Encode an answer as two lines of JSON: the result and the event."""
         return Response(pack_answer(output), media_type=OCTETS)
 
 

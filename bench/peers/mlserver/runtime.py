@@ -16,10 +16,10 @@ from bench.recipe import Answer, Recipe
 
 
 class Locator(MLModel):
-    """Locates the jobs in encoded requests. MLServer merges several requests into one, with all their elements."""
+    """An MLServer model that computes positions. MLServer batches jobs by merging their requests into one."""
 
     async def load(self) -> bool:
-        """Load the model. It runs in a thread, so that the event loop can receive requests."""
+        """Load the model. Inference runs in a thread, so that the event loop can keep receiving requests."""
         settings = RunSettings.from_environment()
         self._recipe = Recipe(settings.model, settings.threads)
         self._thread = ThreadPoolExecutor(max_workers=1)

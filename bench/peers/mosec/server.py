@@ -32,7 +32,7 @@ class WholeReads(socket.socket):
 
 
 def open_with_whole_reads(protocol: Protocol) -> None:
-    """Replaces `Protocol.open`."""
+    """Open Mosec's connection with a `WholeReads` socket. This function replaces `Protocol.open`."""
     timeout_s = protocol.socket.gettimeout()
     protocol.socket = WholeReads(fileno=protocol.socket.detach())
     protocol.socket.settimeout(timeout_s)
@@ -43,7 +43,7 @@ Protocol.open = open_with_whole_reads
 
 
 class Locator(Worker):
-    """Locates the jobs in encoded requests."""
+    """A Mosec worker that decodes jobs from requests and computes their positions."""
 
     resp_mime_type = OCTETS
 

@@ -27,7 +27,7 @@ settings = RunSettings.from_environment()
     logging_config={"enable_access_log": False},
 )
 class Locator:
-    """Locates the jobs in encoded requests."""
+    """A Ray Serve deployment that decodes jobs from requests and computes their positions."""
 
     def __init__(self) -> None:
         self._recipe = Recipe(settings.model, settings.threads)

@@ -1,1 +1,1 @@
-"""`make matrix`: run demo, tests and cluster faults in file systems of several Debian releases."""
+"""`make matrix`: run the demo, the tests and the cluster fault scenarios on several Debian releases."""

@@ -1,7 +1,7 @@
-"""`make matrix`: run the steps of every row in its own root directory, one after another. Needs root on Debian.
+"""`make matrix`: test each configuration in its own root file system. Requires root privileges on Debian.
 
-Ends with a line per row. The exit code is 0 only if every step succeeded. Steps that already succeeded on this commit
-are not repeated.
+Prints one summary line per configuration. The exit code is 0 only if every step succeeded. Steps that already succeeded
+on this commit are not repeated.
 """
 
 import argparse
@@ -74,7 +74,7 @@ def _row(row: Row, arguments: argparse.Namespace) -> RowResult:
 
 
 def _kept(row: Row, commit: str, pytest_args: str) -> RowResult:
-    """The saved result of a row for this commit, or an empty one."""
+    """Return a configuration's saved result for this commit, or an empty result if there is none."""
     file = _KEPT / f"{row.name}.json"
     if file.exists():
         result = RowResult.read(file)

@@ -1,4 +1,4 @@
-"""Run a command in a root file system, with mounts and processes that end with the command."""
+"""Run a command inside a root file system. Its mounts and child processes are removed when it exits."""
 
 import os
 import re
@@ -20,10 +20,10 @@ _REACHES: Final = re.compile(r"\w+_PROXY|(?:PIP|NPM)_\w+|SSL_CERT_\w+|\w+_CA_BUN
 def run(  # noqa: PLR0913 - all describe one command
     root: Path, directory: str, command: str, env: Mapping[str, str], *, log: Path, limit_s: float
 ) -> tuple[int | None, float]:
-    """Run a shell command in a directory of the root. Blocks until it ends or reaches the time limit.
+    """Run a shell command inside a root file system, and wait until it exits or times out.
 
     Returns:
-        The exit code, or None after the time limit; and the duration in seconds.
+        The exit code (None on timeout) and the duration in seconds.
     """
     log.parent.mkdir(parents=True, exist_ok=True)
     log.unlink(missing_ok=True)

@@ -29,19 +29,19 @@ _NOT_RUN: Final = "not run"
 
 
 def read_results(folder: Path) -> list[RowResult]:
-    """Read the saved result of each row, in the order of `ROWS`."""
+    """Read the saved result of each tested configuration, in the order of `ROWS`."""
     files = (folder / f"{row.name}.json" for row in ROWS)
     return [RowResult.read(file) for file in files if file.exists()]
 
 
 def table(results: Sequence[RowResult]) -> str:
-    """Create the table. The reasons for skipped tests stay in the saved results."""
+    """Format the compatibility table, which omits the reasons why tests were skipped."""
     lines = [_line(_HEAD), _line(["---"] * len(_HEAD)), *(_line(_cells(result)) for result in results)]
     return "\n".join([*lines, ""])
 
 
 def main() -> int:
-    """Write the page. Returns 1 if there are no results."""
+    """Update docs/compatibility.md. Return 1 if there are no results."""
     results = read_results(ROOT / OUT)
     if not results:
         print(f"error: {OUT} holds no result: run `make matrix`", file=sys.stderr)

@@ -17,7 +17,7 @@ class StepResult:
 
     Attributes:
         code: exit code, or None after the time limit.
-        passed, failed: numbers of tests or scenarios; steps without any count as one.
+        passed, failed: numbers of tests or scenarios. A step that has neither counts as a single test.
         skipped: number of skipped tests by reason.
     """
 
@@ -31,7 +31,7 @@ class StepResult:
 
 @dataclass(frozen=True, slots=True)
 class RowResult:
-    """Result of one row, as saved between runs.
+    """The result of testing one configuration, which is saved between runs.
 
     Attributes:
         commit: the tested commit.
@@ -52,7 +52,7 @@ class RowResult:
 
     @property
     def step(self) -> dict[str, StepResult]:
-        """Steps by name."""
+        """The step results, keyed by step name."""
         return {step.name: step for step in self.steps}
 
     def having(self, step: StepResult) -> Self:
@@ -72,7 +72,7 @@ class RowResult:
 
 
 def step_result(name: str, code: int | None, seconds: float, report: Path | None) -> StepResult:
-    """Read a step's report: JUnit XML for tests, JSON for scenarios. Without a report, the exit code decides."""
+    """Read a step's result from its JUnit XML or JSON report. If there is no report, use the step's exit code."""
     if report is None or not report.exists():
         return StepResult(name, code, seconds, int(code == 0), int(code != 0), {})
     passed, failed, skipped = _tests(report) if report.suffix == ".xml" else _scenarios(report)

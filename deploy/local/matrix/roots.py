@@ -1,4 +1,4 @@
-"""The root file systems of the matrix: created once, cached, and configured like this machine."""
+"""Create, cache and configure the Debian root file systems in which the compatibility tests run."""
 
 import os
 import re
@@ -10,13 +10,13 @@ from typing import Final
 from deploy.local import debian
 
 FOLDER_VARIABLE: Final = "HEIMDALL_ROOTS"
-"""Folder of the root file systems; default: `heimdall/roots` in the user's cache."""
+"""Environment variable naming the folder of the root file systems (default: `heimdall/roots` in the user's cache)."""
 
 PACKAGES: Final = ("ca-certificates", "git", "make", "procps", "python3", "python3-venv", "util-linux")
-"""The packages that README.md requires. A row's first step installs Debian's servers."""
+"""The Debian packages that README.md requires. The servers are installed later, by the first test step."""
 
 TREE: Final = "srv/heimdall"
-"""Path of the project's copy in a root."""
+"""Path of the project's checkout inside each root file system."""
 
 _COPIED: Final = (
     *("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt", "/etc/pip.conf", "/etc/npmrc"),
@@ -24,7 +24,7 @@ _COPIED: Final = (
 )
 _COPIED_FROM_HOME: Final = (".config/pip/pip.conf", ".pip/pip.conf", ".npmrc")
 _APT_REACHES: Final = re.compile(r"Acquire::(https?|Retries|ForceIPv4|Check-Valid-Until)\b.*")
-"""Settings for access to the mirror. `Check-Valid-Until` allows a mirror that is frozen at a date."""
+"""Pattern of the apt settings needed to reach the mirror. `Check-Valid-Until` is included for snapshot mirrors."""
 _GIT_TIMEOUT_S: Final = 300
 
 
@@ -35,7 +35,7 @@ def folder() -> Path:
 
 
 def make(suite: str) -> Path:
-    """Create the root of a suite if it does not exist. Takes minutes.
+    """Create the root file system of a Debian release, unless it exists. This takes several minutes.
 
     Raises:
         LocalStackError: it cannot be created.
@@ -51,7 +51,7 @@ def make(suite: str) -> Path:
 
 
 def configure(root: Path) -> None:
-    """Copy this machine's settings for access to package registries into a root."""
+    """Copy this machine's package registry settings into a root file system."""
     home = Path.home()
     for source in (*map(Path, _COPIED), *(home / name for name in _COPIED_FROM_HOME)):
         if source.is_file():
@@ -63,7 +63,7 @@ def configure(root: Path) -> None:
 
 
 def copy_tree(source: Path, root: Path) -> str:
-    """Check out the last commit in a root's copy of the project. Ignored files there, such as .venv, are kept.
+    """Check out the project's last commit inside a root file system, keeping ignored files such as .venv.
 
     Returns:
         The commit.

@@ -1,4 +1,4 @@
-"""The rows of the matrix, which are sets of versions, and the steps of each row."""
+"""The software configurations (rows) of the compatibility matrix, and the test steps that each one runs."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -9,7 +9,7 @@ from worker.stack.errors import LocalStackError
 
 STEPS: Final = ("demo", "test", "amqp10", "cluster")
 OUT: Final = "out/matrix"
-"""Folder of the reports, relative to the project's copy in the root."""
+"""Folder for test reports, relative to the project's checkout inside the root file system."""
 TEST_REPORT: Final = f"{OUT}/test.xml"
 AMQP10_REPORT: Final = f"{OUT}/amqp10.xml"
 CLUSTER_REPORT: Final = f"{OUT}/cluster/report.json"
@@ -17,7 +17,7 @@ CLUSTER_REPORT: Final = f"{OUT}/cluster/report.json"
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A command that is run in the project's copy.
+    """One test step, which is a command that runs in the project's checkout.
 
     Attributes:
         limit_s: time limit, seconds.
@@ -30,7 +30,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One Debian release with one kind of store.
+    """A configuration to test: one Debian release with either Redis or Valkey.
 
     Attributes:
         name: name in the table and in `ROOTS`.
@@ -62,11 +62,11 @@ ROWS: Final = (
 
 
 def steps(row: Row, pytest_args: str) -> tuple[Step, ...]:
-    """The steps of a row: demo, tests, tests with an AMQP 1.0 client, and cluster faults.
+    """Return a configuration's steps: the demo, the tests, the AMQP 1.0 tests, and the cluster fault scenarios.
 
     Args:
-        row: the row.
-        pytest_args: pytest arguments that select tests, quoted for the shell; empty = all tests of `make test`.
+        row: the configuration to test.
+        pytest_args: shell-quoted pytest arguments that select tests. If empty, all of `make test` runs.
     """
     servers = f".venv/bin/python -m deploy.local.apt rabbitmq-server {row.store_program}"
     return (
@@ -78,7 +78,10 @@ def steps(row: Row, pytest_args: str) -> tuple[Step, ...]:
 
 
 def _tests(pytest_args: str) -> str:
-    """Command for the tests. Selected tests run without linters and type checks, since those never differ."""
+    """Return the test command.
+
+    If only some tests are selected, linters and type checks are skipped, as their results are the same on every system.
+    """
     report = f"--junitxml={TEST_REPORT}"
     return (
         f"make venv && .venv/bin/pytest -q {report} {pytest_args}" if pytest_args else f"make test PYTEST_ARGS={report}"
@@ -86,7 +89,7 @@ def _tests(pytest_args: str) -> str:
 
 
 def chosen(names: Sequence[str]) -> list[Row]:
-    """The rows with the given names, or all rows if there are none.
+    """Return the configurations with the given names, or all configurations if no name is given.
 
     Raises:
         LocalStackError: a name is unknown.

@@ -81,7 +81,7 @@ def closed_connections(world: World) -> None:
 
 
 def _fewest_tasks(world: World, tasks: Path) -> int:
-    """Return the minimum of the next three samples of the worker's asyncio task count.
+    """Sample the worker's asyncio task count three times, and return the lowest count.
 
     The worker must be connected, because it has far fewer tasks while disconnected.
     """
@@ -216,7 +216,7 @@ def check_no_dead_task(world: World, *workers: Worker) -> None:
 
 
 def check_flat(world: World, what: str, series: list[int], *, slack: int) -> None:
-    """Check that a series grows by at most `slack`.
+    """Check that a series of measurements grows by at most `slack`.
 
     The minima of its first and last quarters are compared, because load causes temporary peaks.
     """

@@ -14,7 +14,10 @@ DEADLY_ABOVE_DB: Final = 20.0
 SIGKILL: Final = -9
 READY_S: Final = 60.0
 MAX_SOLO_DEATHS: Final = 4
-"""Number of crashes that a poison message causes before it is dead-lettered: two in a batch, two alone."""
+"""Number of worker crashes that a poison message causes before it is dead-lettered.
+
+The message crashes the worker twice as part of a batch, and twice more when it is processed alone.
+"""
 
 
 def kills_at_random(world: World) -> None:
@@ -74,7 +77,7 @@ def kills_at_each_point(world: World) -> None:
 
 
 def _lone_job(world: World, worker: Worker, point: Point, armed: Path) -> None:
-    """Kill the worker at one stage of a single job, and check the inference and reply counts against `ROWS`."""
+    """Send one job and kill the worker at a given stage, then check the inference and reply counts against `ROWS`."""
     before, deaths = world.inferred(), len(worker.codes)
     injection.arm(armed, point)
     with world.load(limit=1, jobs=1):
@@ -138,7 +141,7 @@ def frozen_worker(world: World) -> None:
 
 
 def deadly_job(world: World) -> None:
-    """Send one job that crashes the worker among many valid jobs (scenario 13)."""
+    """Send many valid jobs and one poison message that crashes the worker (scenario 13)."""
     (worker,) = world.fleet(1, env={injection.DEADLY: str(DEADLY_ABOVE_DB)})
     number = world.scale.jobs // 4
     with world.load(loud=number, jobs=2 * world.scale.jobs):

@@ -185,7 +185,7 @@ def _until_ended(world: World, jobs: int) -> None:
 
 
 def _limit_memory(worker: Worker, more: int) -> int:
-    """Limit the worker to `more` additional bytes of memory, and return its current RSS in bytes."""
+    """Limit the worker's memory growth to the given number of bytes, and return its current RSS in bytes."""
     data = worker.memory("VmData")
     worker.system.rlimit(resource.RLIMIT_DATA, (data + more, data + more))
     Path(f"/proc/{worker.process.pid}/clear_refs").write_text("5")

@@ -24,7 +24,7 @@ from worker.rollout.registry.client import Registry
 _CLIENT_JOBS: Final = 100
 _PATIENCE_S: Final = 90.0
 _MAX_RATE: Final = 100.0
-"""Maximum jobs per second. Three brokers on two cores sustain about 300, above which queued jobs expire."""
+"""Maximum job rate per second. Three brokers on two cores sustain about 300 jobs/s before queued jobs expire."""
 
 
 def each_broker_killed(world: World) -> None:

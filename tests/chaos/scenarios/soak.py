@@ -96,7 +96,7 @@ def soak(world: World) -> None:
 
 
 def _swap(world: World) -> None:
-    """Deploy a new model version. It differs only in latitude, which the result check ignores."""
+    """Deploy a new model version. Only its output latitude differs, and the result check ignores latitude."""
     model = write_model(world.directory / "next.onnx", latitude=LATITUDE + world.rng.random())
     Registry(world.tracking_uri, "heimdall").register(model)
     broker_side.command(world.amqp_url, "reload", timeout=90.0)
@@ -117,7 +117,7 @@ def _check_memory(world: World, samples: Samples) -> None:
 def _check_latency(world: World, waits: Sequence[float], windows: int) -> None:
     """Check that the p99 latency grows little between the first and last third of the run.
 
-    Taking the median over short windows discounts the windows that contain a reconnect.
+    The p99 is computed per short window. The median of the windows is compared, so that reconnects have little effect.
     """
     p99s = [1000 * np.percentile(part, 99) for part in np.array_split(waits, max(3, windows))]
     first, _, last = (float(np.median(third)) for third in np.array_split(p99s, 3))

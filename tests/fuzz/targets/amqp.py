@@ -1,7 +1,7 @@
 """Fuzz target for decoding, validating and dead-lettering a job's AMQP properties and headers.
 
-An input holds the property flags and values of a content header, which the harness wraps in a frame. A real broker
-never sends a frame that aiormq cannot split into properties, so such a frame may close the connection.
+An input holds the property flags and values of a content header, which the harness wraps in a frame. If aiormq cannot
+split a frame into properties, closing the connection is acceptable, because a real broker never sends such a frame.
 """
 
 import asyncio

@@ -22,7 +22,7 @@ _NOWHERE: Final = Path("/nonexistent/model.onnx")
 _MAX_FILTERS: Final = 300_000
 """Size of the largest mel filterbank that the fuzzer builds.
 
-A worker first builds a filterbank in the model validation subprocess, which has time and memory limits.
+Larger filterbanks cannot harm a worker, which first builds them in a validation subprocess with time and memory limits.
 """
 
 

@@ -41,7 +41,7 @@ _DEATH: Final = (b"reason", b"queue", b"time", b"exchange", b"routing-keys", b"c
 _UNSHOWABLE: Final = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _WIDTH: Final = 200
 _SHOWN_EACH: Final = 50
-"""One in this many dead letters is rendered, because rendering takes 20 times as long as the rest."""
+"""Only one in this many dead letters is rendered, because rendering takes 20 times as long as the other steps."""
 
 
 def run(data: bytes) -> str:

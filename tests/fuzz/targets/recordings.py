@@ -21,7 +21,7 @@ from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target
 
 BODY_BYTES: Final = 2 * 3 * 4 * 5 * 7 * 16
-"""Body length of every SigMF job, chosen to hold whole samples for most datatypes and channel counts."""
+"""Body length of every SigMF job. It gives a whole number of samples for most datatypes and channel counts."""
 _BODY: Final = bytes(range(1, 64)) * (BODY_BYTES // 63 + 1)
 _MAX_PROBLEM_BYTES: Final = 16_384
 _ADMISSIONS: Final = [Admission(ModelContract.model_validate(make())) for make in (recording_contract, slots_contract)]

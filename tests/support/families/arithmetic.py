@@ -13,7 +13,8 @@ from tests.support.families.base import AREA, OPSET, RATE, RECEIVER_AXES, Array,
 def metres_per_degree(latitude: float) -> tuple[float, float]:
     """Return the metres per degree of latitude and of longitude on the WGS84 ellipsoid.
 
-    These are π/180 times the radii of curvature M and N·cos φ.
+    The values are M·π/180 and N·cos φ·π/180. Here φ is the latitude, and M and N are the meridional and prime vertical
+    radii of curvature.
     """
     semi_major, eccentricity_squared = 6_378_137.0, 0.00669437999014
     w = np.sqrt(1 - eccentricity_squared * np.sin(np.radians(latitude)) ** 2)
@@ -49,7 +50,10 @@ def mel_of_hertz(hertz: Array) -> Array:
 
 
 def triangles(corners: Array, bins: Array) -> Array:
-    """Build a filterbank of shape (filters, bins), with a unit-peak triangle over each three adjacent corners."""
+    """Build a triangular filterbank of shape (filters, bins).
+
+    Each filter spans three consecutive corner frequencies, and has a peak of 1 at the middle one.
+    """
     filters = np.zeros((len(corners) - 2, len(bins)))
     for k, (low, peak, high) in enumerate(zip(corners, corners[1:], corners[2:], strict=False)):
         rising, falling = (bins - low) / (peak - low), (high - bins) / (high - peak)
@@ -83,7 +87,7 @@ class Net:
         return name
 
     def op(self, kind: str, *inputs: str, **attributes: Any) -> str:
-        """Add a node with one output and return the output's name, which the keyword `into` can set."""
+        """Add a node with one output and return the output's name. Pass `into` to choose that name."""
         name = attributes.pop("into", f"t{len(self._nodes)}")
         self._nodes.append(helper.make_node(kind, list(inputs), [name], **attributes))
         return name

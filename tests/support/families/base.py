@@ -18,10 +18,10 @@ RATE = 50_000.0
 SAMPLES = 10_000
 AREA = [6.738, 43.895, 9.623, 45.978]
 PLANE = (111_000.0, 78_000.0)
-"""Metres per degree of latitude and longitude on the plane that the triangulation model was trained on."""
+"""Metres per degree of latitude and longitude in the flat-earth approximation used to train the triangulation model."""
 PRESENT_FROM_DB = 10.0
 MOST = 10
-"""The maximum number of receivers that most of the test models accept."""
+"""The receiver limit shared by most of the test models."""
 
 Array = NDArray[np.float64]
 Raw = dict[str, Array]
@@ -169,7 +169,7 @@ class Family:
         return replace(self, contract=self.contract | changes)
 
     def document(self) -> dict[str, Any]:
-        """Return the contract with golden vectors for two receivers and for the maximum number of receivers."""
+        """Return the contract with two golden vectors: one with two receivers, and one with the maximum number."""
         many = self.capacity or len(NETWORK)
         scenes = [scene(101, NETWORK[1:3], 5000), scene(102, EVERYBODY[:many], 2100)]
         return self.contract | {"golden": [self.golden(heard) for heard in scenes]}

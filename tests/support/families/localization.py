@@ -103,7 +103,7 @@ def envelope_mel(iq: NDArray[np.complex64]) -> Array:
 
 
 def _centred(available: int, wanted: int) -> list[int]:
-    """Return the frame indices that centre-crop or reflect-pad `available` frames to `wanted` frames."""
+    """Return the frame indices that bring a spectrogram to the wanted length, by centre-cropping or reflect-padding."""
     first = (available - wanted) // 2 if available >= wanted else -((wanted - available) // 2)
     period = 2 * (available - 1) or 1
     mirrored = [(first + k) % period for k in range(wanted)]

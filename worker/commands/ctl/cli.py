@@ -42,7 +42,7 @@ app = command_app(
 def promote(
     version: o.Version, *, report: o.Report = False, fleet: o.FleetOptions, registry: o.RegistryOptions
 ) -> None:
-    """Promote a version to production after all workers validate it; revert if any fails to switch."""
+    """Promote a version to production once all workers validate it. Revert if any worker fails to switch."""
     rollouts = _rollouts(registry)
     order = Order(
         f"promote {version}",
@@ -183,7 +183,7 @@ def _warnings(rollouts: Rollouts, version: str) -> list[str]:
 
 
 def _user(url: str) -> str:
-    """Return the operator's name for the registry's tags: the broker user, or else the system user."""
+    """Return the operator's name to record in the registry: the RabbitMQ user name, or else the OS user name."""
     try:
         user = user_of(check_url(url))
     except CaptureError as error:

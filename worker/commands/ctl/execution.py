@@ -64,7 +64,7 @@ async def _warn(status: OrderStatus, watch: Watch) -> None:
 
 
 async def change_registry(status: OrderStatus, change: Callable[[], Change], watch: Watch) -> None:
-    """Apply a change to the registry and record it in `status`. The change completes even if cancelled."""
+    """Apply a change to the registry and record it in `status`. Cancelling the task does not abort the change."""
 
     def make() -> None:
         status.change = change()
@@ -111,7 +111,7 @@ async def ask_willing(
 
 
 def _fields(status: OrderStatus) -> dict[str, str]:
-    """Return the command's extra fields. Only `reload` has one, the expected production version."""
+    """Return the command's extra message fields. Only `reload` has such a field: the expected production version."""
     parts = status.change.parts if status.change else {}
     return {"expect": parts[PRODUCTION]} if status.order.command == "reload" and PRODUCTION in parts else {}
 

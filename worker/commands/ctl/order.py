@@ -82,5 +82,5 @@ class Order:
 
     @property
     def changes(self) -> bool:
-        """Whether the order changes the registry."""
+        """Whether this command changes the model registry."""
         return self.change is not None or self.promotion is not None

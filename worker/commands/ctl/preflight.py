@@ -16,7 +16,8 @@ from worker.rollout.registry.client import Registry
 def warnings_about(registry: Registry, version: str) -> list[str]:
     """Return warnings about deploying a model version.
 
-    The operator is warned if the version was rolled back earlier, or if it rejects jobs that production accepts.
+    The operator is warned if the version was rolled back earlier, or if it rejects jobs that the current production
+    version accepts.
 
     Raises:
         ModelRejected: there is no such version.

@@ -109,7 +109,7 @@ class UndoableRegistry(Registry):
         return self._client().get_model_version(self._name, version)
 
     def _aliases(self) -> dict[str, str]:
-        """Return the version that each alias points to, without falling back to MLflow stages as `_view` does."""
+        """Return the version that each alias points to. Unlike `_view`, this ignores MLflow stages."""
         aliases = self._client().get_registered_model(self._name).aliases
         return {str(alias): str(version) for alias, version in aliases.items()}
 
@@ -142,7 +142,7 @@ class Rollouts(UndoableRegistry):
         )
 
     def rollback_by(self, user: str) -> Promotion:
-        """Return the steps that roll production back on behalf of `user`."""
+        """Return the steps that roll back the production version on behalf of `user`."""
         return Promotion(
             choose=self.rollback_choice,
             commit=lambda choice, _: self.rollback(user, choice),
@@ -152,7 +152,7 @@ class Rollouts(UndoableRegistry):
         )
 
     def chosen(self, version: str) -> Choice:
-        """Return a `Choice` of `version` for production, noting whether it has served before."""
+        """Select `version` as the next production version, noting whether workers have served it before."""
         return self._ask(lambda: Choice(version, SERVED_TAG in self._version(version).tags, self._production()))
 
     def rollback_choice(self, serving: str | None) -> Choice:
@@ -183,7 +183,7 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def promote(self, choice: Choice, before: str | None = None) -> list[str]:
-        """Point the production alias to the chosen version, and record `before` as its predecessor."""
+        """Point the production alias to the chosen version, and record the version `before` as its predecessor."""
         self._refuse_outdated(choice)
         version, messages = choice.version, []
         model_version = self._version(version)
@@ -200,7 +200,7 @@ class Rollouts(UndoableRegistry):
         return messages
 
     def _refuse_outdated(self, choice: Choice) -> None:
-        """Raise `ModelRejected` if another operator has changed production since the choice was made.
+        """Raise `ModelRejected` if another operator has changed the production version in the meantime.
 
         The check is best effort, because the registry has no transactions.
         """
@@ -229,7 +229,7 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def rollback(self, user: str, choice: Choice) -> list[str]:
-        """Point production back to an earlier version, and mark the replaced version as failed."""
+        """Point the production alias back to an earlier version, and mark the replaced version as failed."""
         self._refuse_outdated(choice)
         left = self._version(str(choice.left))
         # Alias first: once the current version is marked as failed, there may be none to take its place.

@@ -53,7 +53,7 @@ class OrderStatus:
 
     @property
     def willing(self) -> list[str]:
-        """Instances that accept commands from this user."""
+        """The names of the workers that accept commands from this user."""
         return sorted(set(self.called) - set(self.unwilling))
 
     @property
@@ -76,7 +76,7 @@ class OrderStatus:
 
     @property
     def missing(self) -> list[str]:
-        """Instances that answered the ping but not the command."""
+        """The names of the workers that replied to the initial ping but not to the command."""
         return [] if self.stopped else sorted(set(self.willing) - set(self.replies))
 
     @property
@@ -151,7 +151,7 @@ def rollbacks_of(replies: Replies) -> list[Rollback]:
 
 
 def difference(reply: CommandReply) -> str | None:
-    """Describe how a worker's versions differ from its last view of the registry. Return None if they match."""
+    """Describe how the versions a worker serves differ from those it last read in the registry, or return None."""
     if reply.named is None or reply.named == parts_of(reply):
         return None
     return f"the registry names {listed(reply.named)}; it serves {listed(parts_of(reply))}"

@@ -17,7 +17,7 @@ from heimdall.wire import events
 BASELINE_S: Final = 5.0
 """Time over which latencies are measured before the promotion."""
 AFTERMATH_S: Final = 1.0
-"""Time for which jobs are still attributed to a swap after all workers have switched."""
+"""Seconds after all workers have switched models during which jobs still count as affected by the swap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class SwapFigures:
 
 
 def p99_ratio(during: Sequence[float], before: Sequence[float]) -> float | None:
-    """Return the ratio of the 99th percentiles of `during` and `before`, or None if it is undefined."""
+    """Return the p99 latency during a swap divided by the p99 latency before it, or None if undefined."""
     if not during or not before:
         return None
     base = float(np.percentile(before, 99))

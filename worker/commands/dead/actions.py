@@ -84,7 +84,7 @@ async def replay(  # noqa: PLR0913 - a command's options
 
 
 async def drop(url: str, selection: Selection, limit: int, agree: Callable[[Matches], Awaitable[bool]]) -> list[Letter]:
-    """Delete the matching dead letters if the `agree` callback confirms, and return the deleted ones.
+    """Ask the `agree` callback for confirmation, then delete the matching dead letters and return them.
 
     The messages stay unacknowledged while the callback runs.
     """

@@ -1,9 +1,9 @@
 """Read dead letters that RabbitMQ cannot deliver over AMQP 0-9-1, so that they do not block the queue.
 
 Such a message has an application property of a type that AMQP 0-9-1 lacks (uuid, char, in some releases decimal).
-Delivering it closes the connection with code 541, but works over AMQP 1.0. This module therefore receives the whole
-queue over AMQP 1.0 and holds the affected messages unsettled. It requeues the remaining messages in order, for the
-normal AMQP 0-9-1 reader.
+Delivering it over AMQP 0-9-1 closes the connection with code 541. This module therefore receives the whole queue over
+AMQP 1.0 and holds the affected messages unsettled. It requeues the remaining messages in order, for the normal AMQP
+0-9-1 reader.
 """
 
 from collections.abc import AsyncIterator

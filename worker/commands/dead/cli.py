@@ -167,7 +167,7 @@ def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
 
 
 def _check_codes(selected: Selection, url: str) -> Selection:
-    """Return the selection after checking its error codes for typos.
+    """Check the filter's error codes for typos, and return the filter.
 
     A code is rejected if this release does not know it and no dead letter has it.
     """

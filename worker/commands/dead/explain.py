@@ -1,4 +1,4 @@
-"""Explain a failed job by running it again, step by step in a child process, with the model version it failed on."""
+"""Diagnose a failed job by rerunning it step by step in a child process, using the same model version."""
 
 import tempfile
 from collections.abc import Iterator
@@ -153,7 +153,7 @@ def _notes(letter: Letter, record: VersionRecord | None) -> list[str]:
 
 
 def _steps(lines: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Combine the child's lines into steps. A step that started but did not finish has no `ok`."""
+    """Convert the child process's progress messages to a list of steps. An unfinished step has no `ok` field."""
     steps: list[dict[str, Any]] = []
     for line in lines:
         if line.pop("begins", False):

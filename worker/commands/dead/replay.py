@@ -44,7 +44,7 @@ _CONFIRM_TIMEOUT_S: Final = 30.0
 
 
 class StoredState(StrEnum):
-    """Whether a job's ID is free for a replay, already has its result, or is taken by a different job."""
+    """The state of a job ID in Redis: free for a replay, holding this job's result, or used by a different job."""
 
     FREE = "free"
     ANSWERED = "a result for the same input is already stored"
@@ -302,7 +302,7 @@ async def open_replay(
 ) -> Replay:
     """Create a `Replay` with its own publishing channel.
 
-    A rejected publish can close its channel. On a shared channel, that would requeue the dead letters being read.
+    A rejected publish can close its channel. If the reader shared that channel, its dead letters would be requeued.
     """
     channel = await letters.connection.channel(publisher_confirms=True, on_return_raises=True)
     return Replay(letters, stored, options, channel, done)

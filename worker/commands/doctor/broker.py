@@ -1,4 +1,4 @@
-"""Check RabbitMQ: connection, release, exchanges, queues, permissions, and other workers of the same name."""
+"""Check RabbitMQ's connection, version, exchanges, queues and permissions, and look for duplicate worker names."""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
@@ -202,7 +202,7 @@ def _connection_remedy(message: str) -> str:
 
 
 async def examine_name(settings: Settings, operator_url: str | None, *, named: bool) -> Findings:
-    """Ping this worker's name to see whether another worker replies.
+    """Check whether another running worker already uses this worker's name, by sending a ping to that name.
 
     Args:
         operator_url: broker URL with credentials that may command workers. Defaults to the worker's own URL.

@@ -50,7 +50,7 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
 
 
 def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
-    """Check a queue's replication in a cluster of `nodes` nodes, given its management API record."""
+    """Check that a queue has enough replicas, given its management API record and the cluster's node count."""
     what = f"members of {queue['name']}"
     if nodes == 1:
         return _BROKER.well(what, "1, on the broker's only node")

@@ -1,4 +1,4 @@
-"""Check Redis: connection, release, the worker's calls, eviction policy, capacity, replicas, restart and clock."""
+"""Check Redis's connection, version, permissions, eviction policy, capacity, replicas, persistence and clock."""
 
 import time
 from collections.abc import Callable
@@ -38,7 +38,7 @@ _US_PER_S: Final = 1_000_000
 
 
 async def examine_store(settings: Settings) -> Findings:
-    """Check the calls that a worker makes to Redis.
+    """Check that Redis accepts the commands that a worker uses.
 
     Yields:
         The result of each check.
@@ -120,7 +120,10 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
 
 
 def _refused(what: str, explained: str, otherwise: str) -> Finding:
-    """Build a finding for a Redis error. The remedy comes from `explained` if present, or else `otherwise`."""
+    """Build a failed check from a Redis error message.
+
+    `explained` has the form "message - suggested fix". If it suggests no fix, the text in `otherwise` is suggested.
+    """
     message, _, remedy = explained.partition(" - ")
     return STORE.wrong(what, message, remedy or otherwise)
 
@@ -157,9 +160,10 @@ async def _replicas(store: StoreConnection) -> Finding:
 
 
 async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
-    """Return whether a Redis restart would lose results because the `default` user may not write them.
+    """Return whether Redis would lose its stored results on a restart.
 
-    The result is False if that user's permissions cannot be determined. The check may log the connection out.
+    Older Redis versions replay the append-only file as the `default` user, so results are lost if that user lacks write
+    permission. If the permissions cannot be determined, return False. The check can leave the connection logged out.
     """
     if not older(version, _RESTORES_FREELY) or (await store.info("persistence")).get("aof_enabled") != "1":
         return False
@@ -175,7 +179,7 @@ async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
 
 
 async def _check_info(info: dict[str, str]) -> Findings:
-    """Check Redis's release, memory and clock."""
+    """Check Redis's version, memory and clock."""
     if not info:
         yield STORE.note("release", _NO_INFO, "allow INFO under its own name, as deploy/redis/users.acl does")
         return

@@ -59,7 +59,7 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
 
 
 def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:
-    """Split jobs into a fitting half and a held-out half, keeping each recording's jobs together.
+    """Split jobs into a training half and a held-out half, keeping each recording's jobs together.
 
     Jobs from one recording are correlated. Spreading them over both halves would make the threshold too low.
 

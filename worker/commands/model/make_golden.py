@@ -33,14 +33,14 @@ _WHOLE_FILE_FIELDS: Final = ("core:sha512", "core:dataset", "core:collection", "
 _LARGE_BYTES: Final = 4 << 20
 _RTOL: Final = 1e-4
 _ATOL: Final = 1e-4
-"""Default absolute tolerance of golden vectors, about 11 m for latitude and longitude.
+"""Default absolute tolerance of golden vectors. For outputs in degrees, it corresponds to about 11 m.
 
-Such outputs get no relative tolerance, which would amount to kilometres.
+Outputs in degrees get no relative tolerance, because it would amount to kilometres.
 """
 _METRE_TOLERANCES: Final = {"rtol": 1e-3, "atol": 1e-3}
 """Default tolerances for an uncertainty output in metres.
 
-The tolerance used for degrees would allow only a few float32 rounding steps at 200 m.
+The default absolute tolerance of 0.0001 is too tight here: for a value of 200 m, it is only a few float32 ULPs.
 """
 _SHOWN: Final = 4
 
@@ -143,7 +143,7 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
 
 
 def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
-    """Return the bytes of the recording's first sample range, truncated to `samples` IQ samples if given."""
+    """Return the bytes of the recording's first sample range. `samples` optionally limits its length."""
     assert recording.datatype is not None, "SigMF recordings have a datatype"
     frame = recording.datatype.sample_bytes * recording.channels
     start, count = recording.ranges[0]
@@ -166,7 +166,7 @@ def _run(
 
 
 def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool, messages: Console) -> bool:
-    """Print a vector's expected outputs; return whether the model reproduces them."""
+    """Print a golden vector's expected outputs, and return whether the model reproduces them."""
     shown = ", ".join(f"{name} {_brief(values)}" for name, values in golden.expected.items())
     worst = max(_deviation(got[name], values, golden.tolerance(name)) for name, values in golden.expected.items())
     note = f"; the model is at {worst:.2g} times the tolerance" if given else ""
@@ -175,7 +175,7 @@ def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool,
 
 
 def _deviation(got: list[Any], expected: list[Any], tolerance: Tolerance) -> float:
-    """Return the deviation as a multiple of the tolerance, or infinity if the outputs cannot be compared."""
+    """Return an output's error as a multiple of its tolerance, or infinity if the values cannot be compared."""
     try:
         values, wanted = np.asarray(got, np.float64), np.asarray(expected, np.float64)
     except (ValueError, TypeError):

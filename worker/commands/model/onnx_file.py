@@ -73,7 +73,7 @@ def read_onnx(path: Path) -> OnnxFile:
 
 
 def embed_weights(model: Path, whole: Path) -> None:
-    """Write a copy of `model` to `whole` with its external weights embedded.
+    """Write a self-contained copy of a model to the path `whole`, embedding its external weights.
 
     The weight files must be in the model's folder or a subfolder.
 
@@ -88,7 +88,7 @@ def embed_weights(model: Path, whole: Path) -> None:
 
 
 def external_data(file: OnnxFile) -> str:
-    """Describe which tensors are in other files."""
+    """Describe which of a model's tensors are stored in external files."""
     places = sorted({location for _, location in file.external})
     return f"{len(file.external)} tensors, such as {file.external[0][0]!r}, are in other files: {', '.join(places[:3])}"
 

@@ -18,7 +18,7 @@ _MEBIBYTE: Final = 1024 * 1024
 
 
 class Alias(StrEnum):
-    """The role of a version."""
+    """The registry aliases that can be assigned to a model version."""
 
     PRODUCTION = "production"
     CANARY = "canary"
@@ -55,7 +55,7 @@ class RunOptions:
 
     @property
     def limits(self) -> ChildLimits:
-        """The limits in seconds and bytes."""
+        """The child process's resource limits, converted to seconds and bytes."""
         return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
 
 

@@ -74,7 +74,10 @@ def top(  # noqa: PLR0913 - a command's options
 async def _watch(  # noqa: PLR0913 - a command's options
     url: str, queue: str, management_url: str | None, workers: list[str], interval: float, *, once: bool, json: bool
 ) -> bool:
-    """Refresh the display until interrupted. With `once`, print it once and return whether all sources replied."""
+    """Refresh the display until interrupted.
+
+    If `once` is set, print a single snapshot and return whether all data sources replied.
+    """
     async with await connect(url) as connection:
         sources = Sources(connection, check_url(url), queue, management_url, workers)
         await sources.look()  # The baseline for rates.

@@ -1,4 +1,4 @@
-"""Read the sources of `heimdall top`: queues, workers' replies to `info`, and their `/metrics`."""
+"""Collect the data for `heimdall top` from the queues, the workers' `info` replies and their `/metrics` endpoints."""
 
 import asyncio
 import time
@@ -177,7 +177,7 @@ class Sources:
             return QueueFigures(name, present=False)
 
     async def _ask_management(self, http: aiohttp.ClientSession, url: str, queue: QueueFigures) -> QueueFigures:
-        """Complete a queue's statistics from the management API. Values from AMQP are fresher, and are kept."""
+        """Fill in a queue's missing statistics from the management API, keeping the fresher values read over AMQP."""
         async with get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
             if answer.status == HTTPStatus.NOT_FOUND:  # If AMQP knows the queue, the API has not noticed it yet.
                 return queue if queue.ready is not None else replace(queue, present=False)

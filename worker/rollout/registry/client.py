@@ -78,7 +78,7 @@ class Registry:
             self._ask(self._client)
 
     def absent_file(self) -> Path | None:
-        """Return the path of a local registry that does not exist yet, or None if it exists or is remote."""
+        """Return the registry's path if it is a local registry that has not been created yet, and None otherwise."""
         file = Path(url2pathname(urlsplit(self._uri).path)) if self._uri.startswith("file:") else sqlite_file(self._uri)
         return None if file is None or file.exists() else file
 
@@ -100,7 +100,7 @@ class Registry:
         return self._ask(self._view)
 
     def mark_failed(self, version: str, reason: str, at: str | None = None) -> None:
-        """Tag a version as rolled back at the RFC 3339 time `at`. The call is idempotent.
+        """Tag a version as rolled back. `at` is the time of the rollback in RFC 3339 format. The call is idempotent.
 
         Raises:
             ModelRejected: there is no such version.
@@ -111,7 +111,10 @@ class Registry:
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
 
     def try_tagging(self, version: str) -> None:
-        """Check that the user may set tags, by rewriting a version's digest tag. Raises the errors of `mark_failed`."""
+        """Check for permission to set tags, by rewriting a version's digest tag.
+
+        Raises the same errors as `mark_failed`.
+        """
         if (digest := self.find(version=version).digest) is not None:
             self._ask(
                 lambda: self._client().set_model_version_tag(self._name, version, DIGEST_TAG, digest),
@@ -184,7 +187,7 @@ class Registry:
         metrics: dict[str, float] | None = None,
         tags: dict[str, str] | None = None,
     ) -> str:
-        """Register a model file as a new version with its digest and `tags`, and point `alias` to it, if given.
+        """Register a model file as a new version, tagged with its digest and `tags`. Optionally assign it an alias.
 
         Creates the registry if it is an SQLite file that does not exist.
 

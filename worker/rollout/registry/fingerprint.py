@@ -27,7 +27,7 @@ from heimdall.whole_files import write_whole
 from worker.rollout.plan import RegistryView, VersionRecord
 
 FINGERPRINT_S: Final = 2.0
-"""Total timeout for the two REST requests that make up a fingerprint."""
+"""Total timeout for the two REST requests that check whether the registry has changed."""
 _SQLITE: Final = "sqlite:///"
 _HEADER: Final = 100
 """Number of header bytes hashed from an SQLite database and its WAL index. Both contain a transaction counter."""

@@ -65,7 +65,7 @@ def load_mlflow() -> Any:
 
 @contextmanager
 def file_transfer() -> Iterator[None]:
-    """Raise MLflow's process-wide HTTP timeout during a file upload or download.
+    """Temporarily increase MLflow's process-wide HTTP timeout for a file upload or download.
 
     An MLflow server that proxies an artifact store, such as S3, responds only after it has copied the whole file.
     """
@@ -113,7 +113,7 @@ def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
 
 
 def _remedy(error: Exception) -> str:
-    """Return a hint about a missing package or missing credentials to append to an error, or an empty string."""
+    """Return a hint to append to an error caused by a missing package or credentials, or else an empty string."""
     if isinstance(error, ImportError | NameError):  # hdfs:// raises NameError for the missing module.
         return " - the client of that store is missing: install it beside MLflow (s3://: the extra s3)"
     if "credential" in f"{type(error).__name__} {error}".lower():
@@ -130,5 +130,8 @@ def _brief(error: Exception) -> str:
 
 
 def _quoted(message: str) -> str:
-    """Flatten a library's message to one line, and replace " - ", which in worker errors introduces a remedy."""
+    """Prepare a library's error message for inclusion in a worker error.
+
+    The text is joined into one line. Any " - " is replaced, because worker errors use it to introduce a suggested fix.
+    """
     return " ".join(message.split()).replace(" - ", ": ")

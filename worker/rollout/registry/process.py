@@ -1,9 +1,9 @@
 """Access the registry through a child process.
 
 MLflow's client takes a second to import and a hundred megabytes, blocks the interpreter for milliseconds at a time,
-waits forever for a server that sends slowly, and raises exceptions of any library. In a child process, none of this
-affects the worker, which kills the child if it does not respond in time. The worker detects changes of the registry
-itself, and neither starts nor keeps a child while there are none.
+waits forever for a server that sends slowly, and leaks exceptions from its dependencies. In a child process, none of
+this affects the worker, which kills the child if it does not respond in time. The worker detects registry changes
+without MLflow, so no child runs while the registry is unchanged.
 """
 
 import shutil
@@ -24,7 +24,10 @@ from worker.rollout.registry.client import Registry
 from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
 
 IDLE_S: Final = 10.0
-"""Idle time in seconds after which the child is killed. It outlasts the gaps between the steps of a promotion."""
+"""Idle time in seconds after which the child process is killed.
+
+The time is long enough for one child to handle all steps of a promotion.
+"""
 
 
 class RegistryProcess:

@@ -17,7 +17,7 @@ _STORES: Final = frozenset({"abfs", "abfss", "b2", "dbfs", "gs", "hdfs", "r2", "
 _LOCAL: Final = frozenset({"", "file"})
 _PORTS: Final = {"http": 80, "https": 443}
 _PROXY: Final = "mlflow-artifacts"
-"""URI scheme of artifacts proxied by an MLflow server. Without a host, it refers to the registry's server."""
+"""URI scheme of artifacts proxied by an MLflow server. A URI without a host refers to the registry's server."""
 _MAX_REFERENCES: Final = 4
 _MODEL_ID: Final = re.compile(r"m-[0-9a-f]{32}")
 
@@ -55,8 +55,8 @@ def run_of(client: Any, source: str) -> str | None:
 def metrics_of(client: Any, run_id: str | None, source: str) -> dict[str, float]:
     """Return the latest metrics of the model at `source`.
 
-    A run exposes only the last value of each metric, which may belong to another checkpoint. Metrics attached to
-    checkpoints are therefore taken only from this model.
+    An MLflow run can log several checkpoints, but exposes only the last value of each metric. Metrics that belong to
+    other checkpoints are therefore ignored.
     """
     run = client.get_run(run_id) if run_id else None
     metrics: dict[str, float] = dict(run.data.metrics) if run else {}
@@ -70,7 +70,7 @@ def metrics_of(client: Any, run_id: str | None, source: str) -> dict[str, float]
 
 
 def _logged_model_of(client: Any, source: str) -> Any:
-    """Return the MLflow 3 logged model that a source URI points to or into, or None."""
+    """Return the MLflow 3 logged model that contains the files at a source URI, or None if there is none."""
     scheme, _, path = source.partition(":/")
     first, _, rest = path.strip("/").partition("/")
     if scheme == "models" and _MODEL_ID.fullmatch(first):

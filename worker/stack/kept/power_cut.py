@@ -19,7 +19,7 @@ _BLOCK_BYTES: Final = 1 << 20
 def trim_zeros(directory: Path) -> None:
     """Cut off the zeros at the end of Redis's append-only file.
 
-    Every command ends in a line break, so none is lost. Redis accepts a file that ends early, but not these zeros.
+    Redis can load a truncated file, but not one that ends in zeros. No command is lost, since each ends in a newline.
     """
     for file in (file for pattern in _APPENDED for file in directory.glob(pattern)):
         os.truncate(file, _written_bytes(file))

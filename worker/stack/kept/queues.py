@@ -27,7 +27,7 @@ _DATA_DIRECTORY: Final = re.compile(r'\bdata_dir =>\s*"(/[ -~]*)/data/heimdall@l
 _LOSS: Final = "That loses waiting jobs and dead letters, but no results or models."
 _STARTING: Final = re.compile(r"Starting RabbitMQ (\d+\.\d+\S*)")
 _UNKNOWN: Final = "0.0"
-"""Placeholder for an unknown RabbitMQ version. It sorts first, so that the data is backed up before use."""
+"""Placeholder for an unknown RabbitMQ version. It counts as the oldest, so the data is backed up before use."""
 
 Node = TypeVar("Node")
 
@@ -61,7 +61,7 @@ def _version(folder: Path) -> str:
 
 @contextmanager
 def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractContextManager[Node]]) -> Iterator[Node]:
-    """Run a RabbitMQ node on the data that its version can open, and tell the user about unused data folders.
+    """Run a RabbitMQ node with a data folder that is compatible with it, and report any unused data folders.
 
     Args:
         version: the version of RabbitMQ to run.
@@ -108,7 +108,7 @@ def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path
 def _upgraded(
     exits: ExitStack, node: AbstractContextManager[Node], earlier: Queues, version: str
 ) -> tuple[Node, Path] | None:
-    """Back up an older version's data and start the node on it.
+    """Back up data written by an older RabbitMQ version, then start the node to upgrade that data.
 
     Returns:
         The node and the backup's path, or None if the node failed to start. In that case the data is restored.

@@ -56,7 +56,11 @@ class Amqp10Receiver:
         self._incoming_id = 0
         """Id of the next transfer in this session."""
         self._delivery_count = 0
-        """Delivery count of the link, including returned credit. Both sides count from the broker's initial value."""
+        """The link's AMQP 1.0 delivery count.
+
+        It starts at the broker's initial value, and advances with each delivery and with any unused credit that is
+        drained.
+        """
 
     async def take(self, count: int) -> list[Received]:
         """Receive up to `count` messages, stopping early if the queue is empty.

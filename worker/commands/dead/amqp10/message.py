@@ -1,4 +1,4 @@
-"""Read the parts of an AMQP 1.0 message (part 3, 3.2) that a dead letter needs."""
+"""Parse the sections of an AMQP 1.0 message that are needed to handle a dead letter (AMQP 1.0, section 3.2)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -35,7 +35,7 @@ _ONE_OCTET: Final = (0xA0, 0xC0, 0xE0)
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """A described value: a performative, a section or an outcome."""
+    """An AMQP 1.0 value with a type descriptor, such as a performative, a message section or a delivery outcome."""
 
     descriptor: int | str
     value: Any

@@ -33,9 +33,13 @@ _WIDENING: Final = 0.01
 _NARROWEST_M: Final = 1.0
 _WIDEST_M: Final = 500_000.0
 _EARTH_M: Final = 2.6e6
-"""Sigma above which the 95 % ellipse (2 x 2.45 sigmas long) exceeds the Earth's diameter of 12,742 km."""
+"""Largest plausible standard deviation of a position, in metres.
+
+A 95 % ellipse extends 2.45 standard deviations to each side, so a larger value would make it longer than the Earth's
+diameter of 12,742 km.
+"""
 _FINE_M: Final = 2.0
-"""Position resolution that is always acceptable. Latitudes and longitudes in float32 are finer than this."""
+"""Position quantisation step, in metres, that is always accepted. Float32 latitudes and longitudes are finer."""
 # Rounding to steps adds an error of step/√12: at these steps, in sigmas, the true sigma is 1 % and 15 % larger.
 _NOTICEABLE_STEP: Final = 0.5
 _HARMFUL_STEP: Final = 2.0
@@ -44,7 +48,7 @@ _HARMFUL_STEP: Final = 2.0
 def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) -> None:
     """Check that the model returns valid fixes for silence, noise and tones, over its range of receiver counts.
 
-    A model that needs a common signal may reject recordings that have none.
+    A model that needs the same signal at several receivers is allowed to reject recordings without such a signal.
     """
     batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
     if len(batch):
@@ -87,7 +91,7 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
 
 
 def _one_by_one(model: Model, batch: Batch) -> str:
-    """Run the items one by one, and return a hint on why the batch fails."""
+    """Run the items of a failed batch one by one, and return a hint about why the batch failed."""
     failing = []
     for row, label in enumerate(batch.labels):
         try:
@@ -297,7 +301,11 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
 
 
 def _difference(together: Estimate, alone: Estimate) -> tuple[float, float, float]:
-    """Return the distance between two fixes in metres and in sigmas, and the largest relative change in sigma."""
+    """Compare two fixes.
+
+    Returns their distance in metres, their distance in standard deviations, and the largest relative difference between
+    their standard deviations.
+    """
     shift = np.array(
         wgs84_to_enu(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
     )

@@ -12,7 +12,7 @@ from worker.commands.model.check.report import Report
 
 CHECK: Final = "contract"
 OPEN_QUESTIONS: Final = "open_questions"
-"""Key in the contract's model card under which a draft lists its open questions by JSON path."""
+"""The model card field in which a draft contract lists the questions that the user must still answer."""
 
 _PAGE: Final = "docs/model-contract.md"
 _MISSING: Final = "Field required"
@@ -105,7 +105,10 @@ def _questions(card: Any) -> dict[str, str]:
 
 
 def _question(questions: dict[str, str], place: str) -> str:
-    """Return the closest JSON path at or above `place` that has an open question, or else `place` itself."""
+    """Return the JSON path of the open question that covers the path `place`.
+
+    That is `place` or its nearest ancestor with a question. If there is no such question, return `place` unchanged.
+    """
     holder = place
     while holder and holder not in questions:
         holder = holder.rpartition("/")[0]
@@ -128,10 +131,10 @@ def _errors(document: dict[str, Any], error: ValidationError) -> dict[str, tuple
 
 
 def _place(document: dict[str, Any], parts: Sequence[int | str]) -> tuple[list[int | str], bool]:
-    """Convert a pydantic error location into a JSON path, and return it with a plausibility flag.
+    """Convert a pydantic error location to a JSON path, and return the path and whether the error is relevant.
 
-    For a union field, pydantic reports errors for every member type. The flag is False if the value was clearly not
-    meant as the member type in this location. The path then ends at the union field.
+    For a union field, pydantic reports an error for every alternative type. An error is irrelevant if the input was
+    clearly not meant to be that type. The path then ends at the union field.
     """
     place: list[int | str] = []
     node: Any = document

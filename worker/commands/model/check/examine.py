@@ -161,7 +161,7 @@ def _check_features(contract: ModelContract, report: Report) -> bool:
 
 
 def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
-    """Time the feature computation, and inference at each batch size that a worker warms up."""
+    """Measure the time for feature computation, and the inference time for each of a worker's warm-up batch sizes."""
     recordings = synthetic_recordings(model.contract, max_batch)
     started = time.perf_counter()
     batch, _ = batch_of(model, recordings)

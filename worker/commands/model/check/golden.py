@@ -154,6 +154,6 @@ def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -
 
 
 def _unit_m(model: Model) -> float:
-    """Return the approximate length in metres of one unit of the model's position frame."""
+    """Return the approximate number of metres per coordinate unit of the model's position output."""
     in_metres = model.contract.position.frame == "enu_m"
     return 1.0 if in_metres else float(metres_per_degree(_MIDDLE_LATITUDE_DEG)[0])

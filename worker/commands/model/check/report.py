@@ -75,7 +75,7 @@ class Report:
 
 
 def show(report: Report, console: Console) -> None:
-    """Print a report: a line per finding, with its remedy below."""
+    """Print a report with one line per finding, each followed by its suggested fix."""
     print_whole(console, _head(report), _table(report), _verdict(report))
 
 

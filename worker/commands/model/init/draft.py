@@ -131,7 +131,7 @@ def _sorted(document: Document, questions: Questions) -> Draft:
 
 
 def _asks(document: Document, place: str) -> bool:
-    """Return whether the question at this JSON path is still open. An input length that is set needs no answer."""
+    """Return whether the user must still be asked about a JSON path. Only a known input length is exempt."""
     return not (place.endswith("/length") and isinstance(value_at(document, place), int))
 
 

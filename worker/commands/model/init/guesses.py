@@ -81,7 +81,7 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
 
 
 def rows_elsewhere(inputs: list[Tensor]) -> int | None:
-    """Return the size of the receiver axis as given by inputs of shape (batch, receiver), or None."""
+    """Infer the size of the receiver axis from any inputs of shape (batch, receiver). Return None if unknown."""
     sizes = {tensor.shape[1] for tensor in inputs if tensor.shape is not None and len(tensor.shape) == _PER_RECEIVER}
     return next((size for size in sizes if isinstance(size, int)), None)
 
@@ -242,7 +242,7 @@ def guess_position(outputs: list[Tensor]) -> Guess:
 
 
 def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
-    """Draft the contract's `uncertainty` section. `position` names the output already taken for the position."""
+    """Draft the contract's `uncertainty` section from the graph's outputs, ignoring the position output."""
     others = [tensor for tensor in outputs if tensor.name != position]
     named = [tensor for tensor in others if _named(tensor, _UNCERTAINTY)]
     # Exporters name outputs after their last operator, unless they are told otherwise.

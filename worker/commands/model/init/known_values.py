@@ -13,7 +13,7 @@ from worker.commands.model.init.guesses import Document, Questions
 
 _READ: Final = ("position", "uncertainty")
 _FIXED: Final = ("dtype", "n_mels", "length")
-"""Input fields for which a value fixed by the graph overrides the template."""
+"""Fields of a model input that are taken from the ONNX graph, if it specifies them, rather than from the template."""
 _ABSENT: Final = object()
 
 
@@ -116,7 +116,7 @@ def _members(node: Any) -> Mapping[str, Any]:
 
 
 def _drop_answered(document: Document, questions: Questions, known: Mapping[str, Any]) -> None:
-    """Drop the questions that the existing draft has answered."""
+    """Remove the open questions that the template answers."""
     for place in [place for place in questions if place.split("/")[0] in known]:
         if not _holds_null(value_at(document, place)):
             del questions[place]

@@ -18,7 +18,10 @@ from worker.commands.model.inputs import NoSuchModel
 
 
 class Preset(StrEnum):
-    """A library whose default mel spectrogram was used in training, computed separately for each receiver."""
+    """Values of `--preset`: the library whose default mel spectrogram settings the model was trained with.
+
+    The spectrogram is computed separately for each receiver.
+    """
 
     LIBROSA = "librosa"
     TORCHAUDIO = "torchaudio"
@@ -133,7 +136,7 @@ def _of_recording(document: Document, features: set[str], recording: JobDataset)
 
 
 def _places(document: Document, features: Mapping[str, str], key: str) -> list[str]:
-    """Expand a `--set` key into full JSON paths. A bare input field matches every input that has that field."""
+    """Expand a `--set` key to full JSON paths. A plain field name matches that field in every model input."""
     first = key.partition("/")[0]
     if first in ModelContract.model_fields:
         return [key]

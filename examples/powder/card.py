@@ -22,7 +22,7 @@ _ROWS: Final = {
     "median_m": ("median error", "m", 1.0),
     "mean_m": ("mean error", "m", 1.0),
     "p90_m": ("90th percentile of the error", "m", 1.0),
-    "coverage39": ("39 % ellipse holds the truth", "%", 100.0),
+    "coverage39": ("coverage of the 39 % ellipse", "%", 100.0),
     "coverage50": ("50 % ellipse", "%", 100.0),
     "coverage90": ("90 % ellipse", "%", 100.0),
     "coverage95": ("95 % ellipse", "%", 100.0),

@@ -95,7 +95,7 @@ full 2-D covariance. **All data and all figures on this page are simulated.**
 | file | `{network.name}.onnx`, {size_bytes / 1e6:.1f} MB, contract and golden vectors inside |
 | input | log-mel spectrograms of {len(network.sites)} receivers at their level in dBm, and which are present |
 | output | east and north of {network.origin[0]} N, {network.origin[1]} E; Cholesky factor of the covariance |
-| model | level of each receiver by radio arithmetic, then three small networks; their mixture's mean and covariance |
+| model | an ensemble of three small neural networks, whose input is the signal level at each receiver |
 | training | {training_scenes:,} fresh scenes, Gaussian negative log-likelihood, no scene seen twice |
 | calibration | one factor on the standard deviations, from the 90 % quantile of held-out scenes |
 | licence | {LICENCE} |"""
@@ -150,7 +150,7 @@ preprocessing and decoding. The bound is the posterior mean on a grid that knows
 The median is {figures.ratio:.3f} times the bound's (95 % interval {low:.3f} to {high:.3f}). The bound limits the
 mean square error; a model's median can be slightly better than the bound's.
 
-| ellipse at | holds the truth (95 % interval) |
+| confidence level | coverage (95 % interval) |
 |---|---|
 {rows}"""
 

@@ -27,7 +27,10 @@ async def test_small_task_runs_on_the_event_loop():
 
 
 async def test_next_task_starts_while_the_event_loop_is_blocked():
-    """The inference thread starts its next run even while the event loop is busy computing features."""
+    """A stage's thread starts its next task even while the event loop is busy.
+
+    Inference can therefore continue while the event loop computes features.
+    """
     stage, release, second = Stage("session"), threading.Event(), threading.Event()
     runs = asyncio.gather(stage.run(lambda: release.wait(10)), stage.run(second.set))
     await asyncio.sleep(0)
@@ -56,7 +59,10 @@ async def test_normal_task_waits_for_at_most_one_low_priority_task(is_small):
 
 
 async def test_low_priority_tasks_never_run_on_the_event_loop():
-    """A large job has many small parts, so all of them run in the thread."""
+    """Low-priority tasks run in the stage's thread even if they are small.
+
+    Such tasks are the many small parts of one large job.
+    """
     stage, threads = Stage("features"), set()
     await LowPriority(stage).run_each(lambda _: threads.add(threading.current_thread().name), [1, 1, 9], 2)
     stage.close()
@@ -77,8 +83,12 @@ async def test_small_task_waits_for_a_running_large_task():
     assert order == ["large", "small"]
 
 
-async def test_run_each_chunks_items_by_size():
-    """Small items are grouped up to the size limit, large items are grouped together, and order is kept."""
+async def test_run_each_method_groups_items_into_chunks_by_size():
+    """`run_each` groups consecutive items into chunks without reordering them.
+
+    Small items fill a chunk up to the size limit. Consecutive items that each exceed the limit share one chunk, which
+    runs in the stage's thread.
+    """
     stage, cut, main = Stage("features"), [], threading.current_thread()
     for sizes in ([4, 3, 3, 9, 20, 30, 1, 10], []):
         await stage.run_each(lambda part: cut.append((list(part), threading.current_thread() is main)), sizes, 10)

@@ -44,7 +44,7 @@ class Desk:
         return f"{len(jobs)} jobs are good"
 
     def production(self, *errors):
-        """Build a batch of production jobs, one for each error."""
+        """Build a batch of jobs that ran on the production model, one job for each given error."""
         return [job(self.rollout.primary, error) for error in errors]
 
     def canary(self, samples, rescued):
@@ -54,7 +54,7 @@ class Desk:
         self.monitor.judge_canary(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
 
     def failures(self, version):
-        """Return the number of failed samples counted for a version."""
+        """Return the number of failed batch items counted for a model version."""
         return self.metrics.registry.get_sample_value("heimdall_model_failures_total", {"version": version})
 
 
@@ -88,7 +88,10 @@ async def test_three_failed_batches_roll_back_the_production_version(desk):
 
 
 async def test_only_one_rollback_runs_at_a_time(desk):
-    """Further failed batches also raise, but start no new rollback until the first has finished."""
+    """No second rollback starts while the first is in progress.
+
+    Batches that fail in the meantime still raise `VersionAtFault`.
+    """
     batch = desk.production(*[bad()] * 8)
     for number in range(6):
         if number < 2:
@@ -106,7 +109,7 @@ async def test_only_one_rollback_runs_at_a_time(desk):
     assert len(desk.failed) == 2
 
 
-async def test_invalid_input_and_canary_errors_do_not_count_against_production(desk):
+async def test_invalid_input_and_canary_errors_are_not_counted_as_production_model_failures(desk):
     """Errors from invalid input or from the canary do not count as failures of the production version."""
     jobs = desk.production(*[NonFiniteIq("NaN")] * 20) + [job(desk.rollout.canary, bad()) for _ in range(20)]
     for _ in range(10):
@@ -156,7 +159,7 @@ async def test_close_does_not_wait_for_a_rollback(desk):
     assert len(desk.failed) == 1
 
 
-async def test_jobs_without_a_signal_do_not_affect_the_failure_streak(desk):
+async def test_jobs_without_a_signal_do_not_change_the_count_of_consecutive_model_failures(desk):
     """Jobs without a signal neither extend nor reset a model's streak of failures.
 
     A model that fails on every transmission is therefore detected even if the channel is mostly silent.
@@ -180,7 +183,7 @@ async def test_jobs_without_a_signal_do_not_affect_the_failure_streak(desk):
         (False, [], (), 0),
     ],
 )
-async def test_canary_is_blamed_for_a_missed_signal_only_if_production_model_recognises_noise(
+async def test_signal_missed_by_canary_counts_as_a_failure_only_if_production_model_rejects_pure_noise(
     desk, needs_arrivals, checks, flags, failures
 ):
     """A canary that finds no signal is blamed only if the production model can tell a signal from noise.

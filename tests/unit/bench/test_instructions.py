@@ -19,7 +19,10 @@ def test_instruction_benchmark_completes_every_job(tmp_path):
 
 
 def test_instruction_benchmark_fails_if_jobs_fail(tmp_path):
-    """Jobs that do not match the model abort the benchmark, because failed jobs would understate the cost."""
+    """The benchmark aborts if its jobs fail, here because they do not match the model.
+
+    Counting failed jobs would understate the number of instructions per job.
+    """
     (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["network"].model().read_bytes())
     command = [sys.executable, "-m", "bench.instructions_child", "tiny", "1", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)

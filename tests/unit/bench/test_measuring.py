@@ -92,7 +92,7 @@ def test_throughput_and_cpu_time_are_measured_over_the_steady_state() -> None:
 
 
 def test_start_up_time_does_not_affect_the_measurement() -> None:
-    """The time before the first reply has no effect."""
+    """The time before the first reply does not affect the measured throughput."""
     seconds = np.arange(0.0, 40.0, 0.02)
     samples = np.column_stack([seconds] * 4)
     early = _steady(Drained(at=[0.1 * n for n in range(100)]), samples, 15, 94)

@@ -51,7 +51,7 @@ def peer(request: pytest.FixtureRequest) -> Peer:
     return request.param
 
 
-def test_every_peer_is_registered_exactly_once() -> None:
+def test_every_benchmarked_framework_is_registered_exactly_once() -> None:
     """The registry lists each benchmarked framework once, as either a queue or a serving framework."""
     assert {kind: {peer.name for peer in PEERS if peer.kind == kind} for kind in PROMISED} == PROMISED
     assert len(BY_NAME) == len(PEERS)
@@ -69,16 +69,16 @@ def test_every_peer_directory_contains_a_python_program(peer: Peer) -> None:
     assert list(peer.directory.glob("*.py"))
 
 
-def test_every_peer_setting_has_a_justification(peer: Peer) -> None:
+def test_every_setting_of_a_benchmarked_framework_has_a_justification(peer: Peer) -> None:
     """Each peer lists its settings, with a reason for each, for the benchmark report."""
     assert peer.settings
     assert all(name and len(reason) > 1 for name, reason in peer.settings.items())
 
 
-def test_peer_processes_receive_the_run_settings_in_their_environment(
+def test_framework_processes_receive_the_benchmark_settings_as_environment_variables(
     peer: Peer, settings: RunSettings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every process of a peer gets the settings of the run in its environment."""
+    """Every process of a benchmarked framework gets the benchmark settings as environment variables."""
     for variables in _environments(peer, settings):
         with monkeypatch.context() as patch:
             for name, value in variables.items():
@@ -90,7 +90,7 @@ def test_peer_processes_receive_the_run_settings_in_their_environment(
 
 
 @pytest.mark.parametrize("peer", SERVING, ids=lambda peer: peer.name)
-def test_serving_peer_starts_a_server_and_a_bridge_process(peer: Peer, settings: RunSettings) -> None:
+def test_model_serving_framework_starts_a_server_and_a_bridge_process(peer: Peer, settings: RunSettings) -> None:
     """A serving framework runs as a server on a loopback port, plus a bridge process that speaks its protocol."""
     server, bridge = peer.commands(settings)
     assert bridge.argv[1:] == ("-m", "bench.peers.bridge")
@@ -165,7 +165,10 @@ def test_constraints_come_from_the_lock_file() -> None:
 
 
 def test_lock_file_pins_the_numerical_libraries() -> None:
-    """Worker and peers compute features and models with the same library versions."""
+    """The lock file pins the numerical libraries.
+
+    The worker and the benchmarked frameworks therefore compute with the same library versions.
+    """
     pinned = {line.partition("==")[0] for line in constrained("numpy\nscipy\nonnxruntime\norjson\n", LOCK.read_text())}
     assert {"numpy", "scipy", "onnxruntime", "orjson"} <= pinned
 
@@ -179,7 +182,7 @@ def test_urls_are_removed_from_installer_errors() -> None:
 
 @pytest.mark.slow
 def test_failed_installation_raises_peer_unavailable(tmp_path: Path) -> None:
-    """Requirements that cannot be met make the peer unavailable, with the installer's reason."""
+    """A framework whose requirements cannot be installed is reported as unavailable, with the reason."""
     requirements = tmp_path / "requirements.txt"
     requirements.write_text(f"-r {tmp_path / 'absent.txt'}\n")
     with pytest.raises(PeerUnavailable, match=r"absent\.txt"):

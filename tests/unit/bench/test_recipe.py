@@ -35,7 +35,7 @@ def recipe(workload: Workload, tmp_path: Path) -> Recipe:
 
 
 def test_reply_conforms_to_the_result_schema(workload: Workload, recipe: Recipe) -> None:
-    """A reply has all result fields except the input digest and the timings, which the test fills in."""
+    """A reply conforms to the result schema once the test has added the input digest and the timings."""
     for job, answer in zip(jobs_of(workload, 3), recipe.locate(jobs_of(workload, 3)), strict=True):
         document = orjson.loads(answer.result)
         document |= {"input_digest": "blake3:" + 64 * "0"}
@@ -48,7 +48,7 @@ def test_reply_conforms_to_the_result_schema(workload: Workload, recipe: Recipe)
 
 
 def test_moved_receivers_stay_within_the_model_tolerance(workload: Workload, recipe: Recipe) -> None:
-    """However long a run is, its receivers stay within the model's tolerance."""
+    """Receivers that the benchmark displaces stay within the model's position tolerance, however long it runs."""
     admission, body = Admission(recipe.contract), bytes(workload.body_bytes)
     for number in range(0, 200_000, 7_992):
         admission.check(read_sigmf(workload.sigmf(number), body))

@@ -44,7 +44,7 @@ def test_capture_times_are_unique_and_every_eighth_job_moves_a_receiver() -> Non
     assert all(found[1:] == places[0][1:] for found in places)
 
 
-def test_schedule_is_steady_on_every_connection() -> None:
+def test_jobs_are_scheduled_at_constant_intervals_on_every_connection() -> None:
     """All jobs are sent in order, at constant intervals on each connection."""
     due, line = schedule(500.0, 4.0, 20)
     assert len(due) == pytest.approx(2000, abs=20)

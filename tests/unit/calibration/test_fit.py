@@ -46,7 +46,10 @@ def test_free_running_clocks_are_interpolated_between_references(scale_ns):
 
 @pytest.mark.parametrize("offsets_ns", [(0, 800, -1200, 400, 2000), (0, 30, -20, 4000, 10)])
 def test_single_reference_calibrates_cable_delays(offsets_ns):
-    """A long cable delay is not mistaken for an outlier or a wrong receiver position."""
+    """One reference transmission is enough to calibrate the receivers' cable delays.
+
+    A long cable delay is not mistaken for an outlier or a wrong receiver position.
+    """
     (only,) = references(offsets_ns, [0] * 5, [0])
     assert corrected_ns(fit_clocks([only]), only) < 60
 
@@ -59,8 +62,11 @@ def test_clocks_that_start_in_sync_but_drift_are_classified_as_free_running():
     assert corrected_ns(fitted, references(*clocks, [3])[0]) < 30
 
 
-def test_gnss_clocks_get_an_offset_and_an_outlier_is_ignored():
-    """GNSS clocks get no drift term, and they anchor a free-running receiver among them to true time."""
+def test_gnss_clocks_are_fitted_with_a_constant_offset_despite_an_outlier():
+    """GNSS clocks are fitted with a constant offset and no drift, ignoring an outlier.
+
+    They also provide the true time against which a free-running clock is calibrated.
+    """
     clocks = ([150, -200, 50, 0, 3e6], [0, 0, 0, 0, 2])
     found = references(*clocks, range(0, 400, 10), noise_ns=30)
     found[7].sent_ns["A"] += 50_000
@@ -74,7 +80,10 @@ def test_gnss_clocks_get_an_offset_and_an_outlier_is_ignored():
 
 
 def test_implausible_drift_is_rejected():
-    """Losing 1 ms of samples between references 1 s apart looks like a drift of 1,000 ppm, which is rejected."""
+    """A fit that implies an implausible clock drift is rejected.
+
+    Losing 1 ms of samples between reference transmissions 1 s apart looks like a drift of 1,000 ppm.
+    """
     found = references([1e6, -1e6, 5e5, 0, 2e6], np.zeros(5), [0, 1])
     found[1].sent_ns["C"] -= 1e6
     with pytest.raises(CaptureError, match=r"implausible drift, in ppm: C -1000; .* Lost samples"):
@@ -98,7 +107,7 @@ def arrival(name, latitude, stamp_ns, **more):
     return Arrival(id=name, geolocation=Point(coordinates=(0, latitude, 0)), arrival_ns=stamp_ns, **more)
 
 
-def test_reference_subtracts_time_of_flight_and_known_clock_error():
+def test_transmit_time_is_arrival_time_minus_time_of_flight_and_known_clock_error():
     """Transmit times are recovered from Unix timestamps without losing nanosecond precision.
 
     A vertical path of 3 km takes 10,006.9 ns in vacuum, and about 3 ns more in air.
@@ -113,7 +122,10 @@ CLOCK = Clock(offset_ns=2e6, drift_ppm=1.5, epoch_ns=NOON_NS, from_ns=NOON_NS, u
 
 
 def test_job_is_corrected_only_within_the_calibration_validity_period():
-    """The correction is added to any existing `time_error_ns`, and uncalibrated receivers are unchanged."""
+    """A job's clocks are corrected only if it was recorded while the calibration was valid.
+
+    The correction is added to any existing `time_error_ns`. Uncalibrated receivers are unchanged.
+    """
     stamp_ns = NOON_NS + 10 * 10**9 + 2_015_000
     job = Arrivals(receivers=[arrival("A", 0, stamp_ns, time_error_ns=5), arrival("B", 1, stamp_ns)])
     errors_ns = [rx.time_error_ns for rx in Calibration({"A": CLOCK}).correct(job).receivers]
@@ -164,7 +176,7 @@ def test_clock_sigma_shrinks_with_more_reference_positions_but_not_with_repeats(
 
 
 @pytest.mark.parametrize(("scale_ns", "times_s"), [(3e4, [0]), (3e4, [0, 70, 140]), (4e6, [0, 70, 140])])
-def test_gnss_clocks_may_have_long_constant_delays(scale_ns, times_s):
+def test_long_constant_delays_of_gnss_clocks_are_corrected(scale_ns, times_s):
     """Long constant delays of GNSS clocks are still corrected accurately ten minutes after the references."""
     clocks = np.array([0, 0.4, 1, 0.7, 0.2]) * scale_ns, [0] * 5
     fitted = fit_clocks(references(*clocks, times_s, noise_ns=10), gnss=NAMES, long_delays=True)

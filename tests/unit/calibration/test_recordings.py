@@ -32,7 +32,7 @@ def heimdall(tmp_path, monkeypatch, parts):
     return lambda line: CliRunner().invoke(app, line.split(), env={"COLUMNS": "300"})
 
 
-def test_table_written_by_calibrate_lets_locate_find_the_target(heimdall, tmp_path):
+def test_locate_command_finds_the_target_using_the_table_from_the_calibrate_command(heimdall, tmp_path):
     """Calibration gives a fix within 150 m despite clock offsets of 2 ms, equivalent to 600 km of path."""
     ran = heimdall(f"calibrate {AT} {PARTS} --out clocks.csv --json stream.sigmf-meta")
     assert ran.exit_code == 0, ran.output

@@ -38,7 +38,10 @@ def multipath(seed, gain):
 
 
 def test_repeating_a_reference_does_not_average_out_its_multipath():
-    """The ellipse is about as large after six repeats of a reference as after one."""
+    """Repeating a reference transmission does not average out its multipath error.
+
+    The target's error ellipse is about as large after six repeats as after one transmission.
+    """
     (_, once_m), (is_covered, repeated_m) = (calibrated_fix(multipath(0, 0.3), repeats=count) for count in (1, 6))
     assert is_covered
     assert repeated_m > 0.8 * once_m
@@ -51,7 +54,7 @@ def test_ellipses_cover_the_error_caused_by_multipath_on_the_reference(gain):
     assert sum(calibrated_fix(multipath(seed, gain))[0] for seed in range(12)) >= 10
 
 
-def test_constant_delays_without_multipath_leave_a_small_ellipse():
+def test_error_ellipse_is_small_after_calibrating_constant_delays_without_multipath():
     """Filter delays of up to 80 µs are calibrated out, leaving a semi-major axis below 40 m."""
     delays = {name: [(1, index * 20e-6)] for index, name in enumerate(SITES_M)}
     is_covered, semi_major_m = calibrated_fix(delays, delays)
@@ -77,7 +80,7 @@ def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
 
 
 def test_unusable_reference_is_skipped_and_reported_with_exit_code_2():
-    """Adding a silent reference recording does not change the resulting clock table."""
+    """A silent reference recording is skipped and gives exit code 2, without affecting the clock table."""
     command = ("calibrate", "--gnss", "--at=4500,2500", "--receivers=rx.csv")
     silent, *usable = (
         rooftops.write(second, second, [rooftops.samples(second, name, paths=[(gain, 0)]) for name in SITES_M])

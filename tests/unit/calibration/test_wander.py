@@ -113,8 +113,11 @@ def test_slowly_varying_reference_errors_are_not_mistaken_for_clock_drift():
     assert sigma_ns(fitted, 3000) < 1000  # The creep itself.
 
 
-def test_sigma_allows_for_undetectable_drift_unless_gnss_is_specified():
-    """The sigma covers a drift of 0.01 ppm, which is hidden in the noise but reaches 15 µs after 25 minutes."""
+def test_timing_sigma_includes_undetectable_drift_unless_clocks_are_declared_as_gnss():
+    """The timing sigma allows for drift too small to detect, unless the clocks are declared as GNSS clocks.
+
+    A drift of 0.01 ppm is hidden in the noise during calibration, but adds up to 15 µs after 25 minutes.
+    """
     found = references([0, 200, -100], [0.01, 0, 0], range(12), noise_ns=100, names="ABC")
     assert not fit_clocks(found)["A"].free_running
     assert sigma_ns(fit_clocks(found), 5) < 100
@@ -138,7 +141,10 @@ def test_saved_calibration_table_corrects_clock_wander(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("wander_ppb", [1, 10])
 def test_ellipses_keep_their_coverage_as_the_calibration_ages(wander_ppb):
-    """Ellipses keep their coverage with only three receivers, where no residual can reveal a wrong clock."""
+    """Error ellipses keep their coverage as the time since the calibration grows.
+
+    The test uses only three receivers, so the residuals of a fix cannot reveal a clock error.
+    """
     covered = wander.coverage_by_age(partial(wander.random_walk, wander_ppb=wander_ppb), scenes=60, interval_s=1)
     assert min(covered) >= 0.85  # Two standard errors below 0.92.
     assert np.mean(covered) <= 0.99
@@ -154,7 +160,7 @@ def test_scatter_estimate_accounts_for_the_fitted_transmit_times():
     assert [fit.clock.scatter_ns for fit in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
 
 
-def test_specified_sigma_is_a_lower_bound_on_the_measured_scatter():
+def test_estimated_timestamp_scatter_is_never_below_the_user_specified_sigma():
     """The estimated timestamp scatter is never less than the sigma that the user specified.
 
     The residuals alone could understate the error, because they do not show the multipath of a stationary reference.
@@ -179,7 +185,7 @@ def test_clock_jump_near_the_end_gives_a_warning_and_a_larger_sigma():
     assert (sigma_ns(fitted, 50) < 100, sigma_ns(fitted, 101) > 5e5) == (True, True)
 
 
-def test_wrapping_counters_are_rejected_with_a_hint_at_counter_period():
+def test_error_for_wrapping_counters_suggests_the_counter_period_option():
     """Timestamps from a counter that wraps around are ambiguous, so the error suggests `--counter-period`."""
     found = references(*FREE, np.arange(0, 30, 0.15), noise_ns=0.15, names="ABC")
     wrapped = [replace(reference, time_ns=(reference.time_ns - NOON_NS) % 17_207_401_026) for reference in found]
@@ -220,7 +226,10 @@ def test_corrupt_clock_table_is_rejected_with_the_cause(tmp_path, cells, cause):
 
 
 def test_clock_table_in_format_1_is_still_supported(tmp_path):
-    """A format 1 table corrects times without changing the sigma. Its dates may have a space in place of "T"."""
+    """A clock table in format version 1 still corrects timestamps, but leaves their sigma unchanged.
+
+    Its dates may have a space in place of the "T" of ISO 8601.
+    """
     (tmp_path / "clocks.csv").write_text(
         "id,latitude,longitude,time_sigma_ns,clock_offset_ns,clock_drift_ppm,clock_epoch,clock_from,clock_until\n"
         "A,0,0,100.0,2000.00,1.5000000,2026-03-04 12:00:00Z,2026-03-04T11:59:30Z,2026-03-04T12:00:30Z\n"

@@ -25,7 +25,10 @@ FRAMES = marshalled(
 
 
 def test_scanner_finds_the_method_and_size_of_each_frame() -> None:
-    """Bytes inside a message body that resemble a method frame are not mistaken for one."""
+    """The scanner reports the AMQP method and the size of each frame.
+
+    Bytes inside a message body that resemble a method frame are not mistaken for one.
+    """
     found = list(frames(b"".join(FRAMES)))
     assert [frame.method for frame in found] == [PUBLISH, None, ACK, CONSUME]
     assert [frame.size for frame in found] == [len(frame) for frame in FRAMES]

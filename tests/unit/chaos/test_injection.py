@@ -32,19 +32,24 @@ def packed(*commands: tuple[object, ...]) -> list[bytes]:
     ],
     ids=["one by one", "script", "look-up", "probe", "another script"],
 )
-def test_only_commands_that_store_outcomes_are_counted(commands: list[tuple[object, ...]], answers: int) -> None:
+def test_only_redis_commands_that_store_a_job_result_or_error_are_counted(
+    commands: list[tuple[object, ...]], answers: int
+) -> None:
     """Both SET and script calls on result keys are counted, while other commands are not."""
     assert store_answers(packed(*commands)) == answers
 
 
-def test_only_single_receiver_rows_are_counted_as_jobs() -> None:
-    """Load jobs have exactly one receiver, which distinguishes them from golden vectors and warm-up runs."""
+def test_only_model_inputs_with_one_receiver_are_counted_as_jobs() -> None:
+    """Only model inputs with exactly one receiver are counted as jobs.
+
+    This distinguishes the load generator's jobs from the inputs used to validate and warm up a model.
+    """
     mask = np.array([[1, 0, 0, 0], [0, 0, 0, 0], [1, 1, 0, 0], [0, 0, 1, 0]], bool)
     assert job_items({"mask": mask}) == 2
 
 
 @pytest.mark.parametrize(("named", "code"), [(Point.STORED, -9), (Point.INFERRED, 0)])
-def test_process_is_killed_only_at_the_armed_point(tmp_path: Path, named: Point, code: int) -> None:
+def test_process_is_killed_only_at_the_point_named_in_the_trigger_file(tmp_path: Path, named: Point, code: int) -> None:
     """The process dies at the point named in the trigger file, and deletes that file first."""
     armed = tmp_path / "armed"
     arm(armed, named)

@@ -28,8 +28,11 @@ def test_every_job_has_distinct_features() -> None:
         assert len({features.tobytes() for features in log_mel(iq)}) == len(iq)
 
 
-def test_result_position_identifies_its_job_body() -> None:
-    """A job's expected position matches its own job number, but not numbers that use another base signal."""
+def test_result_can_be_matched_to_its_job_by_the_reported_position() -> None:
+    """The position in a result shows whether the result belongs to a given job.
+
+    Each job is generated from one of a few base signals, and each base signal gives a different position.
+    """
     bodies = make_bodies()
     for number in (0, 1, 5, 1_000_003):
         body = stamp(bodies.raw()[number % len(bodies.bases)], number)
@@ -42,8 +45,8 @@ def test_result_position_identifies_its_job_body() -> None:
     assert not bodies.fits(0, {"position": {"longitude": LONGITUDE_DEG + 1.0}})
 
 
-def test_batch_result_matches_only_if_every_sample_matches() -> None:
-    """One wrong position or one failed sample makes the whole batch result a mismatch."""
+def test_batch_result_matches_its_job_only_if_every_item_has_the_expected_position() -> None:
+    """A batch result does not match its job if any item failed or has the wrong position."""
     bodies = make_bodies()
     right, wrong = ({"position": {"longitude": LONGITUDE_DEG + shift}} for shift in bodies.shifts_deg[:2])
     assert bodies.fits(0, {"predictions": [right, right]})

@@ -39,14 +39,14 @@ def test_job_with_any_recorded_outcome_is_not_lost(found: Any) -> None:
     assert judge(evidence("a", **found)).lost == ()
 
 
-def test_confirmed_job_without_an_outcome_is_lost() -> None:
-    """Only jobs that the broker confirmed can count as lost."""
+def test_job_confirmed_by_the_broker_counts_as_lost_without_a_result_or_error() -> None:
+    """A job without a result or error counts as lost, but only if the broker confirmed receiving it."""
     verdict = judge(evidence("a", "b", stored={"a": RESULT}, also_published=frozenset("c")))
     assert verdict.lost == ("b",)
     assert not verdict.clean
 
 
-def test_error_is_unexpected_unless_the_scenario_predicts_it() -> None:
+def test_job_error_is_flagged_unless_the_fault_scenario_expects_it() -> None:
     """An error outcome is accepted only if the scenario expects that error code for the job."""
     found = evidence("a", stored={"a": Answer("aa", "internal")})
     assert judge(found).unexpected == ("a",)
@@ -54,7 +54,7 @@ def test_error_is_unexpected_unless_the_scenario_predicts_it() -> None:
     assert judge(found, {"a": "expired"}).unexpected == ("a",)
 
 
-def test_unpredicted_dead_letter_is_unexpected_but_not_lost() -> None:
+def test_unexpected_dead_letter_is_flagged_but_not_counted_as_a_lost_job() -> None:
     """Dead letters from both the worker and the broker are reported as unexpected."""
     assert judge(evidence("a", dead=[("a", "internal")])).lost == ()
     assert judge(evidence("a", dead=[("a", "internal")])).unexpected == ("a",)
@@ -104,8 +104,8 @@ def test_stored_outcome_without_a_reply_is_a_violation() -> None:
     assert judge(evidence("a", "b", **found, excluded=frozenset("a"))).clean
 
 
-def test_outcome_without_an_event_is_a_violation() -> None:
-    """Every outcome needs an event, unless the scenario is expected to lose events."""
+def test_finished_job_without_a_published_event_is_a_violation() -> None:
+    """Every finished job must have published an event, unless the fault scenario is expected to lose events."""
     found = judge(evidence("a", "b", stored={"a": RESULT, "b": RESULT}, events={"a": frozenset({COMPLETE})}))
     assert found.untold == ("b",)
     assert not found.clean
@@ -146,7 +146,7 @@ def test_lost_jobs_are_exactly_those_without_any_outcome(jobs: set[str], data: s
     assert set(judge(found).lost) == jobs - stored - replied - dead - excluded
 
 
-def test_recovery_time_is_the_longest_wait_after_a_fault() -> None:
+def test_recovery_time_is_the_longest_delay_from_the_end_of_a_fault_to_the_next_reply() -> None:
     """Recovery time runs from the end of a fault to the next reply, and is None if no reply follows."""
     answered = [1.0, 5.0, 9.0, 12.5]
     assert recovery_s([(2.0, 4.0), (6.0, 10.0)], answered) == 2.5

@@ -69,7 +69,10 @@ def test_report_is_written_as_json_and_markdown(tmp_path: Path) -> None:
 def test_resumed_run_reuses_only_passed_scenarios_of_the_same_commit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Results are not reused if they failed, had another scale, or came from a modified working tree."""
+    """A resumed fault suite reuses only the results of scenarios that passed on the same commit.
+
+    Results obtained with a different scale setting or a modified working tree are not reused.
+    """
     monkeypatch.setattr(report, "_commit", lambda: "abc")
     assert finished(tmp_path, Scale()) == []
     write(tmp_path, [ROW, changed(number=2, lost=1)], "make chaos", Scale())
@@ -106,7 +109,7 @@ def test_reports_from_different_commits_cannot_be_merged() -> None:
 
 
 def test_rerun_does_not_hide_an_earlier_failure() -> None:
-    """A scenario that passes on its second run is counted once and listed as repeated."""
+    """A scenario that fails and then passes is listed as repeated, and counts as one scenario."""
     text = section([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(1)])
     assert "scenarios=1 confirmed=100 lost=0" in text
     assert "Repeated after a failure: 1." in text

@@ -55,7 +55,7 @@ def test_duplicate_receiver_ids_are_rejected() -> None:
 
 
 def test_resampling_keeps_windows_within_the_capture() -> None:
-    """Sample ranges of a batch job are converted to the new rate."""
+    """Resampling converts a batch job's sample ranges to the new rate, and keeps them within the capture."""
     windows = [SampleRange(sample_start=0, sample_count=50), SampleRange(sample_start=50, sample_count=50)]
     resampled = capture(windows=windows).resampled(25e3)
     assert [(window.sample_start, window.sample_count) for window in resampled.windows] == [(0, 25), (25, 25)]
@@ -63,7 +63,7 @@ def test_resampling_keeps_windows_within_the_capture() -> None:
 
 
 def test_confidence_levels_are_sent_without_rounding() -> None:
-    """AMQP floats would have 32 bits only, so confidences are sent as decimals."""
+    """Confidence levels are sent as decimals, because 32-bit AMQP floats would round them."""
     job = make_job(capture(), user_id=None, confidence=[0.9, 0.95, 1e-6])
     assert JobHeaders.model_validate(dict(job.headers)).confidences == (0.9, 0.95, 1e-6)
 
@@ -102,12 +102,15 @@ def test_republished_job_has_the_same_headers_and_message_id() -> None:
 
 
 def test_compact_reply_is_requested_with_a_header() -> None:
-    """The `answer` header is omitted when a full reply is wanted, for compatibility with older workers."""
+    """A compact reply is requested with the `answer` header.
+
+    Requests for a full reply omit the header, for compatibility with older workers.
+    """
     compact, full = (make_job(capture(), user_id=None, compact=compact) for compact in (True, False))
     assert (compact.headers["answer"], "answer" in full.headers) == ("compact", False)
 
 
-def test_resampled_id_is_stable_and_valid() -> None:
+def test_id_of_a_resampled_job_is_deterministic_and_valid() -> None:
     """The id of a resampled job is deterministic, so a retry gets the stored outcome."""
     assert resampled_id("a" * 128) == "a" * 100 + ".resampled"
     assert resampled_id("job") == resampled_id("job")

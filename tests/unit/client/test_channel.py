@@ -69,7 +69,7 @@ async def test_channel_on_which_every_publish_is_rejected_is_replaced(
     assert tried.lost.done() is not accepted
 
 
-async def test_confirm_cancelled_by_the_amqp_library_raises_link_lost() -> None:
+async def test_publisher_confirm_cancelled_by_the_amqp_library_raises_link_lost() -> None:
     """The `CancelledError` that the AMQP library raises when the broker hangs must not cancel the caller."""
 
     async def publish(*_: Any, **__: Any) -> None:
@@ -82,7 +82,10 @@ async def test_confirm_cancelled_by_the_amqp_library_raises_link_lost() -> None:
 
 
 async def test_confirm_failing_with_a_bare_exception_raises_link_lost() -> None:
-    """The AMQP library fails pending confirms with a bare `Exception` when the broker closes the connection."""
+    """A publisher confirm that fails with a bare `Exception` raises `LinkLost`.
+
+    The AMQP library fails pending confirms in this way when the broker closes the connection.
+    """
 
     async def publish(*_: Any, **__: Any) -> None:
         raise Exception  # noqa: TRY002 - as the library does
@@ -307,7 +310,10 @@ async def test_timeout_of_an_unpublished_job_reports_the_missing_connection() ->
 
 @pytest.mark.parametrize(("timeout", "attempts"), [(60.0, {5}), (0.01, {1, 2, 3, 4, 5})])
 async def test_job_that_the_broker_always_rejects_raises_publish_refused(timeout: float, attempts: set[int]) -> None:
-    """A rejected job is tried up to five times with the same id. The cause is reported even on a short timeout."""
+    """A job that the broker keeps rejecting raises `PublishRefused`, even if the timeout is short.
+
+    The job is published up to five times with the same id.
+    """
     publish = AsyncMock(side_effect=DeliveryError(None, None))  # type: ignore[arg-type]
     connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish)), is_failing_over=False), job()
     with pytest.raises(PublishRefused, match="the queue is full"):

@@ -14,8 +14,11 @@ def reply(instance, process):
     )
 
 
-def test_replies_from_two_processes_with_the_same_name_are_kept_apart():
-    """Each process gets one entry, and duplicate replies count once, even from workers of an older release."""
+def test_replies_from_two_processes_with_the_same_name_are_listed_separately():
+    """Two worker processes with the same name each get their own entry.
+
+    Duplicate replies from one process count once, even if it runs an older release.
+    """
     sent = SentCommand("c")
     for answer in (reply("a", "1"), reply("a", "1"), reply("b", "1"), reply("old", None), reply("old", None)):
         sent.add(answer)
@@ -36,7 +39,7 @@ def test_replies_from_two_processes_with_the_same_name_are_kept_apart():
         ({"ok": "partly"}, False),
     ],
 )
-async def test_reply_from_a_newer_release_is_never_dropped(changes, ok):
+async def test_unparsable_reply_from_a_newer_worker_is_reported_as_a_failure(changes, ok):
     """A reply whose `ok` or `serving` field cannot be parsed counts as a failure that mentions the release."""
     fleet, sent = Fleet(None, None), SentCommand("c")
     fleet._pending["c"] = sent

@@ -53,7 +53,10 @@ def scene(error_deg: float = 0.0, block: str | None = None, sigma_m: float = 100
 
 
 def test_finds_recordings_in_folders(tmp_path: Path) -> None:
-    """Recordings are named by their path within the dataset, and a block label may be a number."""
+    """Recordings are found in folders, and are named by their path within the dataset.
+
+    The block label, which groups correlated recordings, may be a number.
+    """
     write(tmp_path / "b.sigmf-meta", [{"core:sample_start": 0, "core:label": "x"}, truth(**{"heimdall:block": 7})])
     write(tmp_path / "drive" / "a.sigmf-meta", [truth(GENOA)])
     first, second = find_labelled(tmp_path)
@@ -81,8 +84,11 @@ def test_sigmf_collection_counts_as_one_scene(tmp_path: Path) -> None:
     assert (found.name, found.path.suffix, len(found.labels)) == ("night", ".sigmf-collection", 1)
 
 
-def test_each_sample_of_a_batch_recording_has_its_own_ground_truth(tmp_path: Path) -> None:
-    """Each batch sample uses the annotation that covers it. An annotation without a length extends to the end."""
+def test_each_item_of_a_batch_recording_has_its_own_ground_truth(tmp_path: Path) -> None:
+    """Each item of a batch recording takes its ground truth from the annotation that covers it.
+
+    An annotation without a length extends to the end of the recording.
+    """
     samples = [{"sample_start": 0, "sample_count": 100}, {"sample_start": 100, "sample_count": 100}]
     annotations = [truth(TURIN, 0, **{"core:sample_count": 100}), truth(GENOA, 100)]
     write(tmp_path / "a.sigmf-meta", annotations, **{"heimdall:samples": samples})
@@ -160,8 +166,11 @@ def test_confidence_intervals_use_a_block_bootstrap_if_scenes_are_grouped() -> N
     assert (grouped.estimates["mean_m"].low, grouped.estimates["mean_m"].high) == pytest.approx((0.0, 111.1), abs=0.1)
 
 
-def test_coverage_interval_is_wide_when_there_are_few_blocks() -> None:
-    """A thousand scenes in three blocks give the same interval as three scenes. A single block gives no interval."""
+def test_confidence_interval_of_coverage_is_wide_with_few_independent_groups_of_scenes() -> None:
+    """The confidence interval of the coverage depends on the number of blocks (groups of correlated scenes).
+
+    A thousand scenes in three blocks give the same interval as three scenes. A single block gives no interval.
+    """
     three = evaluate([scene(block=str(number % 3)) for number in range(1000)])
     coverage = three.estimates["coverage90"]
     assert (coverage.low, coverage.value, coverage.high) == pytest.approx((wilson(3, 3)[0], 1.0, 1.0))

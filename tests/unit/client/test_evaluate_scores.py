@@ -22,7 +22,9 @@ LONGITUDES = st.floats(-180, 180)
 
 
 @given(LATITUDES, LONGITUDES, LATITUDES, st.floats(-170, 170))
-def test_offset_agrees_with_the_geodesic(latitude: float, longitude: float, other: float, turn: float) -> None:
+def test_distance_between_two_positions_matches_the_geodesic(
+    latitude: float, longitude: float, other: float, turn: float
+) -> None:
     """Distances match Karney's geodesics to 1 mm, including across the antimeridian and at the poles."""
     east_m, north_m = offset_m(latitude, longitude, other, longitude + turn)
     expected_m = Geod(ellps="WGS84").inv(longitude, latitude, longitude + turn, other)[2]
@@ -98,7 +100,10 @@ def test_wilson_interval_matches_published_values() -> None:
 
 
 def test_block_bootstrap_widens_the_interval_for_correlated_scenes() -> None:
-    """A hundred copies of each of nine scenes are as informative as nine scenes, not nine hundred."""
+    """The block bootstrap gives a wider confidence interval when scenes are correlated.
+
+    A hundred copies of each of nine scenes are as informative as nine scenes, not nine hundred.
+    """
     values = np.repeat(np.arange(9.0), 100)
 
     def mean(rows: np.ndarray) -> float:

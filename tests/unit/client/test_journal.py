@@ -10,7 +10,10 @@ from tests.support.systems import LINUX_ONLY
 
 
 def test_confirmed_windows_are_remembered_after_a_restart(tmp_path: Path) -> None:
-    """Reopening a journal restores the confirmed windows and the run name from which job ids are derived."""
+    """A reopened journal still lists the sample windows whose jobs the broker confirmed.
+
+    It also restores the name of the publishing run, from which job ids are derived.
+    """
     path = tmp_path / "journal"
     with Journal(path) as first:
         first.add("abc", 0)
@@ -64,7 +67,10 @@ def test_file_that_is_not_a_journal_is_not_overwritten(tmp_path: Path, text: str
 
 
 def test_journal_without_a_path_is_kept_in_memory() -> None:
-    """In-memory journals have different run names, so separate runs get different job ids."""
+    """A journal without a path is kept in memory.
+
+    Each such journal gives its publishing run a different name, so that separate runs get different job ids.
+    """
     with Journal(None) as journal, Journal(None) as other:
         journal.add("abc", 0)
         assert journal.holds("abc", 0)

@@ -59,7 +59,7 @@ def test_invalid_transmission_gets_an_error_line_without_affecting_the_rest():
     assert "line 10: arrival_ns: 'at " in second["detail"]
 
 
-def test_a_height_is_estimated_from_a_prior():
+def test_transmitter_height_is_estimated_using_the_height_options_as_a_prior():
     """If the table has no height column, `--height` and `--height-sigma` provide the prior."""
     table = Path("arrivals.csv")
     table.write_text("".join(line.rpartition(",")[0] + "\n" for line in table.read_text().splitlines()))
@@ -69,7 +69,10 @@ def test_a_height_is_estimated_from_a_prior():
 
 
 def test_custom_model_runs_locally_and_writes_an_html_report():
-    """`--model` implies `--local`. A model that needs IQ samples rejects timestamp input with `needs_iq`."""
+    """A model given with `--model` runs locally without `--local`, and `--map` writes an HTML report.
+
+    A model that needs IQ samples rejects timestamp input with the reason `needs_iq`.
+    """
     ran = heimdall(f"locate {POWER} --json --map fix.html --session walk --confidence 0.5 scene.sigmf-meta")
     result = json.loads(ran.stdout)
     assert (ran.exit_code, result["model"]["name"], result["session_id"]) == (0, "torino", "walk")
@@ -158,7 +161,7 @@ def test_notes_are_printed_even_if_a_later_file_is_rejected() -> None:
     assert ran.stderr.index("taken for cf32_le") < ran.stderr.index("empty.cf32: 0 bytes")
 
 
-def test_files_given_without_receivers_get_a_hint() -> None:
+def test_receivers_option_is_suggested_if_files_have_no_receiver_positions() -> None:
     """The command suggests `--receivers` once, because the model's own errors do not mention the option."""
     ran = heimdall(f"locate --local --json {raw_files()}")
     assert (ran.exit_code, ran.stderr.count("give --receivers")) == (1, 1)
@@ -168,7 +171,7 @@ def test_files_given_without_receivers_get_a_hint() -> None:
 @pytest.mark.parametrize(
     "change", [("a.cf32 b.cf32", ""), ("--rate", "--rx A=45,7 --rate"), ("--rate", "--channels 2 --rate")]
 )
-def test_no_hint_if_the_files_are_not_one_per_receiver(change: tuple[str, str]) -> None:
+def test_receivers_option_is_not_suggested_unless_there_is_one_file_per_receiver(change: tuple[str, str]) -> None:
     """`--receivers` is not suggested for a single file, files from one receiver, or multi-channel files."""
     ran = heimdall(f"locate --local {raw_files().replace(*change)}")
     assert ran.exit_code == 1

@@ -62,7 +62,7 @@ def test_invalid_input_prints_an_error_and_exits_with_code_2(folder: Path, line:
     assert "s3cret" not in ran.stderr
 
 
-def test_follow_exits_with_code_3_if_the_broker_is_unreachable() -> None:
+def test_follow_command_exits_with_code_3_if_the_broker_is_unreachable() -> None:
     """`follow` reports a connection error if its timeout expires before it has connected."""
     ran = CliRunner().invoke(app, ["follow", "--timeout", "0.5", "--url", "amqp://me:s3cret@localhost:1/"], env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (3, "")

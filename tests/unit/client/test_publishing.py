@@ -117,7 +117,7 @@ async def test_unanswered_sample_rate_probe_is_repeated_after_a_pause(
 
 
 @pytest.mark.parametrize(("above", "trial"), [(100, True), (10_000, False)])
-async def test_window_sent_by_claim_check_is_probed_with_a_separate_job(
+async def test_sample_rate_probe_is_a_separate_job_if_windows_are_sent_by_claim_check(
     tmp_path: Path, above: int, *, trial: bool
 ) -> None:
     """If windows are sent by claim check, the model's sample rate is probed with a separate job.

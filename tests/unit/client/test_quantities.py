@@ -111,8 +111,13 @@ def test_geojson_variants_written_by_gis_tools_are_accepted(tmp_path: Path, capl
     assert "features[0]: geometry: ignored: coordinates after longitude, latitude and altitude" in caplog.text
 
 
-def test_a_calibration_in_geojson_is_not_dropped_silently(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """One warning lists the ignored GeoJSON properties that would have affected the fix as CSV columns."""
+def test_ignored_calibration_properties_in_geojson_give_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """One warning lists the calibration properties that are ignored in a GeoJSON receiver file.
+
+    In a CSV file, columns with the same names would affect the fix.
+    """
     stated = {"clock_offset_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
     read_receivers(features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab")))
     assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; only a CSV table") == 1

@@ -71,5 +71,8 @@ def test_invalid_reply_raises_bad_reply(content_type: str | None, body: bytes, m
 def test_model_rate_is_read_only_from_a_valid_sample_rate_error(
     errors: list[ProblemError] | None, rate: float | None
 ) -> None:
-    """The model's rate must be a positive number in an error that points to `core:sample_rate`."""
+    """The model's sample rate is read from an error reply only if the error concerns `core:sample_rate`.
+
+    The rate must also be a positive number.
+    """
     assert model_rate(problem("j", ErrorCode.SAMPLE_RATE_MISMATCH, errors)) == rate

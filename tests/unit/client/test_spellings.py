@@ -29,7 +29,7 @@ def recording(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_deprecated_option_names_are_accepted_with_a_warning(line: str, old: str) -> None:
-    """The deprecation warning gives the new option name, which itself causes no warning."""
+    """An old option name gives a warning that suggests the new name. The new name gives no warning."""
     ran = CliRunner().invoke(app, line.split(), env=NOBODY)
     assert f"heimdall: {old} is deprecated: use {OLD[old]}" in ran.stderr
     assert "No such option" not in ran.stderr
@@ -61,7 +61,7 @@ def test_replacement_option_names_are_not_themselves_deprecated(name: str) -> No
 
 
 @pytest.mark.parametrize("line", ["--rate 10 --sample-rate 48k", "--sample-rate=48k --rate=10"])
-def test_rate_means_windows_per_second_when_sample_rate_is_also_given(line, monkeypatch):
+def test_rate_option_means_windows_per_second_if_the_sample_rate_option_is_also_given(line, monkeypatch):
     """If `--sample-rate` is also given, `--rate` keeps its old meaning of windows per second."""
     tasks = []
     monkeypatch.setattr("heimdall.commands.publish._run", lambda _, reading, how, *__: tasks.append((reading, how)))

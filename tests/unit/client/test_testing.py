@@ -31,7 +31,7 @@ def test_a_batch_job_has_a_prediction_for_each_window():
         assert [fix.sample for fix in client.locate_batch(replace(CAPTURE, windows=windows)).predictions] == [0, 1]
 
 
-async def test_injected_exception_is_not_stored_as_the_outcome():
+async def test_retry_succeeds_after_an_injected_exception():
     """After an injected exception, a retry with the same job id succeeds, and later retries get the same result."""
     client = LocalClient()
     client.fail_next(heimdall.BrokerUnreachable("down"), times=2)
@@ -42,7 +42,7 @@ async def test_injected_exception_is_not_stored_as_the_outcome():
     assert len(client.jobs) == 4
 
 
-async def test_injected_error_code_is_stored_as_the_outcome():
+async def test_retry_after_an_injected_error_code_gets_the_same_error():
     """A retry with the same job id gets the injected error again, just as it would from a real worker."""
     client = LocalClient()
     client.fail_next(heimdall.ErrorCode.EXPIRED)

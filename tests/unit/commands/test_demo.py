@@ -66,13 +66,16 @@ def test_demo_fails_if_jobs_get_no_fix(demo):
     assert "results=0 errors=2 median_error_m=none" in ran.output
 
 
-def test_a_missing_model_is_named(demo):
+def test_missing_model_file_is_reported_before_servers_start(demo):
     """A missing model file is reported before any server is started."""
     ran = demo("--model", "absent.onnx")
     assert ran.exit_code == 2
     assert "absent.onnx" in ran.output
 
 
-def test_every_network_can_be_chosen():
-    """The CLI keeps its own list of networks, because `--help` must work without the `local` extra."""
+def test_demo_command_offers_every_simulated_receiver_network():
+    """The demo command offers every simulated receiver network.
+
+    The CLI keeps its own list of their names, because `--help` must work without the `local` extra.
+    """
     assert set(NetworkName) == set(NETWORKS)

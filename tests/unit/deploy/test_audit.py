@@ -120,7 +120,10 @@ def test_exit_code_distinguishes_clean_vulnerable_and_unchecked(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """`--offline` tolerates unchecked packages, but still warns about them."""
+    """The audit's exit code distinguishes clean, vulnerable and unchecked packages.
+
+    With `--offline`, unchecked packages cause only a warning.
+    """
     found = Advisories()
     read_advisories(json.dumps({"dependencies": packages}), found)
     monkeypatch.setattr(audit, "ask_advisories", lambda _: found)

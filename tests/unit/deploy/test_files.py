@@ -24,7 +24,10 @@ def test_bindings_refer_only_to_declared_exchanges_and_queues() -> None:
 
 
 def test_every_queue_is_bounded_and_replicated() -> None:
-    """A full job queue rejects new jobs, while the other queues drop their oldest messages."""
+    """Every queue is replicated and has a size limit.
+
+    A full job queue rejects new jobs, while the other queues drop their oldest messages.
+    """
     overflow = {queue["name"]: queue["arguments"]["x-overflow"] for queue in DEFINITIONS["queues"]}
     assert overflow.pop("heimdall.inference") == "reject-publish"
     assert set(overflow.values()) == {"drop-head"}

@@ -44,8 +44,11 @@ def test_rows_are_chosen_by_name() -> None:
         chosen(["sid"])
 
 
-def test_pytest_arguments_run_pytest_instead_of_make_test() -> None:
-    """With a test selection, lint and type checks are skipped because they are the same in every row."""
+def test_pytest_is_run_instead_of_make_test_if_pytest_arguments_are_given() -> None:
+    """If pytest arguments are given, pytest is run directly instead of `make test`.
+
+    This skips the lint and type checks, which are the same in every row of the test matrix.
+    """
     commands = {step.name: step.command for step in steps(ROWS[1], "-k 'a or b'")}
     assert commands["test"].endswith(".venv/bin/pytest -q --junitxml=out/matrix/test.xml -k 'a or b'")
     assert tuple(commands) == STEPS
@@ -65,7 +68,7 @@ def test_amqp_1_0_step_runs_only_with_rabbitmq_4() -> None:
 
 
 def test_row_environment_selects_redis_or_valkey(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a row's environment, the local stack starts the server program that the row names."""
+    """The environment variables of a test matrix row select whether Redis or Valkey is started."""
     for row in ROWS:
         monkeypatch.delenv(store.PROGRAM_VARIABLE, raising=False)
         for name, value in row.env.items():
@@ -98,7 +101,7 @@ def test_row_result_round_trips_through_json(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("broken", [result(1), result(None), result(steps=())])
-def test_row_fails_on_an_error_a_timeout_or_no_steps(broken: RowResult) -> None:
+def test_matrix_row_fails_if_a_step_fails_or_times_out_or_no_step_ran(broken: RowResult) -> None:
     """A row passes only if it ran at least one step and all its steps succeeded."""
     assert result().passed
     assert not broken.passed

@@ -218,8 +218,11 @@ def test_dc_spur_outside_the_selected_bands_does_not_bias_the_lags() -> None:
     assert np.abs(errors_s(whole, truth)).max() > 2e-6
 
 
-def test_receivers_with_only_noise_are_marked_as_not_detecting() -> None:
-    """A receiver without signal gets zero lag and tilt and the maximum sigma, and is excluded from the mean lag."""
+def test_receivers_that_record_only_noise_report_no_detection() -> None:
+    """A receiver that records only noise reports no detection and is excluded from the mean lag.
+
+    Its lag and spectral tilt are zero, and its sigma has the maximum value.
+    """
     truth = scene(5, receivers=5, snr_db=[20, -60, 20, -60, 20])
     found = arrivals(truth.iq, RATE_HZ, SPEC)
     assert found.heard.tolist() == [1, 0, 1, 0, 1]
@@ -279,7 +282,11 @@ def test_lags_do_not_depend_on_the_signal_level() -> None:
 
 
 def test_spectral_tilt_measures_the_lag_error_caused_by_multipath() -> None:
-    """With reflections of random phase, spectral tilts and lag errors have the same RMS, far above the sigma."""
+    """The spectral tilt indicates the size of the lag error that multipath causes.
+
+    With reflections of random phase, the tilts have the same RMS as the lag errors. That RMS is far above the reported
+    sigma.
+    """
     lags, tilts, sigmas = [], [], []
     for seed in range(100):
         rng = np.random.default_rng(seed)
@@ -313,9 +320,10 @@ def test_band_that_contains_no_fft_bin_is_rejected() -> None:
 
 @pytest.mark.parametrize("snr_db", [30.0, -12.0])
 def test_widely_separated_bands_give_the_right_peak_or_a_large_sigma(snr_db: float) -> None:
-    """Widely separated bands give several correlation peaks, here 56 µs apart.
+    """Widely separated bands give either the correct lag or a sigma that covers the error.
 
-    At high SNR the right peak is chosen. At low SNR the sigma is large enough to cover a wrong choice.
+    Such bands produce several correlation peaks, here 56 µs apart. At high SNR the right peak is chosen. At low SNR the
+    sigma is large enough to cover a wrong choice.
     """
     bands, rate, length, errors, sigmas = ((-10e3, -8e3), (8e3, 10e3)), 48e3, 2048, [], []
     frequency_hz = np.fft.fftfreq(length, 1 / rate)

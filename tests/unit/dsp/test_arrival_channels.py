@@ -144,8 +144,11 @@ def test_fading_is_not_mistaken_for_a_second_transmitter(situation):
 
 
 @pytest.mark.slow
-def test_second_transmitter_warning_is_definite_only_without_fading():
-    """The `two_transmitters` warning suggests `--all`, but `fading_or_two_transmitters` does not."""
+def test_second_transmitter_warning_mentions_fading_only_if_the_signal_fades():
+    """A second transmitter gives the warning `two_transmitters` only if there is no fading.
+
+    That warning suggests the `--all` option. The less certain `fading_or_two_transmitters` does not.
+    """
     for warnings in codes(replace(CAR, fading=None, second_transmitter=True), 6):
         assert "--all" in warnings["two_transmitters"]
     for warnings in codes(replace(MODES, second_transmitter=True), 6):

@@ -141,7 +141,7 @@ def test_receiver_with_swapped_i_and_q_is_excluded(off_centre):
     assert np.abs(errors(measured, truth)[0]).max() < 700
 
 
-def test_windows_of_a_batch_job_share_one_search_budget(monkeypatch):
+def test_signal_search_is_shortened_per_window_if_a_batch_job_has_many_windows(monkeypatch):
     """The search of each window is cut short when a job has many windows.
 
     Each of the 32 receivers records three unrelated signals, so no candidate correlates and the search never ends

@@ -121,7 +121,10 @@ def test_reported_sigmas_match_the_actual_errors(snr_db):
 
 
 def test_windows_of_a_stationary_signal_have_similar_sigmas():
-    """Filter roll-off combined with one noisy receiver is not mistaken for multipath in any window."""
+    """All windows of a stationary signal get similar delay sigmas.
+
+    Filter roll-off combined with one noisy receiver must not be mistaken for multipath in any window.
+    """
     job, _ = scene()
     shape = (3, 8 * 6_000)
     edges = 10 ** (-np.clip(np.abs(np.fft.fftfreq(shape[1], 1 / RATE_HZ)) - 3_800, 0, 700) / 250)
@@ -146,7 +149,10 @@ def test_second_transmitter_is_detected():
 
 
 def test_two_consecutive_transmitters_give_delays_consistent_with_one_of_them():
-    """The delays are within three sigmas of one transmitter, although the correlation peaks of the two overlap."""
+    """If two transmitters send in turn, the measured delays match one of them to within three sigmas.
+
+    This holds although their correlation peaks overlap.
+    """
     job, truth = scene()
     step_ns = np.array([0.0, 12_000.0, -9_000.0])
     later = np.fft.ifft(
@@ -235,7 +241,7 @@ def test_slow_chirp_gets_large_sigmas():
 
 
 def test_specified_band_overrides_the_automatic_search():
-    """The search picks the stronger of two stations unless the band of the weaker one is specified."""
+    """The search picks the stronger of two transmitters unless the band of the weaker one is specified."""
     job, strong = scene()
     weak = np.array([-1.0, 0.0, 1.0]) * 1e9 / RATE_HZ
     sent = 0.02 * noise(1, (1, 12_000), 8_000)[0] * tone(15_000.0, job.samples)

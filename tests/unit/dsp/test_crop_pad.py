@@ -16,7 +16,10 @@ from heimdall.dsp.crop_pad import crop_or_pad, kept
     ],
 )
 def test_crop_keeps_the_start_or_the_centre(available, length, place, want):
-    """When a centred crop removes an odd number of elements, the extra one is removed from the end."""
+    """Cropping keeps either the start or the centre of the input.
+
+    When a centred crop removes an odd number of elements, the extra one is removed from the end.
+    """
     assert crop_or_pad(np.arange(available), length, place, "zeros").tolist() == want
 
 
@@ -47,7 +50,7 @@ def test_output_always_has_the_requested_length(available, length, place, mode):
 
 
 @given(st.integers(1, 50), st.integers(1, 50), st.sampled_from(["start", "centre"]))
-def test_kept_returns_the_slice_that_survives_a_crop(available, length, place):
+def test_kept_function_returns_the_slice_that_remains_after_cropping(available, length, place):
     """`kept` selects the elements that survive a crop, or the whole input if it is too short to crop."""
     x = np.arange(available)
     survivors = x[kept(available, length, place)]

@@ -152,7 +152,7 @@ def test_values_one_step_inside_the_limits_are_not_full_scale(name):
     assert full_scale_fraction(decode(codes.tobytes(), datatype, 1)[0], datatype) == 0.0
 
 
-def test_float_samples_count_as_full_scale_from_magnitude_1():
+def test_float_samples_count_as_full_scale_if_i_or_q_has_magnitude_1_or_more():
     """A cf32 sample counts as full scale if the magnitude of I or Q is at least 1.0."""
     datatype = Datatype.parse("cf32_le")
     iq = decode(np.array([0.99, 0, 1, 0, 0, -1.5, 0.9, 0.9], "<f4").tobytes(), datatype, 1)[0]

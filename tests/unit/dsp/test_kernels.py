@@ -192,7 +192,10 @@ def test_kernels_read_their_constants_from_python(build, calls, monkeypatch):
 
 
 def test_concurrent_kernel_calls_give_identical_results(build):
-    """Kernels run without the GIL, and share no state."""
+    """Concurrent calls to a kernel give identical results.
+
+    Kernels run without the GIL, so they must not share any state.
+    """
     job, _ = scene()
     with ThreadPoolExecutor(4) as pool:
         assert len({found.columns["arrival_ns"].tobytes() for found in pool.map(measure, [job] * 16)}) == 1
@@ -242,7 +245,10 @@ def choice(monkeypatch, value):
 
 
 def test_environment_variable_selects_numpy_and_rejects_unknown_values(monkeypatch):
-    """Selecting NumPy explicitly is not reported as a fallback."""
+    """`HEIMDALL_KERNELS` can select the NumPy kernels, and an unknown value is rejected.
+
+    Selecting NumPy explicitly is not reported as a fallback.
+    """
     assert choice(monkeypatch, "numpy") == ("numpy", None, None)
     with pytest.raises(heimdall.HeimdallError, match="HEIMDALL_KERNELS must be auto, compiled or numpy, not 'off'"):
         choice(monkeypatch, "off")

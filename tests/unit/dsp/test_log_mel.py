@@ -275,7 +275,10 @@ def test_centred_frames_match_librosa(samples, boundary, pad_mode, signal, part)
 @pytest.mark.parametrize(("normalise", "mean", "std"), [("none", 0, 1), ("fixed", -30, 12)])
 @pytest.mark.slow
 def test_peak_relative_scaling_matches_librosa(of, top_db, subtract, normalise, mean, std):
-    """The peak is taken over all frames of a batch item, including cropped frames, but never across items."""
+    """Scaling a spectrogram relative to its peak gives the same values as librosa.
+
+    Each batch item uses its own peak, which is taken over all its frames before cropping.
+    """
     items = np.stack([recording(3, 2000), 0.01 * recording(3, 2000)])
     items[..., -300:] *= 3
     plain = replace(ENVELOPE, floor="clamp")

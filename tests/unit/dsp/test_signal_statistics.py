@@ -24,7 +24,10 @@ def signals() -> dict[str, np.ndarray]:
 
 @pytest.mark.parametrize("name", ["carrier", "fm", "noise"])
 def test_entropy_and_correlation_match_their_formulas(name: str) -> None:
-    """The definitions must stay fixed, because model contracts store the means of these statistics."""
+    """The entropy and correlation statistics match their defining formulas.
+
+    The definitions must not change, because model contracts store the means of these statistics.
+    """
     segments = signals()[name].reshape(-1, SEGMENT)
     density = (np.abs(np.fft.fft(segments)) ** 2).mean(axis=0)
     share = density / density.sum()

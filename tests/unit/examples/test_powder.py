@@ -72,8 +72,11 @@ def write_csv(path: Path, *rows: str, columns: str = "tx_x_coord,tx_y_coord") ->
     return path
 
 
-def test_reads_samples_with_latitude_first(tmp_path: Path) -> None:
-    """`tx_x_coord` is read as latitude and -101 as no measurement. Mobile receivers are skipped."""
+def test_survey_x_coordinate_is_read_as_latitude(tmp_path: Path) -> None:
+    """The survey column `tx_x_coord` is read as the latitude.
+
+    A power of -101 marks a missing measurement. Mobile receivers are skipped.
+    """
     path = write_csv(tmp_path / "tx.csv", "2022-11-23 13:24:40,-101,-50,-72.5,40.765,-111.835")
     survey = read_survey(path, ["roof-1", "roof-0", "roof-7"])
     assert (survey.latitude_deg.tolist(), survey.longitude_deg.tolist()) == ([40.765], [-111.835])
@@ -99,7 +102,10 @@ def test_invalid_survey_file_is_reported_by_name(tmp_path: Path, row: str, colum
 
 
 def test_reads_sites_and_noise_floors(tmp_path: Path) -> None:
-    """Mobile receivers are omitted, and a receiver without noise data gets the median noise floor."""
+    """The positions and noise floors of the fixed receivers are read, and mobile receivers are omitted.
+
+    A receiver without noise data gets the median noise floor.
+    """
     sites, noise = tmp_path / "sites.json", tmp_path / "noise.json"
     sites.write_text('{"bus-1": None, "roof-0": (40.7, -111.8), "roof-1": (40.8, -111.9),}')
     noise.write_text(json.dumps({"t": {"rx_data": [[-90.0, 0, 0, "roof-0"], [-70.0, 0, 0, "bus-1"]]}}))
@@ -220,7 +226,7 @@ def test_model_passes_worker_validation(model: Path, tmp_path: Path) -> None:
     assert len(load_version(tmp_path, record, LoadOptions(2)).model.contract.golden) == 2
 
 
-def test_onnx_model_given_iq_agrees_with_the_trained_locator_given_powers(
+def test_exported_onnx_model_gives_nearly_the_same_fix_as_the_trained_locator(
     trained: SimpleNamespace, model: Path
 ) -> None:
     """The ONNX model gives nearly the same fix from quantised IQ as the trained locator does from the powers."""

@@ -22,7 +22,7 @@ from heimdall.wire.labels import TRUTH, Annotation  # noqa: E402
 from worker.feedback.kept import KeptJob  # noqa: E402
 
 
-def test_levels_from_the_training_bank_match_those_from_recordings() -> None:
+def test_precomputed_signal_levels_match_the_levels_of_full_recordings() -> None:
     """Precomputed and recorded levels both differ from the true power only by the 0.3 dB gain error."""
     scenes, _ = fresh_draws(TORINO, 30, 1)
     tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(fresh_scenes(TORINO, 30, 1))
@@ -35,7 +35,7 @@ def test_levels_from_the_training_bank_match_those_from_recordings() -> None:
         assert error_db.std() == pytest.approx(0.3, abs=0.05)
 
 
-def test_weak_signal_levels_scatter_equally_in_training_bank_and_recordings() -> None:
+def test_precomputed_and_recorded_levels_of_weak_signals_have_similar_scatter() -> None:
     """At 0 dB SNR, precomputed levels scatter as much as recorded levels, plus the simulated gain error."""
     rng = np.random.default_rng(2)
     count = 400

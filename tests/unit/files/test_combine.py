@@ -25,7 +25,10 @@ def files(tmp_path: Path) -> list[Path]:
 
 
 def test_files_are_matched_to_receivers_by_name(files: list[Path]) -> None:
-    """The files become one job with a clock sigma for each receiver, and a note reports how they were matched."""
+    """Files are matched to receivers by name, and a note reports the matches.
+
+    The files form one job, which has a clock sigma for each receiver.
+    """
     options = ReadOptions(receivers=STATIONS)
     assert is_one_scene(files, options)
     loaded = load_together(files, options)
@@ -98,7 +101,7 @@ def test_multi_channel_raw_files_are_not_combined(tmp_path: Path) -> None:
     assert is_one_scene(raw(tmp_path, "A1", "B2"), options)
 
 
-def test_reading_raw_files_as_one_channel_each_gives_a_note(tmp_path: Path) -> None:
+def test_assumption_of_one_channel_per_raw_file_is_reported(tmp_path: Path) -> None:
     """If there are as many raw files as receivers, each file is assumed to hold one channel.
 
     A note reports this assumption, because the files could also be multi-channel recordings.
@@ -111,7 +114,9 @@ def test_reading_raw_files_as_one_channel_each_gives_a_note(tmp_path: Path) -> N
 
 
 def test_start_time_too_coarse_for_tdoa_gives_a_note(tmp_path: Path) -> None:
-    """Start times taken from file names give a note, because an error of 1 µs is already 300 m.
+    """A note warns that start times taken from file names are too coarse for TDOA.
+
+    A timing error of only 1 µs corresponds to 300 m.
 
     With three receivers, no later check could detect the error.
     """

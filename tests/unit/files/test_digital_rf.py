@@ -71,7 +71,10 @@ def test_all_supported_hdf5_storage_options_are_read(tmp_path):
 
 
 def test_only_the_requested_window_is_read_into_memory(tmp_path, monkeypatch):
-    """A channel above the unpacking limit is read lazily. Long gaps split it, and short gaps read as zeros."""
+    """A channel too large to unpack at once is read one window at a time.
+
+    Long gaps split the channel into separate captures. Short gaps are read as zeros.
+    """
     monkeypatch.setattr(digital_rf, "_SCANNED_BYTES", 0)
     rate = 200_000
     for second in range(12):

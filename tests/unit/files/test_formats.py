@@ -283,7 +283,7 @@ def test_all_wav_sample_types_are_read(tmp_path: Path, tag: int, bits: int, kind
 
 @pytest.mark.parametrize("form", [b"RF64", b"BW64"])
 def test_rf64_data_size_is_taken_from_the_ds64_chunk(tmp_path: Path, form: bytes) -> None:
-    """A chunk that follows the data is not read as samples."""
+    """The data size of an RF64 file comes from its `ds64` chunk, so later chunks are not read as samples."""
     data = components("<i2")
     ds64 = chunk(b"ds64", struct.pack("<QQQI", 0, len(data), LENGTH, 0))
     content = riff(ds64, fmt(), chunk(b"data", data, 0xFFFFFFFF), chunk(b"LIST", bytes(40)), form=form)
@@ -383,7 +383,10 @@ def test_options_that_contradict_the_wav_header_are_rejected(tmp_path: Path) -> 
 
 
 def test_kiwisdr_timestamps_keep_nanosecond_precision(tmp_path: Path) -> None:
-    """A block with a stale timestamp is skipped, and a lost block splits the file into two captures."""
+    """KiwiSDR timestamps are read with nanosecond precision.
+
+    A block with a stale timestamp is skipped. A lost block splits the file into two captures.
+    """
     loaded = load(kiwi(tmp_path))
     assert loaded.capture.length == LENGTH - 512
     assert any("1 block(s) with inconsistent time stamps: skipped" in note for note in loaded.notes)
@@ -419,7 +422,10 @@ def test_kiwisdr_time_sigma_grows_with_the_age_of_the_gnss_fix(
 
 
 def test_gps_week_is_taken_from_the_time_option_if_the_name_has_no_date(tmp_path: Path) -> None:
-    """KiwiSDR timestamps count from the start of the GPS week, so an approximate date is needed."""
+    """If a KiwiSDR file name has no date, the GPS week is taken from `--time`.
+
+    KiwiSDR timestamps count from the start of the GPS week, so an approximate date is needed.
+    """
     path = kiwi(tmp_path).rename(tmp_path / "iq.wav")
     with pytest.raises(CaptureError, match="which its name does not give: give --time"):
         load(path)
@@ -467,7 +473,10 @@ def test_options_override_values_from_the_file_name(tmp_path: Path) -> None:
 
 
 def test_each_recording_in_a_sigmf_archive_is_a_capture(tmp_path: Path) -> None:
-    """Archive members other than recordings are skipped with a note, and a gzipped `.sigmf` file is rejected."""
+    """Each recording in a SigMF archive is read as a separate capture.
+
+    Other archive members are skipped with a note. A gzipped `.sigmf` file is rejected.
+    """
     path = tmp_path / "two.sigmf"
     with tarfile.open(path, "w") as file:
         for name in ("a", "b"):

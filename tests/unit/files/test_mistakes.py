@@ -24,7 +24,10 @@ def placed(folder, starts_s, count=2400):
 
 @pytest.mark.parametrize("options", [ReadOptions(), LISTED])
 def test_file_given_twice_does_not_count_as_two_receivers(tmp_path, options):
-    """A duplicated file is an error only if fewer than three distinct files remain."""
+    """A file that is given twice counts as one receiver.
+
+    The duplicate causes an error only if fewer than three distinct files remain.
+    """
     first, second, third = placed(tmp_path, [0, 0, 0])
     with pytest.raises(CaptureError, match=r"Torino\.sigmf-meta: the same file is given twice"):
         scene([first, first, second], options)
@@ -46,12 +49,15 @@ def test_hard_link_does_not_count_as_another_receiver(tmp_path):
     [(3600, "1 h apart: is one in local time"), (-19_800, "5.5 h apart"), (18, "GPS time"), (300, "T12:05:00")],
 )
 def test_file_in_local_or_gps_time_is_rejected_with_the_likely_cause(tmp_path, options, late_s, cause):
-    """With only three receivers, a file that does not overlap the other two in time is an error."""
+    """A file timestamped in local or GPS time is rejected with an error that suggests this cause.
+
+    The file does not overlap the other two in time, and all three are needed for a fix.
+    """
     with pytest.raises(CaptureError, match=f"do not overlap in time: .*{cause}"):
         scene(placed(tmp_path, [0, late_s, 0]), options)
 
 
-def test_time_scale_mismatch_is_reported_even_if_a_fix_is_still_possible(tmp_path):
+def test_receiver_that_does_not_use_utc_is_reported_even_if_a_fix_is_possible(tmp_path):
     """A receiver that does not use UTC is reported even if a fix is still possible.
 
     A fourth receiver that uses local time is excluded. If long recordings start 18 s apart, a note suggests GPS time as
@@ -126,7 +132,7 @@ def test_capture_arguments_of_the_wrong_type_are_rejected(given, message):
         Capture(**{"samples": np.ones(5, "c8"), "sample_rate": RATE} | given)
 
 
-def test_load_warns_when_it_reduces_a_recording(tmp_path, caplog):
+def test_load_function_warns_when_it_shrinks_a_recording_to_the_job_size_limit(tmp_path, caplog):
     """`load` warns if it shrinks a recording to fit a job, but not if the caller selected a window."""
     file = sigmf(tmp_path, "long", count=1_200_000)
     assert load(file, ReadOptions(window=Window(0.5, 1.0))).start_s == 0.5

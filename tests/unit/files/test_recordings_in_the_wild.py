@@ -188,8 +188,8 @@ def streams(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_every_capture_of_every_stream_is_published(streams: Path) -> None:
-    """Every time span that all streams cover becomes a separate source."""
+def test_every_time_span_common_to_all_streams_is_published(streams: Path) -> None:
+    """Each time span that all streams of a SigMF collection cover is published separately."""
     sources = open_sources(collection(streams, ["a", "c"]), ReadOptions())
     assert [source.name for source in sources] == ["all.0", "all.1"]
     assert sum(Windows(0.01).count(source.duration_s) for source in sources) == 8
@@ -237,7 +237,10 @@ def test_stream_path_that_is_invalid_or_outside_the_folder_is_rejected(streams: 
 
 @pytest.mark.parametrize("mark", [b"RIFF", b"RF64", b"BW64", b"RIFX"])
 def test_file_with_a_wav_signature_is_never_read_as_raw_iq(tmp_path: Path, mark: bytes) -> None:
-    """Reading a WAV file as raw IQ would turn its header into samples and could swap I and Q."""
+    """A file with a WAV signature is never read as raw IQ.
+
+    Doing so would turn its header into samples and could swap I and Q.
+    """
     (tmp_path / "iq.cs16").write_bytes(mark + bytes(60))
     with pytest.raises(CaptureError, match=r"iq\.cs16: it begins like a WAV file, but is not one"):
         load(tmp_path / "iq.cs16", ReadOptions(sample_rate=RATE))

@@ -83,7 +83,10 @@ def test_decimation_to_the_signal_band_is_preferred_to_truncation(read, options)
 
 
 def test_recording_is_not_decimated_without_a_clear_common_signal(read):
-    """A spur or a signal at one receiver does not cause decimation, nor does a job for a non-TDOA model."""
+    """A recording is decimated only if the receivers clearly share a signal and the model uses TDOA.
+
+    A spur, or a signal at only one receiver, does not count as a shared signal.
+    """
     times_s = np.arange(LENGTH) / RATE
     spur_and_local = NOISE + 0.1 * np.exp(2j * np.pi * 1e3 * times_s) + [[1], [0], [0]] * fm(times_s)
     for samples, options in ((spur_and_local, TIMED), (NOISE + fm(times_s), PLAIN)):

@@ -90,7 +90,10 @@ def ids(loaded):
     ids=["csv", "geojson"],
 )
 def test_files_are_matched_by_receiver_id_or_name(tmp_path, table):
-    """Digits in a date or counter are not mistaken for a receiver id, and only ids go into the metadata."""
+    """A file is matched to the receiver whose id or name appears in the file name.
+
+    Digits in a date or counter are not mistaken for an id. The metadata contains the receivers' ids, not their names.
+    """
     (tmp_path / "rx").write_text(table)
     options = ReadOptions(receivers=read_receivers(tmp_path / "rx"))
     by_name = scene([sigmf(tmp_path, f"20240101_{name}_1") for name in NAMES[:3]], options)
@@ -165,7 +168,10 @@ def test_files_with_a_gap_are_not_joined(tmp_path):
 
 
 def test_longest_span_is_used_when_a_block_is_lost(tmp_path):
-    """The longest span is used and the rest is reported, unless the requested window fits in the first span."""
+    """If a lost block splits a recording, the longest contiguous span is used and the rest is reported.
+
+    The first span is used instead if the requested window fits in it.
+    """
     files = [kiwi(tmp_path, name, [0, 1, *range(3 if name == "Genova" else 2, 10)]) for name in NAMES]
     loaded = scene(files)
     assert loaded.capture.length == pytest.approx(7 * 512, abs=1)
@@ -215,7 +221,10 @@ def test_files_with_embedded_positions_are_combined_without_a_receiver_table(tmp
 
 
 def test_differently_tuned_recordings_are_shifted_to_their_common_band(tmp_path):
-    """An annotated band keeps its absolute frequency when the recordings are shifted to a common centre."""
+    """Recordings with different centre frequencies are shifted to a common centre.
+
+    An annotated band keeps its absolute frequency.
+    """
     centres = zip(NAMES, (CENTRE - 500, CENTRE + 1500, CENTRE), strict=False)
     capture = scene([sigmf(tmp_path, name, centre=hz, band=[(78e3, 79e3)]) for name, hz in centres]).capture
     assert (capture.center_frequency, capture.sample_rate) == (78_000, 10_000)

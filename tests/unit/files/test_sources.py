@@ -81,7 +81,7 @@ def test_first_resampled_window_has_no_edge_effect_at_its_end(source: Source, ra
 
 
 def test_window_without_a_duration_extends_to_the_end_of_the_recording(source: Source) -> None:
-    """A whole file can be one job."""
+    """A window without a duration extends to the end of the recording, so a whole file can be one job."""
     assert source.read(Stretch(0, 0, None), None).length == 16_000
     assert source.read(Stretch(0, 0, None), 16_000.0).length == 32_000
 
@@ -117,7 +117,7 @@ def test_retuned_recording_is_split_into_separate_sources(tmp_path: Path) -> Non
     assert (part.center_frequency, part.capture_time) == (2e6, "2026-01-01T01:00:00.500000000Z")
 
 
-def test_a_folder_lists_a_collection_once(tmp_path: Path) -> None:
+def test_folder_scan_lists_a_sigmf_collection_as_one_recording(tmp_path: Path) -> None:
     """Streams of a collection are not separate recordings; other files are ignored."""
     for name in ("a", "b", "alone"):
         write_recording(tmp_path, name, tone(1, 10))

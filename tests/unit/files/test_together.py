@@ -76,7 +76,10 @@ def test_files_are_grouped_by_time_and_frequency(watched):
 
 
 def test_staggered_files_yield_their_overlapping_spans(watched):
-    """Three-second files that start one second apart give scenes of one second."""
+    """Files with staggered start times are combined over the spans in which they all overlap.
+
+    Here, three-second files start one second apart, so each span lasts one second.
+    """
     watched.start(ReadOptions(receivers=STATIONS[:3]))
     found = []
     for index in range(9):
@@ -86,7 +89,10 @@ def test_staggered_files_yield_their_overlapping_spans(watched):
 
 
 def test_missing_receiver_is_skipped_after_a_timeout(watched, caplog):
-    """A missing receiver is logged, and its file does not create a second scene if it arrives late."""
+    """If a receiver's file does not arrive in time, this is logged and the other files are combined.
+
+    If the file arrives later, the same time span is not processed again.
+    """
     watched.write(NAMES)
     assert watched.after() == [sorted(NAMES)]
     watched.write(THREE, 1)
@@ -119,7 +125,7 @@ def test_unusable_group_does_not_stop_the_watcher(watched, caplog):
     assert "no such file" in caplog.text
 
 
-def test_truncated_file_does_not_shorten_the_scene(watched, caplog):
+def test_truncated_file_does_not_shorten_the_combined_recording(watched, caplog):
     """A very short file left by a dropped connection is excluded if three complete files remain."""
     watched.write(THREE)
     watched.write(NAMES[3:], duration_s=0.04)
@@ -154,7 +160,10 @@ def test_receiver_positions_are_read_from_the_folder_unless_given_explicitly(wat
 
 
 def test_files_with_embedded_positions_need_no_receiver_table(watched):
-    """Without a table, the first group waits for the timeout, and later groups expect the same receivers."""
+    """Files that contain their receiver's position are grouped without a receiver table.
+
+    The first group of files is complete only after the timeout. Later groups expect the same receivers as the first.
+    """
     watched.start(ReadOptions())
     watched.write(NAMES, placed=True)
     assert watched.after() == []
@@ -188,8 +197,11 @@ def test_restart_recreates_the_scenes_recorded_in_the_journal(watched, tmp_path)
     assert run() == []
 
 
-def test_restart_waits_for_all_files_of_a_journalled_scene(watched, tmp_path, caplog):
-    """A journalled scene's files may appear in different polls. A file that never appears is eventually logged."""
+def test_restarted_watcher_waits_for_all_files_of_a_group_recorded_in_the_journal(watched, tmp_path, caplog):
+    """After a restart, the watcher waits for all the files of a group that the journal records.
+
+    The files may appear in different polls. A file that never appears is eventually logged.
+    """
     with Journal(tmp_path / "journal") as journal:
         watched.write(NAMES)
         watched.start(journal=journal)

@@ -27,7 +27,10 @@ async def reported(listener: Listener, count: int) -> list[bytes]:
 
 
 async def test_stream_opened_before_the_broker_connects_gets_a_gap_event() -> None:
-    """A `gap` event goes to streams opened before the broker connected, and to those resumed from an unknown id."""
+    """An event stream gets a `gap` event if it may have missed events.
+
+    This applies if it was opened before the gateway connected to the broker, or resumed from an unknown event id.
+    """
     hub, backlog = EventHub("amqp://localhost", 10), cast("Backlog", SimpleNamespace(read=AsyncMock()))
     early = await hub.open(CALLER, None, None)
     hub._on_ready(backlog)

@@ -105,7 +105,10 @@ async def test_worker_errors_are_forwarded_with_a_matching_http_status(
 
 
 async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The sigma of the ground truth is sent in a separate header, so older workers can still read the position."""
+    """A request may give the uncertainty (sigma) of its ground truth.
+
+    The sigma is forwarded in a separate header, so that older workers can still read the position.
+    """
     monkeypatch.setattr(Caller, "anonymous", property(lambda _: False, lambda *_: None))
     await post(json=ARRIVALS, params={"truth": "45,7.5,sigma=0.05km"})
     headers = ask.call_args.args[1].headers

@@ -43,7 +43,7 @@ def test_ring_around_a_pole_becomes_a_polar_cap_polygon(sign, winding):
     assert polygon.area == pytest.approx(3600)
 
 
-def test_piece_without_area_is_dropped():
+def test_zero_area_sliver_is_dropped_when_splitting_at_the_antimeridian():
     """A sliver thinner than the coordinate precision is dropped, leaving a single Polygon."""
     ring = np.array([[179.0, 0.0], [-179.9999999, 0.4], [-179.9999999, 0.6], [179.0, 1.0], [179.0, 0.0]])
     geometry = cut_at_antimeridian(ring, 0, 6)

@@ -101,7 +101,10 @@ def test_any_fix_gives_valid_geojson(latitude, longitude, major_exponent, ratio_
 
 
 def test_features_are_ordered_from_the_largest_ellipse_to_the_fix():
-    """Ellipses come first, by decreasing confidence, and feature ids combine the job, sample and confidence."""
+    """The ellipses are listed by decreasing confidence, followed by the fix.
+
+    Feature ids are built from the job, the batch item and the confidence level.
+    """
     ellipses = [ErrorEllipse(k * 20.0, k * 10.0, 40.0, p) for k, p in ((2, 0.68), (4, 0.995), (3, 0.95), (1, 0.29))]
     features = collection(45.0, 7.0, ellipses, FixIdentity("job", 3, None, None, "1"))["features"]
     assert [feature["id"] for feature in features] == [
@@ -139,7 +142,7 @@ def test_ellipse_is_a_closed_ring_of_64_points():
     assert all(type(degrees) is float for position in ring for degrees in position)
 
 
-def test_fix_is_longitude_then_latitude():
+def test_fix_coordinates_are_written_longitude_first():
     """The point of the fix is (longitude, latitude) with six decimals, its longitude normalised."""
     drawn = collection(45.123456789, 367.123456789, [ErrorEllipse(200.0, 100.0, 40.0, 0.95)])
     assert drawn["features"][-1]["geometry"]["coordinates"] == [7.123457, 45.123457]

@@ -67,7 +67,10 @@ def test_collinear_receivers_give_a_mirrored_second_position() -> None:
 
 
 def test_three_receivers_can_give_two_solutions() -> None:
-    """Both solutions have the same range differences. A fix inside the receiver triangle is unique."""
+    """With three receivers, two different positions can have the same range differences.
+
+    A fix inside the triangle of receivers is unique.
+    """
     receivers = [(3.0, 12.0), (-4.0, 9.0), (1.0, 5.0)]
     assert second_km(receivers, sigma_m=30.0) is None  # The second solution is inside the ellipse.
     other = second_km(receivers, sigma_m=1.0)

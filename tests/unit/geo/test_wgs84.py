@@ -63,14 +63,14 @@ def test_one_degree_along_the_equator_has_the_expected_length():
     assert (float(latitude), float(longitude)) == pytest.approx((0, 11), abs=1e-9)
 
 
-def test_offsets_cross_the_antimeridian():
+def test_moving_east_across_the_antimeridian_wraps_the_longitude():
     """Moving 1 km east from longitude 179.999° gives a negative longitude."""
     latitude, longitude = enu_to_wgs84([0.0], [179.999], [1000.0], [0.0])
     assert latitude[0] == pytest.approx(0, abs=1e-9)
     assert longitude[0] == pytest.approx(-180 + (1000 / 111_319.49 - 0.001), abs=1e-7)
 
 
-def test_offsets_cross_the_pole():
+def test_moving_north_past_the_pole_continues_on_the_opposite_meridian():
     """Moving north past the pole continues on the opposite meridian."""
     latitude, longitude = enu_to_wgs84(89.99, 30.0, 0.0, 2 * 1116.94)
     assert float(latitude) == pytest.approx(89.99, abs=1e-5)
@@ -95,7 +95,7 @@ def test_offset_length_is_geodesic_distance(latitude, longitude, east, north):
     assert float(distance) == pytest.approx(math.hypot(east, north), abs=1e-6)
 
 
-def test_offsets_broadcast():
+def test_one_origin_is_broadcast_against_an_array_of_offsets():
     """One origin and many offsets give many points of the broadcast shape."""
     latitude, longitude = enu_to_wgs84(45.0, 7.0, np.zeros((3, 1)), np.arange(4.0))
     assert latitude.shape == longitude.shape == (3, 4)

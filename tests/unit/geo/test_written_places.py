@@ -84,9 +84,10 @@ def test_position_lies_in_the_cell_of_its_maidenhead_locator(characters):
 
 
 def test_receiver_given_by_a_maidenhead_locator_gets_a_larger_time_sigma(read, caplog):
-    """A locator cell of 4.6 by 6.5 km adds a timing sigma equivalent to 1.6 km.
+    """A receiver whose position is only a Maidenhead locator gets a larger timing sigma.
 
-    Coordinates take precedence over a locator, and a name over a callsign.
+    The receiver may be anywhere in a cell of 4.6 by 6.5 km, which adds a sigma equivalent to 1.6 km of path. In the
+    receiver table, coordinates take precedence over a locator, and a name over a callsign.
     """
     text = "Callsign,name,locator,lat,lon,time_sigma_ns\nA1AA,,JN35ub,,,\nB1BB,hill,JN35ub,,,4000\nC1CC,,JN35ub,45,7,\n"
     first, second, third = (rx.with_time_sigma(100) for rx in read(text))

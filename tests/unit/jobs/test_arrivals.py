@@ -66,7 +66,7 @@ def test_clock_error_too_large_for_a_float_is_rejected():
         read_json(json.dumps(job).encode())
 
 
-def test_known_clock_errors_and_sigmas_apply():
+def test_clock_error_is_subtracted_from_each_timestamp_and_clock_variance_is_added():
     """The clock error is subtracted from each timestamp, and timestamp and clock variances are added."""
     job = document(*(UNIX_NS + round(length * NS_PER_M) for length in LAYOUT.ground_m()))
     job["receivers"][2]["arrival_ns"] += 5_000_000
@@ -121,7 +121,7 @@ def test_band_outside_the_recording_is_rejected():
         builtin().request(capture)
 
 
-def test_the_transmitter_is_part_of_the_cache_key():
+def test_transmitter_options_are_part_of_the_cache_key():
     """Transmitter options are part of the cache key. A job without them has the same key as in earlier releases."""
     statements = [None, {"height_m": 5}, {"height_m": 6}, {"propagation": "sky"}, {"band_hz": [1, 2]}]
     keys = [sigmf(transmitter=stated).describe() for stated in statements]

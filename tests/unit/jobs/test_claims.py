@@ -49,7 +49,7 @@ def with_headers(headers: dict[str, str], **message: object) -> Delivery:
 
 
 async def redeemed(under_test: Claims, delivery: Delivery) -> Delivery:
-    """Fetch a delivery's claim, and return the delivery with its data or its error."""
+    """Download the dataset that a delivery refers to, and return the delivery with the data or an error."""
     done: list[Delivery] = []
     under_test.take(delivery, done.append)
     await under_test.drain()
@@ -133,7 +133,7 @@ def test_allowed_folder_may_itself_be_a_symlink(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(("source", "code"), [("iq/deep", None), ("iq/other", ErrorCode.CLAIM_REFUSED)])
-async def test_claim_without_a_digest_needs_an_immutable_source(
+async def test_claim_check_without_a_digest_is_accepted_only_from_an_immutable_source(
     source: str, code: ErrorCode | None, folder: Path
 ) -> None:
     """A URL alone is accepted only under a prefix that the operator has declared immutable."""
@@ -146,8 +146,8 @@ async def test_claim_without_a_digest_needs_an_immutable_source(
     assert delivery.fetched == (None if code else BODY)
 
 
-async def test_size_limit_applies_to_a_claim_without_a_size(folder: Path) -> None:
-    """The size that the store reports is checked against the limit."""
+async def test_size_limit_applies_even_if_the_claim_check_specifies_no_size(folder: Path) -> None:
+    """If a claim check gives no size, the limit is applied to the size that the object store reports."""
     where = f"file://{folder}/iq"
     under_test = Claims(ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=60.0)
     delivery = with_headers({"claim": json.dumps({"url": f"{where}/deep/x"})})
@@ -156,8 +156,8 @@ async def test_size_limit_applies_to_a_claim_without_a_size(folder: Path) -> Non
     assert delivery.error.code is ErrorCode.TOO_LARGE
 
 
-def test_claim_with_size_but_no_digest_is_invalid() -> None:
-    """A claim must give both its size and its digest, or neither."""
+def test_claim_check_with_a_size_but_no_digest_is_invalid() -> None:
+    """A claim check must give both the size and the digest of the referenced dataset, or neither."""
     with pytest.raises(ValidationError, match="give both size and sha256"):
         Claim(url="s3://jobs/iq/x", size=3)
 
@@ -217,8 +217,10 @@ async def test_unsafe_s3_key_is_rejected_without_a_request(url: str) -> None:
         (with_headers(referring().message.headers, content_type="application/json"), ErrorCode.MALFORMED_ENVELOPE),
     ],
 )
-async def test_claim_is_fetched_or_fails_with_the_matching_code(delivery: Delivery, code: ErrorCode | None) -> None:
-    """A valid claim yields its dataset, and each kind of invalid claim yields its error code."""
+async def test_referenced_dataset_is_fetched_or_gives_a_specific_error_code(
+    delivery: Delivery, code: ErrorCode | None
+) -> None:
+    """A valid claim check yields the referenced dataset, and an invalid one yields a specific error code."""
     delivery = await redeemed(claims(SlowStore()), delivery)
     if code is None:
         assert delivery.fetched == BODY
@@ -227,7 +229,7 @@ async def test_claim_is_fetched_or_fails_with_the_matching_code(delivery: Delive
         assert delivery.error.code is code
 
 
-async def test_mismatch_error_reveals_nothing_about_the_object() -> None:
+async def test_mismatch_error_omits_the_actual_size_and_digest_of_the_dataset() -> None:
     """A wrong size and a wrong digest give the same message, which omits the actual values."""
     wrong = referring(size=999), referring(sha256="0" * 64)
     reported = [(await redeemed(claims(SlowStore()), delivery)).error.detail for delivery in wrong]
@@ -271,8 +273,8 @@ def test_user_placeholder_restricts_each_publisher_to_its_own_prefix(
             stores.read(claim, publisher, time.monotonic() + 60)
 
 
-async def test_all_claims_are_rejected_without_an_allow_list() -> None:
-    """By default every claim is rejected, and the error names the setting that enables claims."""
+async def test_all_claim_checks_are_rejected_without_an_allow_list() -> None:
+    """By default, claim-check jobs are rejected with an error that names the setting which enables them."""
     delivery = referring()
     nothing = Claims(ClaimStores.of([]), max_bytes=10_000, memory_bytes=10_000, timeout_s=1)
     delivery = await redeemed(nothing, delivery)
@@ -292,8 +294,13 @@ async def test_slow_fetch_does_not_delay_other_jobs() -> None:
     assert order == [plain, replace(slow, fetched=BODY)]
 
 
-async def test_hanging_store_times_out_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The job fails at its own timeout, which counts as progress for the liveness check."""
+async def test_hanging_object_store_is_reported_as_unavailable_after_the_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """If the object store hangs, the job fails when its download times out.
+
+    The timeout counts as progress for the worker's liveness check.
+    """
     monkeypatch.setattr("worker.jobs.claims._MARGIN_S", 0.0)
     gate = Event()
     under_test = claims(SlowStore(gate=gate), timeout_s=0.01)
@@ -317,7 +324,7 @@ async def test_unresponsive_s3_server_times_out_as_unavailable(monkeypatch: pyte
     assert isinstance(delivery.error, ClaimUnavailable)
 
 
-async def test_size_lookup_counts_as_progress() -> None:
+async def test_object_size_lookup_counts_as_progress_for_the_liveness_check() -> None:
     """Looking up an object's size counts as progress for the liveness check.
 
     A claim without a size needs two requests, and each of them may take the full timeout.
@@ -333,7 +340,10 @@ async def test_size_lookup_counts_as_progress() -> None:
 
 
 async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
-    """A fetch waits until an earlier job frees its memory. Failed and lost claims hold no memory."""
+    """A download waits until an earlier job frees enough of the memory budget.
+
+    Jobs whose download failed or whose AMQP session was lost hold no memory.
+    """
     store, done = SlowStore(), []
     under_test = claims(store, memory_bytes=1500)
     assert (await redeemed(under_test, referring(size=999))).error is not None
@@ -359,8 +369,11 @@ async def test_fetched_delivery_is_freed_without_garbage_collection(body: bytes)
     assert kept() is None
 
 
-async def test_claims_of_a_lost_session_are_not_fetched() -> None:
-    """The broker will redeliver these jobs, so fetching them now would download their data twice."""
+async def test_referenced_datasets_are_not_fetched_after_the_amqp_session_is_lost() -> None:
+    """The datasets of jobs from a lost AMQP session are not downloaded.
+
+    The broker will redeliver these jobs, so their data would be downloaded twice.
+    """
     store = SlowStore(gate=Event())
     under_test, done = claims(store, memory_bytes=40 * len(BODY)), []
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
@@ -403,7 +416,7 @@ async def test_drain_waits_for_fetches_in_progress() -> None:
     assert len(done) == 1
 
 
-async def test_withdrawn_delivery_is_not_passed_on() -> None:
+async def test_delivery_withdrawn_for_requeueing_is_not_processed() -> None:
     """`withdraw` returns the pending deliveries for requeueing, and their memory is freed."""
     order: list[Delivery] = []
     slow = referring()
@@ -422,7 +435,7 @@ async def test_withdrawn_delivery_is_not_passed_on() -> None:
 SOURCE = {"claim_sources": "s3://jobs/iq, file:///data/iq/", "memory_budget_bytes": 2**31}
 
 
-def test_the_allow_list_is_read_as_prefixes() -> None:
+def test_allow_list_setting_is_parsed_into_url_prefixes() -> None:
     """The setting is a comma-separated list, empty by default, and each entry gets a trailing slash."""
     assert Settings().claim_sources == ()
     assert Settings.model_validate(SOURCE).claim_sources == ("s3://jobs/iq/", "file:///data/iq/")
@@ -447,7 +460,7 @@ def test_invalid_claim_settings_are_rejected(changes: dict[str, object], message
         Settings.model_validate(SOURCE | changes)
 
 
-async def test_first_fetch_after_an_idle_period_resets_the_progress_time() -> None:
+async def test_first_fetch_after_an_idle_period_resets_the_liveness_timer() -> None:
     """The first download after an idle period resets the time of last progress.
 
     Without the reset, a worker that had been idle for an hour would look stalled during the download.

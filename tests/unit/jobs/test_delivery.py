@@ -81,7 +81,10 @@ def test_valid_envelope_is_read():
 
 @pytest.mark.parametrize("message_id", [None, "", "a b", "a/b", "a" * 129, "heimdall:result:x", "a\n", "é"])
 def test_invalid_job_id_is_rejected(message_id):
-    """Without a valid id nothing can be stored; the error describes valid ids."""
+    """An invalid job id is rejected with an error that describes the valid format.
+
+    Without a valid id, nothing can be stored in Redis for the job.
+    """
     job = read(Message(message_id=message_id))
     assert job.job_id is None
     assert job.error is not None
@@ -119,7 +122,7 @@ def test_long_values_are_truncated_in_error_messages():
 
 
 def test_overlong_correlation_id_is_rejected():
-    """255 characters are accepted, 256 are not."""
+    """A correlation id may have 255 characters, but not 256."""
     assert read(Message(correlation_id="c" * 255)).error is None
     problem = read(Message(correlation_id="c" * 256)).error
     assert problem is not None
@@ -136,7 +139,7 @@ def test_oversized_body_is_rejected():
 
 
 def test_metadata_over_64_kib_is_rejected():
-    """The header `sigmf` has its own limit and error."""
+    """A `sigmf` header larger than 64 KiB is rejected with a dedicated error."""
     assert read(Message(headers={"sigmf": "x" * 65_536})).error is None
     for text in ("x" * 65_537, b"x" * 65_537):
         problem = read(Message(headers={"sigmf": text})).error
@@ -296,7 +299,7 @@ def test_valid_reply_addresses_are_accepted(address, user):
     ],
 )
 def test_job_delivered_twice_before_is_a_suspected_poison_message(redelivered, headers, crashes, suspect):
-    """Earlier deliveries are read from the broker's delivery count.
+    """A job that the broker has delivered twice before is suspected of being a poison message.
 
     If the broker sends no count, a message with the redelivered flag is taken to have had one earlier delivery.
     """
@@ -305,7 +308,11 @@ def test_job_delivered_twice_before_is_a_suspected_poison_message(redelivered, h
 
 
 def test_delivery_count_set_by_the_publisher_is_ignored():
-    """A suspected poison message pauses all other jobs, so a publisher must not be able to fake one."""
+    """A delivery count that the publisher set itself is ignored.
+
+    A high count marks a suspected poison message, which pauses all other jobs. Publishers must not be able to cause
+    this.
+    """
     assert not read(Message(redelivered=False, headers={"x-delivery-count": 9})).suspect
 
 

@@ -13,7 +13,7 @@ def body(arrival_ns=5, **fields):
     return Arrivals(receivers=[arrival], **fields).model_dump_json(exclude_none=True).encode()
 
 
-def test_legacy_digest_ignores_only_newly_added_fields():
+def test_job_matches_its_digest_from_an_earlier_release_if_only_new_fields_were_added():
     """A job still matches the digest from an earlier release if only a centre frequency has been added.
 
     It does not match if the user, a timestamp or the session differs.

@@ -77,5 +77,8 @@ def test_only_identity_gzip_and_deflate_are_accepted():
 
 @pytest.mark.parametrize("charset", ["ascii", "US-ASCII", "utf8", "latin-1", "ISO-8859-1"])
 def test_charset_as_content_encoding_means_uncompressed(charset):
-    """Some client libraries put a character set in the `content_encoding` property."""
+    """A body whose `content_encoding` is a character set is treated as uncompressed.
+
+    Some client libraries use the property in this way.
+    """
     assert encoding_of(charset) is None

@@ -32,7 +32,7 @@ def read(header: str | bytes) -> object:
         f'"annotations": [{{"core:datetime": "TIME"}}], "captures": [{{"core:\\u0064atetime": "{EPOCH}"}}]',
     ],
 )
-def test_the_cache_changes_no_result(rest: str, time: str) -> None:
+def test_header_is_parsed_identically_with_and_without_the_cache(rest: str, time: str) -> None:
     """A cached header gives the same result as the same header passed as bytes, which bypasses the cache."""
     header = f"{{{GLOBAL}, {rest}}}".replace("TIME", time)
     assert read(header) == read(header.encode())

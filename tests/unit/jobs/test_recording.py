@@ -24,7 +24,7 @@ def json_job(**fields):
 
 @pytest.mark.parametrize("kind", [str, bytes])
 def test_a_sigmf_recording_is_read(kind):
-    """Metadata may be text or bytes; the body is not decoded yet."""
+    """A SigMF job is read from metadata given as text or bytes, without decoding its IQ samples."""
     body = tone(channels=2)
     header = sigmf(2) if kind is str else sigmf(2).encode()
     recording = read_sigmf(header, body)
@@ -54,7 +54,10 @@ def test_only_the_requested_window_is_decoded():
 
 
 def test_repeated_global_metadata_is_validated_once():
-    """A repeated global object reuses the same receiver objects; a changed one does not."""
+    """Jobs with an identical SigMF `global` object reuse the receiver objects that were already validated.
+
+    A changed `global` object gives new receiver objects.
+    """
     first, again = (read_sigmf(sigmf(2), tone(channels=2)).receivers for _ in range(2))
     assert first[0] is again[0]
     elsewhere = receivers(2)
@@ -123,7 +126,7 @@ def test_invalid_sigmf_recording_gets_a_specific_error(header, body, error, mess
     assert message in caught.value.detail
 
 
-def test_batch_of_100_samples_is_accepted():
+def test_batch_job_with_100_items_is_accepted():
     """A job may have exactly the maximum of 100 windows."""
     named = [{"sample_start": i, "sample_count": 1} for i in range(100)]
     assert len(read_sigmf(sigmf(**{"heimdall:samples": named}), tone()).ranges) == 100
@@ -194,8 +197,8 @@ def test_a_json_job_is_read():
     assert capture.samples.dtype == np.complex64
 
 
-def test_a_json_batch_may_have_samples_of_different_lengths():
-    """Each sample is a separate array; all have the same number of receivers."""
+def test_items_of_a_json_batch_job_may_have_different_lengths():
+    """The items of a JSON batch job are separate arrays that may differ in length, but not in receiver count."""
     job = read_json(json_job(iq_samples=[[[1, 0], [2, 0]], [[3, 0]]]))
     assert (job.batch, job.ranges) == (True, ((0, 2), (0, 1)))
     np.testing.assert_array_equal(decode_capture(job, 1).samples, [[3]])
@@ -299,7 +302,7 @@ def test_recording_is_clipped_if_over_1_percent_is_at_full_scale():
     assert decode_capture(read_sigmf(header, codes.tobytes()), 0).clipped
 
 
-def test_dbm_level_scales_samples_by_each_receivers_full_scale():
+def test_samples_are_converted_to_absolute_power_using_each_receivers_full_scale_dbm():
     """Samples are scaled so that |x|² is in mW. Clipping is detected before scaling."""
     stated = [
         receiver | {"full_scale_dbm": level} for receiver, level in zip(receivers(2), (-30.0, -50.0), strict=True)
@@ -313,7 +316,10 @@ def test_dbm_level_scales_samples_by_each_receivers_full_scale():
 
 
 def test_level_scaling_is_not_applied_twice_to_a_json_job():
-    """Decoding a sample again, as after a failure of the canary, gives the same values."""
+    """Decoding a JSON job twice gives the same values, without scaling its samples again.
+
+    A job is decoded a second time if, for example, the canary model fails on it.
+    """
     stated = [receivers(1)[0] | {"full_scale_dbm": -20.0}]
     recording = read_json(json_job(iq_data=[[1, 0]] * 4, receivers=stated, sample_rate=48_000))
     first, again = (decode_capture(recording, 0, "dbm").samples for _ in range(2))

@@ -46,7 +46,7 @@ def test_only_private_reply_addresses_are_allowed(address, user):
     assert taken or not own or len(address) > 255
 
 
-def test_user_cannot_reply_to_the_queue_of_a_user_whose_name_has_the_same_prefix():
+def test_reply_queue_of_another_user_is_rejected_even_if_the_user_names_share_a_prefix():
     """`alice` cannot have replies sent to `heimdall.reply.alice.admin.q`, which belongs to the user `alice.admin`."""
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice.admin") is None
     assert refuse_reply_to("heimdall.reply.alice.admin.q", "alice") is not None

@@ -61,7 +61,7 @@ def test_unrelated_signal_is_not_reported_as_a_clock_offset():
 
 
 @pytest.mark.parametrize("silent", [[], ["elm"], list(rooftops.SITES_M)])
-def test_wide_lag_search_is_skipped_unless_a_receiver_has_uncorrelated_power(silent):
+def test_clock_offset_search_runs_only_if_a_receiver_has_a_signal_that_does_not_correlate(silent):
     """The search for clock offsets adds no cost to jobs whose receivers either correlate or record only noise."""
     with patch.object(Comparison, "far_lags_s") as search:
         answers, _ = locate(*record(0, paths={name: [(0, 0)] for name in silent}))

@@ -45,7 +45,10 @@ def warnings_of(fix):
     ],
 )
 def test_impossible_delays_are_attributed_to_a_receiver_or_a_pair(late_ms, named):
-    """The warning identifies the receiver if possible, or else the pair, and gives a lower bound on the offset."""
+    """A physically impossible delay gives a warning with a lower bound on the clock offset.
+
+    The warning names the faulty receiver if it can be identified, and otherwise the pair of receivers.
+    """
     detail = warnings_of(fix_with_birch_late(late_ms))["clock_offset"]
     assert 0 < float(re.search(named, detail)[1]) < abs(late_ms)
     assert "heimdall calibrate" in detail

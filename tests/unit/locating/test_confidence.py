@@ -7,7 +7,7 @@ from heimdall.locating.confidence import CONFIDENCE_RADIUS_M, default_confidence
 
 
 @pytest.mark.parametrize("ratio", [1, 2, 10, 1e4])
-def test_default_confidence_is_the_probability_of_an_error_within_the_radius(ratio):
+def test_default_confidence_is_the_probability_that_the_position_error_is_below_a_given_radius(ratio):
     """The confidence matches a Monte Carlo estimate for circular and thin ellipses of all sizes."""
     major, minor = np.random.default_rng(0).standard_normal((2, 200_000))
     distances = np.hypot(major, minor / ratio)

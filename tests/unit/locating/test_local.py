@@ -53,8 +53,11 @@ def test_local_result_has_the_same_input_digest_as_a_published_job(model, sample
     assert result.input_digest == input_digest(None, job.content_type, job.headers["sigmf"], blake3(job.body).digest())
 
 
-def test_batch_gives_one_outcome_per_window_and_reports_progress(model):
-    """`Locator.request` handles a batch, whereas `locate` rejects it because it returns a single fix."""
+def test_batch_job_gives_one_result_or_error_per_window_and_reports_progress(model):
+    """`Locator.request` returns a result or error for each window of a batch job, and reports its progress.
+
+    `locate` returns only a single fix, so it rejects batch jobs.
+    """
     iq = np.frombuffer(tone(n=2048), "<c8") * np.repeat(np.float32([1, 1e4]), 1024)
     batch, done = capture(samples=iq, windows=windows((0, 1024), (1024, 1024))), []
     first, second = Locator(model).request(batch, progress=done.append).predictions

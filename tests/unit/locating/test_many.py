@@ -76,7 +76,10 @@ def test_locate_many_rejects_the_job_id_option():
     ],
 )
 def test_physically_impossible_timestamps_are_excluded(count, changed):
-    """The remaining receivers give an accurate fix, with no loss of precision from the huge outliers."""
+    """Physically impossible timestamps are excluded, and the remaining receivers give an accurate fix.
+
+    Even huge outliers cause no loss of numerical precision.
+    """
     layout = Layout.random(np.random.default_rng(3), count, 50e3, (0, 0.3))
     fix = builtin().request(stamped(layout, changed))
     names = [f"rx{index}" for index in changed]
@@ -86,7 +89,7 @@ def test_physically_impossible_timestamps_are_excluded(count, changed):
     assert all(arrival.heard for arrival in fix.arrivals)
 
 
-def test_job_fails_if_excluding_an_impossible_timestamp_leaves_too_few():
+def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_timestamp():
     """The error identifies the receiver whose timestamp was excluded."""
     layout = Layout.random(np.random.default_rng(3), 3, 50e3)
     with pytest.raises(LocalizationError, match="time stamps of rx1, and too few are left"):

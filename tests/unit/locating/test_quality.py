@@ -61,7 +61,7 @@ def test_quality_metrics_are_reported_for_unflagged_fixes(tmp_path: Path) -> Non
         (statistics(200.0, 30.0), 0.5, "unfamiliar"),
     ],
 )
-def test_check_beyond_its_threshold_sets_a_flag_with_a_reason(
+def test_quality_metric_beyond_its_threshold_flags_the_fix_with_a_reason(
     tmp_path: Path, check: dict[str, Any], consistency: float, flag: str | None
 ) -> None:
     """A value beyond its threshold sets a flag and adds a note, whereas an unknown value does neither."""

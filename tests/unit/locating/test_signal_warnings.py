@@ -35,7 +35,10 @@ def clip_all_below_full_scale(samples, _):
     ],
 )
 def test_each_recording_fault_gives_its_own_warning(situation, code, text):
-    """Each warning also sets a flag that older clients know, and no fault is misreported as a second transmitter."""
+    """Each kind of recording fault gives its own warning, and is not misreported as a second transmitter.
+
+    Each warning also sets a flag that older clients understand.
+    """
     fix = located(**situation)
     warnings = {warning.code: warning.detail for warning in fix.warnings}
     assert re.search(text, warnings[code])

@@ -52,7 +52,10 @@ def test_job_fails_if_fewer_than_three_receivers_detect_the_signal(locator, deaf
 
 @pytest.mark.parametrize("locator", [builtin, released])
 def test_a_fix_reports_what_each_receiver_measured(locator):
-    """A receiver that does not detect the signal is listed as ignored and has no delay."""
+    """A fix includes the measurements of each receiver.
+
+    A receiver that does not detect the signal is listed as ignored and has no delay.
+    """
     fix = locator().request(LAYOUT.capture(LAYOUT.ground_m(), deaf=[1]))
     assert LAYOUT.covered(fix)
     assert [rx.id for rx in fix.receivers_used] == ["rx0", "rx2", "rx3"]
@@ -137,7 +140,7 @@ def test_propagation_mode_is_inferred_from_frequency_and_distance(layout, freque
     assert layout.covered(fix)
 
 
-def test_ground_wave_only_model_warns_about_short_wave_and_height():
+def test_model_that_assumes_a_ground_wave_warns_about_short_wave_or_elevated_transmitters():
     """An old model warns when it cannot account for a sky wave or for the transmitter's height."""
     short_wave = released().request(WIDE.capture(WIDE.ground_m(), center_frequency=7e6))
     assert "use the built-in model" in warnings(short_wave)["ground_wave_assumed"]

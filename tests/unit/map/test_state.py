@@ -86,8 +86,8 @@ def seen_whole(state: LiveState) -> dict[str, list[str]]:
     return viewer.jobs()
 
 
-def test_session_keeps_only_its_most_recent_fixes() -> None:
-    """When a session exceeds its limit, the oldest fix is removed from both the server and connected viewers."""
+def test_map_keeps_only_the_most_recent_fixes_for_each_session_id() -> None:
+    """If too many fixes share a session id, the oldest is removed from the server and connected browsers."""
     state, viewer = LiveState(MapLimits(fixes_per_session=3)), Viewer()
     for number in range(5):
         state.add(fix(f"job-{number}"), now_s=number)
@@ -179,7 +179,7 @@ def test_no_update_is_sent_if_nothing_changed() -> None:
     assert not viewer.look(state)
 
 
-def test_receivers_are_sent_when_they_change() -> None:
+def test_receiver_list_is_sent_to_the_browser_only_when_it_changes() -> None:
     """The receiver list is sent again only if it has changed, for example because a receiver moved."""
     state = LiveState(MapLimits())
     state.add(fix("one", receivers_used=receivers("a", "b")), now_s=0.0)
@@ -376,8 +376,11 @@ def test_number_of_remembered_workers_is_bounded() -> None:
     assert len(workers.seen) == 200
 
 
-def test_fix_update_includes_the_track_and_second_position() -> None:
-    """The track ignores an outlier. Out-of-order fixes and fixes without a session have no track point."""
+def test_fix_update_includes_the_track_point_and_the_ambiguous_second_position() -> None:
+    """A fix is sent to the browser with its track point and any ambiguous second position.
+
+    The track ignores outliers. A fix has no track point if it arrives out of order or has no session id.
+    """
     state = LiveState(MapLimits())
     for second in (1, 2, 3, 4, 0):
         position = {"latitude": 45.044 + (0.2 if second == 4 else 0), "longitude": 7.672}

@@ -69,8 +69,8 @@ def test_sample_rate_must_be_given_by_the_job_or_the_model():
         admission(sample_rate=None).check(recording(rate=None))
 
 
-def test_each_batch_sample_must_have_the_minimum_length():
-    """The error gives the index of the short batch sample and the required length."""
+def test_batch_item_shorter_than_the_minimum_length_is_rejected():
+    """The error for a batch item that is too short gives the item's index and the required length."""
     admission().check(recording(count=160))
     with pytest.raises(TooFewSamples, match="sample 1 has 159 samples per receiver") as caught:
         admission().check(recording(ranges=((0, 160), (160, 159))))
@@ -95,7 +95,7 @@ def test_receiver_metadata_is_required_only_if_the_model_uses_it():
         admission(level="dbm").check(recording())
 
 
-def test_dbm_model_requires_full_scale_dbm_for_every_receiver():
+def test_model_that_uses_absolute_power_requires_full_scale_dbm_for_every_receiver():
     """The error identifies any receiver without `full_scale_dbm`, which is needed to convert samples to power."""
     strict = admission(level="dbm")
     strict.check(recording([receiver("a", full_scale_dbm=-20)]))
@@ -140,7 +140,10 @@ def test_model_without_an_area_accepts_receivers_anywhere():
 
 
 def test_a_position_outside_the_area_is_flagged():
-    """The model's area may be a box or a polygon, and its boundary counts as inside."""
+    """A position outside the model's geographic area is flagged.
+
+    The area may be a box or a polygon, and its boundary counts as inside.
+    """
     ring = [[5.0, 43.0], [10.0, 43.0], [10.0, 47.0], [5.0, 47.0], [5.0, 43.0]]
     for area in ([5.0, 43.0, 10.0, 47.0], {"type": "Polygon", "coordinates": [ring]}):
         outside = admission(area=area).outside_area(np.array([45.0, 48.0, 47.0]), np.array([7.6, 7.6, 5.0]))
@@ -177,7 +180,7 @@ def test_receiver_must_be_within_200_m_of_its_training_position(off_m, taken):
 
 
 def test_unlisted_receiver_id_is_rejected_unless_the_contract_has_a_fallback():
-    """A receiver missing from the contract's id table is accepted only if `unknown` gives it a number."""
+    """A receiver missing from the contract's id table is rejected, unless `unknown` sets a fallback number."""
     ids = {"feature": "receiver_ids", "dtype": "int64", "axes": ["batch", "receiver"]}
     table = {f"r{i}": i for i in range(10)}
     with pytest.raises(ReceiverMismatch, match=r"known are r0, .*… \(10\)"):

@@ -139,8 +139,11 @@ def test_promote_records_the_previous_version(rollouts: Rollouts) -> None:
     assert tags(rollouts, "2") == {PREVIOUS_TAG: "1"}
 
 
-def test_version_that_never_served_is_not_a_rollback_target(rollouts: Rollouts) -> None:
-    """The recorded previous version is the one that workers serve, even if the registry names another."""
+def test_model_version_that_was_never_served_is_not_a_rollback_target(rollouts: Rollouts) -> None:
+    """A promotion records the model version that workers were serving as the rollback target.
+
+    This holds even if the registry listed a different version as the production model.
+    """
     promote(rollouts, "2", "1")
     promote(rollouts, "3", "1")
     assert tags(rollouts, "3") == {PREVIOUS_TAG: "1"}
@@ -155,8 +158,11 @@ def test_promoting_the_canary_removes_its_canary_alias(rollouts: Rollouts) -> No
     assert promote(rollouts, "1").parts == {"production": "1", "canary": "3"}
 
 
-def test_promote_does_not_record_a_failed_version_as_previous(rollouts: Rollouts) -> None:
-    """The fallback version is recorded as previous, and the failed version can be promoted again."""
+def test_promotion_does_not_record_a_failed_model_version_as_the_rollback_target(rollouts: Rollouts) -> None:
+    """If the production model has failed, a promotion records its fallback as the rollback target.
+
+    The failed version can still be promoted again.
+    """
     promote(rollouts, "2", "1")
     rollouts.mark_failed("2", "answers nonsense")
     promote(rollouts, "3", "1")
@@ -166,7 +172,10 @@ def test_promote_does_not_record_a_failed_version_as_previous(rollouts: Rollouts
 
 
 def test_rollback_restores_the_previous_version(rollouts: Rollouts) -> None:
-    """A rollback records who ran it, and fails if no earlier version has served."""
+    """A rollback restores the previous model version and records who requested it.
+
+    It fails if no earlier version has been served.
+    """
     promote(rollouts, "2", "1")
     choice = rollouts.rollback_choice("2")
     assert choice == Choice("1", served=True, left="2")
@@ -274,7 +283,10 @@ def test_worker_that_differs_from_the_majority_is_reported() -> None:
 
 
 def test_worker_that_differs_from_the_registry_is_reported() -> None:
-    """A mismatch with the registry matters because a new worker would serve a different version."""
+    """A worker is reported if its model version differs from the version in the registry.
+
+    The mismatch matters because a newly started worker would serve a different version.
+    """
     differs, follows = (
         answer(name, production=version).model_copy(update={"named": {"production": "3"}})
         for name, version in (("a", "2"), ("b", "3"))
@@ -286,7 +298,10 @@ def test_worker_that_differs_from_the_registry_is_reported() -> None:
 
 
 def test_one_worker_denying_access_does_not_hide_the_replies_of_other_workers() -> None:
-    """Read-only commands report the denial and continue, while commands that change the registry stop."""
+    """If one worker denies access, a read-only command reports this and still shows the other replies.
+
+    A command that changes the registry stops instead.
+    """
     requested = status("info", answer("a", production="2"))
     requested.called["b"] = answer("b", ok=False, production="2")
     assert requested.complaints == {"b": "message"}
@@ -308,7 +323,7 @@ def test_workers_that_do_not_reply_are_reported_as_missing() -> None:
 
 
 def test_pause_and_resume_check_the_state_of_each_worker() -> None:
-    """All workers must have the requested state."""
+    """`pause` and `resume` succeed only if every worker reports the requested state."""
     assert status("pause", answer("a", state="the fleet is paused by an operator")).agreed
     assert not status("pause", answer("a")).agreed
     assert status("resume", answer("a", state="about to consume")).agreed
@@ -324,7 +339,7 @@ def test_status_document_is_json_serialisable() -> None:
 
 
 def test_swap_statistics_are_formatted_on_one_line() -> None:
-    """Unknown values are shown as a dash."""
+    """The statistics of a model swap are formatted on one line, with a dash for each unknown value."""
     figures = SwapFigures(1, 10, None, None, 0, 0, 1.234, None)
     assert figures.clean
     expected = "swaps: swaps=1 jobs=10 lost=- refused=- errors=0 mixed=0 p99_ratio=1.23 rss_growth=-"

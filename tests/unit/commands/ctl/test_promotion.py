@@ -59,7 +59,7 @@ async def rolled_back(site: Site) -> OrderStatus:
 
 
 async def test_version_that_fails_validation_is_not_promoted():
-    """The registry is unchanged, and each worker gives its reason."""
+    """If a model version fails validation, the registry is unchanged and each worker reports the reason."""
     site = await a_site()
     before = dict(site.mlflow.tags["1"])
     status = await promoted(site, site.register(bad=True))
@@ -79,7 +79,10 @@ async def test_wrong_model_name_reports_the_model_that_workers_serve():
 
 
 async def test_validation_failure_on_one_worker_blocks_the_promotion():
-    """The results of the other workers are shown, and nothing changes."""
+    """A model version is not promoted if one worker fails to validate it.
+
+    The validation results of the other workers are still shown.
+    """
     site = await a_site()
     site.workers[1].moods = 1
     status = await promoted(site, site.register(bad=False))
@@ -110,7 +113,7 @@ async def test_promotion_is_reverted_if_a_worker_fails_to_switch(monkeypatch):
 
 
 async def test_promotion_loads_the_model_once_per_worker():
-    """Each worker serves the copy that it loaded for validation."""
+    """Each worker loads a promoted model only once, and serves the copy that it validated."""
     site = await a_site()
     version, loads = site.register(bad=False), []
 
@@ -147,7 +150,7 @@ async def test_first_version_can_be_promoted_to_workers_without_a_model():
     assert site.mlflow.aliases == {PRODUCTION: "1"}
 
 
-async def test_rollback_from_an_unloaded_version_returns_to_the_served_one():
+async def test_rollback_restores_the_served_model_if_no_worker_loaded_the_production_version():
     """If the alias was moved to a version that no worker loaded, rollback restores the version they serve."""
     site = await a_site()
     assert (await promoted(site, site.register(bad=False))).agreed
@@ -161,7 +164,7 @@ async def test_rollback_from_an_unloaded_version_returns_to_the_served_one():
 
 
 @pytest.mark.parametrize("command", ["rollback", "promote"])
-async def test_command_fails_if_another_operator_changed_production_first(command):
+async def test_command_fails_if_another_operator_changed_the_production_model_first(command):
     """A command fails if another operator has changed the production version in the meantime.
 
     Without this check, the second of two simultaneous rollbacks would mark the freshly restored version as failed.
@@ -197,14 +200,17 @@ def goes_away(*_):
 
 
 async def test_promotion_succeeds_even_if_it_cannot_be_recorded_as_served():
-    """The new version stays in production, and a warning says how to record it."""
+    """A promotion succeeds even if the new version cannot be marked as served in the registry.
+
+    A warning tells the operator how to add the mark.
+    """
     site = await a_site()
     status = await promoted(site, site.register(bad=False), served=goes_away)
     assert (exit_code(status), site.mlflow.aliases) == (0, {PRODUCTION: "2"})
     assert "`heimdall ctl promote 2`" in status.change.messages[-1]
 
 
-async def test_failed_undo_names_the_previous_version():
+async def test_error_names_the_version_to_restore_if_a_promotion_cannot_be_reverted():
     """If a promotion cannot be reverted, the error tells the operator which version to restore."""
     site = await a_site()
     site.workers.pop()
@@ -326,7 +332,7 @@ async def test_new_worker_has_a_model_after_any_sequence_of_operations(sequences
     assert tried > sequences / 5, "the sequences try what they should"
 
 
-async def test_unknown_role_from_a_newer_worker_is_ignored(monkeypatch):
+async def test_unknown_model_alias_reported_by_a_newer_worker_is_ignored(monkeypatch):
     """An alias that this release does not know cannot be checked, so it is not treated as a mismatch."""
     site = await a_site()
     serving = Worker.serving.fget

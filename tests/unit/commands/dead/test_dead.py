@@ -68,8 +68,11 @@ def test_broker_dead_letter_is_described_by_its_x_death_header() -> None:
     assert "heimdall.inference" in read.reason
 
 
-def test_input_digest_of_a_claim_job_uses_the_claim_checksum() -> None:
-    """The digest is computed as in the worker, so that the job's stored outcome is recognised."""
+def test_input_digest_of_a_claim_check_job_uses_the_checksum_of_the_referenced_dataset() -> None:
+    """The input digest of a claim-check job is computed from the checksum of the referenced dataset.
+
+    The worker does the same, so the digest matches the job's result or error in Redis.
+    """
     sha256 = "0f" * 32
     headers = {"claim": json.dumps({"url": "s3://jobs/iq/x", "size": 8, "sha256": sha256}), "sigmf": "{}"}
     read = letter(b"", headers=headers, message_id="a", user_id="bob", content_type="application/octet-stream")
@@ -88,7 +91,7 @@ def test_new_job_id_is_valid_and_deterministic(job_id: str, body: bytes) -> None
     assert letter(body + b"!", headers=HEADERS | {"heimdall-job-id": job_id}).new_id() != first
 
 
-def test_replay_routing_key_prefers_option_then_original_then_default() -> None:
+def test_replay_uses_the_requested_routing_key_or_falls_back_to_the_original_or_default_key() -> None:
     """A replay uses the requested routing key if given, then the job's original key, then `localize`."""
     own = letter(headers=HEADERS | {"heimdall-routing-key": "localize.other"})
     assert ReplayOptions(False, "op", "localize.asked").key(own) == "localize.asked"
@@ -111,14 +114,14 @@ def test_replay_as_another_user_removes_the_ground_truth(*, new_id: bool, user: 
 @pytest.mark.parametrize(
     ("text", "ago_s"), [("90s", 90), ("30m", 1800), ("2h", 7200), ("1.5d", 129_600), ("1970-01-01T00:16:40Z", None)]
 )
-def test_since_parses_durations_and_timestamps(text: str, ago_s: int | None) -> None:
+def test_since_option_accepts_durations_and_timestamps(text: str, ago_s: int | None) -> None:
     """A duration is counted back from now, while a timestamp is used as given."""
     now = 10**6 * NS
     assert since(text, lambda: now) == (1000 * NS if ago_s is None else now - ago_s * NS)
 
 
 @pytest.mark.parametrize("text", ["", "5", "m", "-5m", "5 m", "yesterday"])
-def test_since_rejects_invalid_text(text: str) -> None:
+def test_since_option_rejects_invalid_text(text: str) -> None:
     """The error message describes the accepted formats."""
     with pytest.raises(ValueError, match="RFC 3339"):
         since(text)
@@ -169,8 +172,11 @@ OWN = input_digest("alice", None, None, blake3(b"iq").digest())
         ([], StoredState.TAKEN),
     ],
 )
-def test_replay_may_delete_only_a_stored_error_for_the_same_input(stored: Any, way: StoredState) -> None:
-    """Only errors for the same input, or errors without an input digest, may be deleted."""
+def test_replay_deletes_a_redis_entry_only_if_it_is_an_error_for_the_same_input(stored: Any, way: StoredState) -> None:
+    """A replay may delete a job's entry in Redis only if that entry is an error.
+
+    The error must have the same input digest as the replayed job, or no digest.
+    """
     assert judge(json.dumps(stored).encode(), letter()) is way
 
 
@@ -200,7 +206,10 @@ def test_dead_letter_with_arbitrary_headers_can_be_displayed(headers: dict[str, 
 
 
 def test_non_text_sigmf_header_is_tolerated() -> None:
-    """JavaScript clients often send the metadata as an object instead of a JSON string."""
+    """A dead letter can be read even if its `sigmf` header is not text.
+
+    JavaScript clients often send the metadata as an object instead of a JSON string.
+    """
     read = letter(headers={"sigmf": {"global": {}}, "x-death": [{"reason": "rejected"}]}, message_id="a", user_id="bob")
     assert (read.job_id, read.code, read.publisher) == ("a", "broker:rejected", "bob")
 
@@ -218,7 +227,10 @@ def test_publisher_cannot_forge_dead_letter_diagnostics() -> None:
 
 
 def test_a_replay_keeps_the_uncertainty_of_a_ground_truth() -> None:
-    """`heimdall-truth-sigma-m` belongs to the job, although its prefix matches the diagnostic headers."""
+    """A replayed job keeps `heimdall-truth-sigma-m`, the header with the uncertainty of its ground truth.
+
+    That header belongs to the job, although it has the same prefix as the dead-letter diagnostic headers.
+    """
     held = SimpleNamespace(letter=letter(headers=HEADERS | {"heimdall-truth-sigma-m": "50"}), body=b"")
     assert ReplayOptions(False, "op").message(held).headers["heimdall-truth-sigma-m"] == "50"
     assert "truth-sigma-m" not in held.letter.diagnostics

@@ -32,7 +32,7 @@ def steps(tmp_path):
     return run
 
 
-def test_times_of_arrival_are_located(steps):
+def test_rerun_of_a_time_of_arrival_job_succeeds_at_every_step(steps):
     """All steps succeed, and the report refers to times of arrival instead of samples."""
     found = steps()
     assert [step for step in found.values() if not step["ok"]] == []

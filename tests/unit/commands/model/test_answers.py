@@ -37,7 +37,10 @@ def test_model_without_golden_vectors_fails(tmp_path):
     ],
 )
 def test_golden_vector_mismatch_fails(tmp_path, golden, found):
-    """The deviation is given as a multiple of the tolerance; values that cannot be compared are reported, too."""
+    """The check fails if a model's output differs from its golden vector.
+
+    The report gives the deviation as a multiple of the tolerance. It also lists values that cannot be compared.
+    """
     document = contract(golden=[tensor_golden() | ABSOLUTE | golden])
     output = [output for name, output in failures(report_on(tmp_path, document=document)) if name == "golden"]
     assert any(found in message for message in output), output
@@ -62,8 +65,11 @@ def test_deviation_from_a_golden_vector_is_reported_even_if_it_is_within_toleran
     assert finding.figures["deviation_of_tolerance"]["position"] == pytest.approx(0.5, abs=0.05)
 
 
-def test_golden_tolerance_of_kilometres_is_a_warning(tmp_path):
-    """A relative tolerance on absolute coordinates is too loose to validate the model."""
+def test_golden_vector_tolerance_equivalent_to_kilometres_gives_a_warning(tmp_path):
+    """The check warns if the tolerance of a golden vector amounts to kilometres.
+
+    This happens when a relative tolerance is applied to absolute coordinates, and is too loose to validate a model.
+    """
     report = report_on(tmp_path, document=contract(golden=[tensor_golden()]))
     warned = [f.found for f in report.findings if f.state is State.NOTE]
     assert report.passed
@@ -82,7 +88,7 @@ def test_model_that_outputs_nan_fails(tmp_path):
 
 
 def test_model_that_outputs_nan_for_silence_fails(tmp_path):
-    """The finding names exactly the two silent recordings."""
+    """A model that outputs NaN for silence fails, and the report names only the two silent test recordings."""
     report = report_on(tmp_path, change=nan_in_silence)
     [(name, output)] = failures(report)
     assert name == "answers"
@@ -94,7 +100,10 @@ def test_model_that_outputs_nan_for_silence_fails(tmp_path):
     [((0.0, 0.01), "sigma"), ((-1.0, 1.0), "variance"), ((1.0, 1.0, 1.0), "sigma_rho"), ((1.0, 0.5, 0.0), "cholesky")],
 )
 def test_a_covariance_that_is_not_positive_definite_fails(tmp_path, uncertainty, kind):
-    """Zero, negative and fully correlated errors do not give an ellipse."""
+    """The check fails if a model outputs a covariance that is not positive definite.
+
+    Zero or negative uncertainties and fully correlated errors do not define an ellipse.
+    """
     shape = Shape(uncertainty=uncertainty)
     document = proven(shape, uncertainty={"output": "uncertainty", "kind": kind})
     found = failures(report_on(tmp_path, shape, document))
@@ -102,7 +111,7 @@ def test_a_covariance_that_is_not_positive_definite_fails(tmp_path, uncertainty,
     assert all("not positive definite" in output for _, output in found)
 
 
-def test_a_confidence_beyond_one_fails(tmp_path):
+def test_model_that_outputs_a_confidence_above_1_fails(tmp_path):
     """A confidence must be between 0 and 1."""
     shape = Shape(confidence=1.5)
     document = proven(shape, confidence={"output": "confidence"})
@@ -110,7 +119,7 @@ def test_a_confidence_beyond_one_fails(tmp_path):
 
 
 def test_model_that_raises_on_loud_signals_fails(tmp_path):
-    """Only the failing recordings are named."""
+    """A model that raises on strong signals fails, and the report names only the affected test recordings."""
     shape = Shape(fails_above=-10.0)
     finding = next(f for f in report_on(tmp_path, shape).findings if f.what == "answers")
     assert finding.state is State.WRONG
@@ -165,8 +174,8 @@ def test_positions_outside_the_area_are_a_warning(tmp_path):
     assert "golden[0] is located at 44." in golden[0]
 
 
-def test_a_contract_without_area_is_a_warning(tmp_path):
-    """Without an area, positions cannot be checked."""
+def test_contract_without_a_geographic_area_gives_a_warning(tmp_path):
+    """A contract without a geographic area gives a warning, because the output positions cannot be checked."""
     assert only(report_on(tmp_path, document=proven(area=None)), "position").state is State.NOTE
 
 
@@ -236,7 +245,7 @@ def in_half_precision(output_type):
 
 @pytest.mark.parametrize("output_type", [TensorProto.FLOAT16, TensorProto.FLOAT])
 @pytest.mark.parametrize(("sigma_deg", "status"), [(0.0027, "fail"), (0.03, "warn"), (0.3, "ok")])
-def test_position_resolution_is_compared_with_sigma(tmp_path, output_type, sigma_deg, status):
+def test_positions_rounded_too_coarsely_for_their_uncertainty_are_reported(tmp_path, output_type, sigma_deg, status):
     """The check detects output positions that are too coarsely rounded for their uncertainty.
 
     Near latitude 45°, consecutive float16 values are 3.5 km apart, which is too coarse for a 300 m error ellipse.
@@ -273,7 +282,7 @@ def test_dynamically_quantised_model_gets_advice_specific_to_quantisation(tmp_pa
     assert report_on(tmp_path, document=proven(max_batch=1), change=quantised_dynamically).passed
 
 
-def test_batch_difference_is_judged_relative_to_the_error_ellipse(tmp_path):
+def test_position_shift_caused_by_batching_is_judged_relative_to_the_error_ellipse(tmp_path):
     """If batching moves a fix, the shift is judged relative to the error ellipse.
 
     A shift of a few metres is accepted along the major axis, but not along the minor axis.

@@ -50,7 +50,7 @@ def fill_in(document, place, right):
 
 
 @pytest.mark.parametrize("name", UPSTREAM)
-def test_upstream_draft_passes_once_its_questions_are_answered(tmp_path, name):
+def test_draft_contract_of_an_upstream_model_passes_the_check_once_completed(tmp_path, name):
     """Answering the draft's open questions is enough for it to pass `heimdall model check`."""
     right = UPSTREAM[name]()
     found = drafted(tmp_path, right.graph, known_of(name))
@@ -80,7 +80,10 @@ def test_upstream_draft_passes_once_its_questions_are_answered(tmp_path, name):
     ],
 )
 def test_draft_from_an_example_asks_only_for_training_specific_values(tmp_path, name, missing):
-    """Every other value is copied from the example contract or read from the graph."""
+    """A contract drafted from an example asks only for values that depend on how the model was trained.
+
+    All other values are copied from the example contract or read from the ONNX graph.
+    """
     found = drafted(tmp_path, UPSTREAM[name]().graph, known_of(name))
     assert set(found.missing) == missing
     assert {"sample_rate", "area"} <= set(found.unsure)
@@ -105,7 +108,7 @@ def test_example_contract_is_matched_to_renamed_tensors(tmp_path):
     assert "inputs/x_receiver_inputs/columns" in found.missing
 
 
-def test_draft_leaves_values_null_that_the_graph_does_not_determine(tmp_path):
+def test_values_that_cannot_be_read_from_the_graph_are_null_in_the_draft_contract(tmp_path):
     """Tensor names do not reveal how a model was trained, so those settings become open questions."""
     found = drafted(tmp_path, UPSTREAM["localization_net"]().graph)
     mel = found.document["inputs"]["mel_spectrogram"]
@@ -153,7 +156,10 @@ def test_scikit_learn_output_named_variable_is_the_position(tmp_path):
 
 
 def test_the_demo_model_is_drafted_from_its_graph():
-    """The draft infers 16 receivers, 31 bands and a float mask, and asks what mask and position mean."""
+    """The demo model's graph gives a draft contract with 16 receivers, 31 bands and a float mask.
+
+    The draft asks the user how to interpret the mask input and the position output.
+    """
     found = draft(read_onnx(DEMO))
     mel, mask = found.document["inputs"]["log_mel"], found.document["inputs"]["receiver_mask"]
     assert (mel["feature"], mel["n_mels"], mel["frames"]["count"]) == ("log_mel", 31, 31)
@@ -163,7 +169,7 @@ def test_the_demo_model_is_drafted_from_its_graph():
 
 
 @pytest.mark.parametrize("name", [*SET_FAMILIES, "slot_net"])
-def test_check_asks_exactly_the_open_questions_of_the_draft(tmp_path, name):
+def test_check_command_reports_exactly_the_open_questions_of_a_draft_contract(tmp_path, name):
     """`model check` repeats the draft's questions for all nulls, and asks nothing else."""
     found = drafted(tmp_path, family(name).graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
@@ -284,7 +290,7 @@ def test_editing_a_draft_does_not_modify_its_template(tmp_path):
     assert known == again
 
 
-def test_a_graph_without_shapes_is_drafted(tmp_path):
+def test_contract_can_be_drafted_for_a_graph_without_tensor_shapes(tmp_path):
     """An input of unknown rank is drafted with its feature left open."""
     values = [helper.make_tensor_value_info(name, TYPES["float32"], None) for name in ("x", "position")]
     node = helper.make_node("Identity", ["x"], ["position"])
@@ -301,14 +307,14 @@ def test_a_graph_without_shapes_is_drafted(tmp_path):
     ],
     ids=str,
 )
-def test_unusual_input_names_and_shapes_are_drafted(tensor):
+def test_contract_can_be_drafted_for_unusual_input_names_and_shapes(tensor):
     """Names with slashes, as in TensorFlow, and inputs without a receiver axis get a draft with questions."""
     drafted = draft(OnnxFile([tensor], [Tensor("position", "float32", ("batch", 2))]))
     assert tensor.name in drafted.document["inputs"]
     assert drafted.missing
 
 
-def test_column_question_lists_every_column_name():
+def test_question_about_input_columns_lists_all_valid_column_names():
     """The question lists all valid column names, including the time-of-arrival columns."""
     file = OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], [Tensor("position", "float32", ("batch", 2))])
     asked = set(re.findall(r"\w+", draft(file).missing["inputs/features/columns"]))

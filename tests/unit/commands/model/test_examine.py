@@ -43,7 +43,7 @@ def test_a_good_model_passes_every_check(tmp_path):
     assert set(only(report, "timing").figures["run_ms"]) == {"1", "2", "4"}
 
 
-def test_golden_arrival_outputs_must_not_have_a_batch_axis(tmp_path):
+def test_expected_outputs_of_time_of_arrival_golden_vectors_must_not_have_a_batch_axis(tmp_path):
     """Only golden vectors given as raw tensors have a batch axis in their expected outputs."""
     graph = onnx.load(BUILTIN)
     document = json.loads(graph.metadata_props[0].value)
@@ -191,7 +191,7 @@ def test_unfilled_draft_field_is_reported_with_its_question(tmp_path):
     assert (finding.found, finding.cure) == ("inputs/mel/hop is not filled in", "distance between frames in samples")
 
 
-def test_open_questions_are_a_warning(tmp_path):
+def test_leftover_draft_questions_in_a_complete_contract_give_a_warning(tmp_path):
     """Questions left over from a draft cause only a warning if all the contract's fields are filled in."""
     report = report_on(tmp_path, document=proven(card={"open_questions": {"area": "where?"}}))
     assert report.passed
@@ -233,7 +233,7 @@ def test_several_differences_are_reported_at_once(tmp_path):
     ("change", "found"), [(one_item_only, "fixed batch of 1"), (second_input, "nothing feeds the graph's input")]
 )
 def test_fixed_batch_size_or_undeclared_input_fails(tmp_path, change, found):
-    """Both problems are detected from the graph, without running the model."""
+    """A fixed batch size and an input missing from the contract are detected without running the model."""
     [(name, output)] = failures(report_on(tmp_path, change=change))
     assert name == "graph"
     assert found in output
@@ -264,7 +264,7 @@ def test_empty_mel_filters_are_a_warning(tmp_path):
 
 @pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])
 def test_missing_or_wrong_digest_fails(tmp_path, digest):
-    """If the digest is missing or wrong, the other checks still run."""
+    """A missing or wrong model digest is reported as a failure, and the other checks still run."""
     report = report_on(tmp_path, version=record(digest))
     assert [name for name, _ in failures(report)] == ["digest", "worker"]
     assert statuses(report)["batch"] == "ok"

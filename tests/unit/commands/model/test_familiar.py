@@ -42,7 +42,10 @@ def recordings(tmp_path: Path) -> Path:
 
 
 def test_out_of_distribution_check_is_added_to_the_contract(model: Path, recordings: Path, tmp_path: Path) -> None:
-    """The existing checks are kept, and a warning says that 240 jobs give only a rough threshold."""
+    """The command adds an out-of-distribution check to the contract and keeps its existing checks.
+
+    It warns that the 240 jobs in the test recordings give only a rough threshold.
+    """
     out = tmp_path / "familiar.json"
     done = CliRunner().invoke(
         app,

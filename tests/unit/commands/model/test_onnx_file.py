@@ -40,7 +40,7 @@ def test_a_graph_is_read_as_the_onnx_package_reads_it(tmp_path, name):
 
 
 def test_metadata_and_producer_are_read():
-    """The demo model has its contract in its metadata."""
+    """`read_onnx` returns a model's producer and its metadata, which holds the contract of the demo model."""
     file = read_onnx(DEMO)
     assert file.producer == "pytorch"
     assert file.metadata["heimdall.contract"].startswith("{")
@@ -48,7 +48,7 @@ def test_metadata_and_producer_are_read():
 
 @pytest.mark.parametrize("name", ["contract.json", "model.onnxtxt", "model.textproto"])
 def test_file_extension_does_not_affect_parsing(tmp_path, name):
-    """Files are always read as binary, although the onnx package treats these extensions as text."""
+    """A model is parsed as binary even if the onnx package would treat its file extension as a text format."""
     (tmp_path / name).write_text('{"version": "1"}')
     with pytest.raises(ValueError, match="Error parsing message"):
         read_onnx(tmp_path / name)

@@ -42,8 +42,11 @@ def contract_of(file, preset=Preset.LIBROSA, **values):
 
 
 @pytest.mark.parametrize("preset", Preset)
-def test_a_preset_leaves_at_most_ten_questions(preset):
-    """A preset, a recording and five explicit values fill in the whole contract except for the optional area."""
+def test_contract_drafted_from_a_preset_has_at_most_ten_open_questions(preset):
+    """A contract drafted from a preset has at most ten open questions.
+
+    Adding a recording and five explicit values answers all of them except for the optional geographic area.
+    """
     assert len(draft(graph(), None, Stated(preset)).document["card"]["open_questions"]) <= 10
     found = draft(graph(), None, Stated(preset, RECORDING, ANSWERS))
     assert (found.missing, list(found.unsure)) == ({}, ["area"])
@@ -59,7 +62,7 @@ def test_a_preset_leaves_at_most_ten_questions(preset):
         (Preset.TORCHAUDIO, {"n_fft": 1024}, TORCHAUDIO | {"n_fft": 1024, "hop_length": 512}, {"top_db": None}),
     ],
 )
-def test_preset_features_match_its_library(preset, values, of_mel, of_db):
+def test_each_preset_reproduces_the_spectrogram_of_its_library(preset, values, of_mel, of_db):
     """Each preset reproduces its library's spectrogram, without padding even at the minimum job length."""
     contract = contract_of(graph(), preset, **values)
     noise = np.random.default_rng(3).normal(size=(2, contract.required_samples, 2)) @ [1, 1j]
@@ -71,7 +74,10 @@ def test_preset_features_match_its_library(preset, values, of_mel, of_db):
 
 @pytest.mark.parametrize(("earlier", "preset"), list(permutations(Preset)))
 def test_preset_replaces_all_spectrogram_settings_of_a_template(earlier, preset):
-    """With `--like`, even the hop, clamp and minimum length come from the new preset."""
+    """A preset replaces all spectrogram settings of the template contract given with `--like`.
+
+    These include the hop, the clamp and the minimum length.
+    """
     like = draft(graph(), None, Stated(earlier, RECORDING, ANSWERS)).document
     assert ModelContract.model_validate(draft(graph(), like, Stated(preset)).document) == contract_of(graph(), preset)
 
@@ -90,7 +96,7 @@ def test_recording_provides_the_sample_rate_and_receiver_order():
 @pytest.mark.parametrize(
     "file", [graph(shape=("batch", 3, 128, 9)), graph(Tensor("positions", "float32", ("batch", 14, 3)))]
 )
-def test_receiver_order_stays_open_if_the_recording_does_not_imply_it(file):
+def test_receiver_order_is_left_unset_if_it_cannot_be_inferred_from_the_recording(file):
     """No receiver slots are drafted if the receiver count differs or the model takes positions as input."""
     found = draft(file, None, Stated(recording=RECORDING))
     assert ("slots" in found.document["receivers"], "receivers/set" in found.unsure) == (False, True)
@@ -108,8 +114,11 @@ def test_draft_asks_for_padding_if_receivers_may_be_missing():
     assert {"inputs/mel/receiver_padding", "receivers/min_present"} <= set(masked.missing)
 
 
-def test_default_pytorch_export_is_drafted():
-    """A default export has a fixed batch size and generic output names, so the output order is a guess."""
+def test_contract_can_be_drafted_for_a_default_pytorch_export():
+    """A contract can be drafted for a model exported with PyTorch's default settings.
+
+    Such a model has a fixed batch size. Its outputs have generic names, so their roles are guessed from their order.
+    """
     contract = contract_of(graph(name="x", shape=(1, 14, 128, 9), outputs=("add", "mul")))
     assert (contract.max_batch, contract.position.output, contract.uncertainty.output) == (1, "add", "mul")
     assert "uncertainty/output" in contract.card["open_questions"]

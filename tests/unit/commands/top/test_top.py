@@ -62,7 +62,7 @@ def test_worker_statistics_are_computed_from_two_scrapes() -> None:
     assert 10 < found.p95_ms <= 20
 
 
-def test_reply_and_metrics_of_one_worker_share_a_row() -> None:
+def test_control_reply_and_metrics_of_the_same_worker_are_shown_in_one_row() -> None:
     """A worker's reply and metrics are matched by instance name. Metrics without a reply get their own row."""
     answer = CommandReply(
         command_id="c", command="info", instance="w-1", ok=True, detail="", state="serving", serving=[]
@@ -79,7 +79,7 @@ def test_reply_and_metrics_of_one_worker_share_a_row() -> None:
 
 
 def test_multi_process_totals_get_their_own_row() -> None:
-    """Summed metrics are not attributed to any single process."""
+    """Metrics summed over several worker processes are shown in a separate row."""
     answers = {
         name: CommandReply(
             command_id="c", command="info", instance=name, ok=True, detail="", state="serving", serving=[]
@@ -137,7 +137,7 @@ def test_histogram_quantile_is_interpolated_within_its_bucket() -> None:
 
 
 def test_histograms_are_summed_over_model_versions() -> None:
-    """Buckets of several series are added."""
+    """The histogram buckets of different model versions are added together."""
     registry = CollectorRegistry()
     histogram = Histogram("h", "", ["version"], buckets=(1.0, 2.0), registry=registry)
     histogram.labels("1").observe(0.5)

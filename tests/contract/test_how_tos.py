@@ -42,9 +42,9 @@ def test_diagnosis_commands_show_what_the_guide_describes(tmp_path):
 
 def test_multipath_example_prints_the_figures_in_the_guide(tmp_path, capsys):
     """Multipath widens the ellipse as much as the guide's table says, and raises no flag."""
-    multipath_result = run_python("multipath", tmp_path)["result"]
+    multipath_result = run_python("multipath", tmp_path)["whole"]
     page = (ROOT / "docs/bad-fix.md").read_text(encoding="utf-8")
-    table = " ".join(re.findall(r"^\| (?:direct|multipath) \|.*", page, re.MULTILINE))
+    table = " ".join(re.findall(r"^\| (?:direct|noise|multipath) \|.*", page, re.MULTILINE))
     assert numbers(capsys.readouterr().out) == pytest.approx(numbers(table), rel=0.02)
     assert not multipath_result.flags
 

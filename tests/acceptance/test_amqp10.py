@@ -104,7 +104,7 @@ def test_job_id_may_be_a_string_a_number_or_a_uuid(own_station: Station, address
     assert set(codes.values()) == {None}
 
 
-async def test_binary_id_or_value_section_is_dead_lettered_with_a_reason(own_station: Station) -> None:
+async def test_message_with_a_binary_id_or_an_amqp_value_body_is_dead_lettered(own_station: Station) -> None:
     """A message with a binary id or an AMQP value section is rejected, and its dead letter says why."""
     own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:

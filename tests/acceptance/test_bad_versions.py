@@ -26,7 +26,7 @@ SLOW_STEPS = 2_000_000_000
 
 
 def corrupt(path: Path) -> None:
-    """Truncate the file."""
+    """Corrupt a model file by truncating it."""
     path.write_bytes(path.read_bytes()[:-200])
 
 
@@ -58,7 +58,7 @@ def nan_output(path: Path) -> None:
 
 
 def slow(path: Path) -> None:
-    """Add a loop, so that each run takes minutes."""
+    """Add a loop to the ONNX graph, so that each inference run takes minutes."""
     model = onnx.load(path)
     body = helper.make_graph(
         [
@@ -93,7 +93,7 @@ def slow(path: Path) -> None:
 
 
 def untouched(_: Path) -> None:
-    """Leave the file as it is."""
+    """Leave the model file unchanged."""
 
 
 BAD: dict[str, tuple[Callable[[Path], None], dict[str, float], str]] = {
@@ -116,9 +116,9 @@ async def steady(jobs: Publisher, enough: asyncio.Event) -> list[str]:
 
 
 async def refused(station: Station, jobs: Publisher) -> str:
-    """Request a reload under load and return the reason why the worker rejected the new version.
+    """Request a model reload under load, and return the reason why the worker rejected the new model version.
 
-    Also check that version 1 answered every job in the meantime.
+    Also check that the original model (version 1) answered every job in the meantime.
     """
     enough = asyncio.Event()
     load = asyncio.create_task(steady(jobs, enough))
@@ -169,7 +169,7 @@ def left_behind(downloads: Path, pid: int) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_fuzzed_commands_change_nothing(own_station: Station) -> None:
+async def test_fuzzed_control_commands_have_no_effect_on_the_worker(own_station: Station) -> None:
     """A thousand unauthorised or invalid commands have no effect, and the worker survives."""
     worker = own_station.worker()
     generator = random.Random(1)

@@ -17,7 +17,7 @@ FULL = 32
 ONLY_FULL_BATCHES = {"HEIMDALL_MAX_WAIT_MS": "60000", "HEIMDALL_MAX_BATCH_SIZE": str(FULL)}
 
 
-async def test_full_batch_takes_one_model_run_and_a_failing_job_is_isolated(own_station: Station) -> None:
+async def test_full_batch_needs_one_inference_run_and_a_bad_job_does_not_fail_the_rest(own_station: Station) -> None:
     """A batch of 32 jobs takes one ONNX run. If the model fails on one job, the other 31 still succeed."""
     worker = own_station.worker(**ONLY_FULL_BATCHES)
     poison = uuid4().hex

@@ -36,7 +36,7 @@ def shared() -> Iterator[Site]:
 
 @pytest.mark.timeout(600)
 def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
-    """No scenario of `--quick` loses a job, and the command's summary line says so."""
+    """The chaos suite loses no job when run with `--quick`, and its summary line reports this."""
     argv = [sys.executable, "-m", "tests.chaos", "--quick", "--out", str(tmp_path)]
     done = subprocess.run(argv, cwd=ROOT, check=False, capture_output=True, text=True, timeout=590)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -50,7 +50,7 @@ def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED, CLUSTER_PRIMARY_KILLED])
-def test_selected_scenarios_of_the_full_run_pass(shared: Site, number: int) -> None:
+def test_selected_scenarios_of_the_full_chaos_suite_lose_no_jobs(shared: Site, number: int) -> None:
     """A few of the chaos scenarios that `--quick` omits are run. They lose no jobs and stay within all limits."""
     row = run_one(shared, number, Scale(jobs=150, rate=100.0, quick=True))
     assert row.clean, (row.failure, row.notes, [check for check in row.checks if not check.holds])

@@ -63,7 +63,10 @@ def test_second_start_does_not_register_the_model_again(composed: Room) -> None:
 
 
 def test_demo_model_is_registered_only_if_the_registry_is_empty(composed: Room) -> None:
-    """The demo model is registered only once. An unused model name simulates an empty registry."""
+    """The demo model is registered only if the registry is empty.
+
+    The test simulates an empty registry by choosing a model name that has not been used.
+    """
     register = Service.of("demo-model")
     assert "nothing was registered" in composed.run(register.argv, register.env)
     empty = register.env | {"HEIMDALL_MODEL_NAME": "empty"}
@@ -94,7 +97,7 @@ def test_replay_user_can_list_and_drop_dead_letters(composed: Room) -> None:
     assert [letter["job_id"] for letter in json.loads(dropped)["dropped"]] == ["bad"]
 
 
-def test_a_restart_of_the_servers_loses_nothing(composed: Room) -> None:
+def test_results_and_dead_letters_survive_a_restart_of_redis_and_rabbitmq(composed: Room) -> None:
     """Results and dead letters survive a restart of Redis and RabbitMQ."""
     composed.run(["heimdall", "locate", *CLIENT, "--job-id", "kept", "/examples/scene.sigmf-meta"])
     composed.ask(

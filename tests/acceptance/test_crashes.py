@@ -36,7 +36,7 @@ async def publish_all(
 
 
 def assert_each_answered_alike(jobs: Publisher, station: Station, sent: dict[str, str]) -> None:
-    """Check that every job has a result, with the same bytes in all replies and in the store."""
+    """Check that every job has a result, and that all its replies are byte-identical to the copy in Redis."""
     for job_id, correlation_id in sent.items():
         bodies = {answer.body for answer in jobs.replies[correlation_id]}
         assert len(bodies) == 1
@@ -110,7 +110,10 @@ async def test_worker_pauses_during_a_redis_outage_and_then_answers_all_jobs(man
 
 @pytest.mark.slow
 async def test_held_jobs_are_requeued_during_a_long_redis_outage(own_station: Station) -> None:
-    """Jobs held for longer than `HEIMDALL_REDIS_HOLD_S` are requeued, and answered once Redis is back."""
+    """A worker requeues its jobs if Redis is down for longer than `HEIMDALL_REDIS_HOLD_S`.
+
+    The jobs are answered once Redis is back.
+    """
     with redis() as server:
         own_station.redis_url = server.url
         worker = own_station.worker(HEIMDALL_REDIS_TIMEOUT_S="1", HEIMDALL_REDIS_HOLD_S="2")

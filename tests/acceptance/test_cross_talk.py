@@ -90,7 +90,7 @@ class Traffic:
 
 
 def wrong(job_id: str, sent: Sent, answers: list[Any], conflicts: list[Any]) -> list[str]:
-    """List the errors in the replies for one job id."""
+    """Check the replies received for one job id, and list everything that is wrong with them."""
     problems = []
     if {answer.code for answer in conflicts} - {"job_id_conflict"}:
         # The job that is computed first owns the id, so the original may be the one that gets the conflict.

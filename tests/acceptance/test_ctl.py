@@ -47,7 +47,7 @@ def served(station: Station) -> list[dict[str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_all_workers_follow_canary_promotion_and_rollback(fleet: Station) -> None:
+def test_all_workers_serve_the_same_versions_after_each_rollout_step(fleet: Station) -> None:
     """All workers serve the same versions after each rollout step, including a worker that starts later."""
     assert {worker["instance"] for worker in ctl(fleet, "ping")["workers"]} == {"a", "b"}
     ctl(fleet, "canary", "2", "--weight", "10")
@@ -114,7 +114,7 @@ async def test_workers_can_be_paused_and_resumed(fleet: Station) -> None:
     assert fleet.registry.view().paused is None
 
 
-def test_pause_without_workers_updates_the_registry_and_exits_with_3(own_station: Station) -> None:
+def test_pause_command_updates_the_registry_and_exits_with_3_if_no_worker_is_running(own_station: Station) -> None:
     """With no worker running, `pause` still updates the registry, and the exit code says that nobody replied."""
     document = ctl(own_station, "pause", code=3)
     assert document["registry"]

@@ -96,7 +96,10 @@ async def fail_them_all(jobs: Publisher) -> dict[str, str]:
 
 
 async def test_dead_letters_are_listed_explained_and_replayed_without_loss(own_station: Station, mended: str) -> None:
-    """Once the causes are removed, a replay recovers every job, even if it is killed halfway and run again."""
+    """Dead letters can be listed and explained, and replaying them succeeds once their causes are fixed.
+
+    No job is lost even if the replay command is killed halfway and started again.
+    """
     world = own_station
     first = world.worker(HEIMDALL_MAX_BODY_BYTES=SMALL_BODIES, HEIMDALL_EVENTS_ENABLED="false")
     async with sender(world.amqp_url) as jobs:
@@ -129,7 +132,7 @@ async def check_list(world: Station, causes: dict[str, str]) -> None:
 
 
 async def check_explanations(world: Station) -> None:
-    """Check that `explain` reproduces a model failure, but not a failure caused by a worker setting."""
+    """Check that `heimdall dead explain` reproduces a model failure, but not one caused by a worker setting."""
     steps = {}
     for cause in ("inference_failed", "too_large"):
         reported = await asyncio.to_thread(dead, world, "explain", f"{cause}-7")
@@ -156,6 +159,6 @@ def located(world: Station, cause: str) -> bool:
 
 
 async def until_located(world: Station, causes: dict[str, str]) -> None:
-    """Wait until the store has a result for every job."""
+    """Wait until Redis holds a result for every job."""
     keys = [f"heimdall:result:{job_id}" for job_id in causes]
     await until(lambda: all(b'"position"' in (stored or b"") for stored in world.redis.mget(keys)), timeout=PATIENCE_S)

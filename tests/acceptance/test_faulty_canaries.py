@@ -164,9 +164,9 @@ async def test_no_job_fails_under_load_when_the_canary_is_faulty(operator, tmp_p
 
 
 async def test_no_job_fails_when_the_canary_crashes_the_worker(own_station, tmp_path):
-    """A canary that crashes the worker is rolled back, and the production model answers its jobs.
+    """A canary model that crashes the worker is rolled back, and the production model answers its jobs.
 
-    The rollback follows the third crash, in which the job ran in isolation.
+    The rollback happens after the third crash. By then, the worker is running the affected job in isolation.
     """
     registry = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
     version = own_station.registry.register(raising(tmp_path / "canary.onnx"), alias="canary")
@@ -202,7 +202,7 @@ async def test_status_commands_show_a_rollback_until_the_canary_is_redeployed(op
 
 
 async def test_fallback_to_production_is_counted_in_canary_statistics(operator, tmp_path):
-    """A job that falls back to the production model is counted even before the canary is rolled back."""
+    """A canary's statistics count the jobs that fell back to the production model, even before any rollback."""
     version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
     async with publisher(operator.fleet.amqp_url) as jobs:
         await good_job(jobs)
@@ -212,7 +212,10 @@ async def test_fallback_to_production_is_counted_in_canary_statistics(operator, 
 
 
 async def test_invalid_jobs_are_counted_but_do_not_roll_back_a_healthy_canary(operator, tmp_path):
-    """A canary survives invalid jobs, and `model list` and the gateway count its jobs across both workers."""
+    """Invalid jobs do not cause a healthy canary model to be rolled back.
+
+    Both `model list` and the gateway report the canary's job counts, summed over the two workers.
+    """
     version, _ = await operator.start_canary(write_model(tmp_path / "canary.onnx"))
     async with publisher(operator.fleet.amqp_url) as jobs:
         truth = {"truth": json.dumps({"coordinates": [LONGITUDE + 1, LATITUDE]})}

@@ -26,7 +26,10 @@ EXPECTED = {
 
 
 def test_tutorial_needs_at_most_four_commands_and_ten_model_options() -> None:
-    """The tutorial stays short, and each of its code blocks has an entry in `EXPECTED`."""
+    """The model tutorial needs at most four commands and ten model options.
+
+    Each of its code blocks must also have an expected output in `EXPECTED`.
+    """
     assert [block.name for block in BLOCKS] == list(EXPECTED)
     typed = "".join(block.text for block in BLOCKS[1:])
     assert len(typed.replace("\\\n", " ").splitlines()) <= 4

@@ -207,7 +207,7 @@ def own_broker() -> Iterator[BrokerServer]:
 
 
 @pytest.mark.parametrize("victim", ["gateway", "broker", "worker"])
-async def test_no_confirmed_job_is_lost(
+async def test_no_confirmed_job_is_lost_when_the_gateway_broker_or_worker_is_killed(
     own_broker: BrokerServer, redis_url: str, registry_file: Path, tmp_path: Path, victim: str
 ) -> None:
     """Every job is answered or retrievable by id after the gateway, broker or worker is killed under load."""
@@ -312,7 +312,7 @@ def served(folder: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:80@evil.example"])
-def test_example_page_ignores_a_foreign_gateway_in_its_query_string(driver: webdriver.Chrome, host: str) -> None:
+def test_example_page_ignores_an_untrusted_gateway_url_in_its_query_string(driver: webdriver.Chrome, host: str) -> None:
     """A crafted link cannot make the example web page send the user's token to another host."""
     with served(ROOT / "docs") as origin:
         driver.get(f"{origin}/locate-page.html?gateway=http://{host}")

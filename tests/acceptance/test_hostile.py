@@ -43,7 +43,7 @@ HEADERS = {
 
 
 async def neighbours(jobs: Publisher) -> list[str | None]:
-    """Publish valid jobs after the hostile one and return their error codes (None for success)."""
+    """Publish valid jobs to check that the worker still answers, and return their error codes (None for success)."""
     sent = [await jobs.publish(tone(seed)) for seed in range(NEIGHBOURS)]
     return [(await jobs.reply(correlation_id)).code for correlation_id in sent]
 

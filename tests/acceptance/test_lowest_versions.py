@@ -65,9 +65,10 @@ def test_solver_models_load_in_plain_onnx_runtime(lowest):
 
 
 def test_model_with_a_transposed_matrix_product_loads(lowest, tmp_path):
-    """A float64 Transpose followed by MatMul loads, although the oldest ONNX Runtime fuses them wrongly.
+    """A model that contains a float64 Transpose followed by MatMul loads in the oldest supported ONNX Runtime.
 
-    Solver models written by earlier releases contain this pattern.
+    That version of ONNX Runtime fuses the two operators incorrectly. Solver models written by earlier Heimdall releases
+    contain this pattern.
     """
     graph = Graph()
     matrix = Symbol(graph, "matrix").double()

@@ -153,7 +153,7 @@ class Page:
         return str(self.driver.execute_script("return document.activeElement.textContent.trim()"))
 
     def tab_to(self, there: Callable[[], bool], *, backwards: bool = False) -> bool:
-        """Press Tab until `there()` is true, and return whether that happened."""
+        """Press the Tab key until the predicate `there` returns true, and return whether it ever did."""
         for _ in range(200):
             if there():
                 return True
@@ -244,7 +244,10 @@ async def test_map_shows_results_errors_and_workers(page: Page, jobs: Publisher)
 
 @pytest.mark.slow
 async def test_only_the_most_recent_fixes_of_a_session_are_kept(page: Page, jobs: Publisher) -> None:
-    """`--keep` limits the fixes per session, and buttons select which ellipses are drawn."""
+    """The map keeps only the most recent fixes of each session, up to the number given by `--keep`.
+
+    The test also checks the buttons that select which error ellipses are drawn.
+    """
     for seed in range(KEEP + 2):
         last = await located(jobs, "kept", seed % 4)
     await located(jobs, None, 0)
@@ -290,7 +293,11 @@ def test_requests_with_a_foreign_host_or_origin_are_rejected(shared_map: Running
 def test_map_works_with_custom_tiles_and_a_read_only_broker_user(
     driver: webdriver.Chrome, shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
-    """The map shows the tile attribution, explains why it cannot query workers, and exits with 0 on SIGTERM."""
+    """The map works with a custom tile server and a broker user who cannot publish.
+
+    The page shows the tile attribution and explains why it cannot query the workers. The map server exits with code 0
+    on SIGTERM.
+    """
     with tile_server() as (url, asked):
         options = ("--port", 0, "--tiles", url + "/{z}/{x}/{y}.png", "--attribution", "Tiles by somebody")
         login = _login_of_a_client(broker, shared_station.amqp_url)
@@ -523,7 +530,7 @@ async def test_page_catches_up_after_a_lost_connection(page: Page, jobs: Publish
 
 
 @pytest.mark.slow
-async def test_receivers_of_the_same_name_are_kept_apart(page: Page, events: Teller) -> None:
+async def test_receivers_with_the_same_name_keep_their_own_positions_on_the_map(page: Page, events: Teller) -> None:
     """Each fix is linked to its own receiver's position, even if receivers share an id or have moved."""
 
     def joined() -> list[float]:

@@ -42,7 +42,10 @@ async def batch(jobs: Publisher, first_job: dict[str, Any]) -> None:
 
 
 async def test_failed_job_does_not_keep_the_rest_of_its_batch_in_memory(own_station: Station) -> None:
-    """When every batch contains an invalid job, memory grows by less than 5 % of the data processed."""
+    """A failed job does not keep the other jobs of its batch in memory.
+
+    With an invalid job in every batch, memory use must grow by less than 5 % of the size of the data processed.
+    """
     process = psutil.Process(own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE).pid)
     async with publisher(own_station.amqp_url) as jobs:
         for _ in range(6 * BATCHES):  # Warm up, so that the worker reaches its baseline memory use.

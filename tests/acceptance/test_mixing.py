@@ -60,7 +60,7 @@ def serving(station: Station) -> set[str]:
 
 
 def name(station: Station, part: str, directory: Path) -> str:
-    """Register a model that mixes up batch items, bypassing validation. `part` is the alias that it gets."""
+    """Register a model that mixes up batch items under the alias given by `part`, bypassing validation."""
     version = station.registry.register(mixing(directory / "mixing.onnx"), alias=part)
     client = MlflowClient(station.tracking_uri, registry_uri=station.tracking_uri)
     client.set_model_version_tag("heimdall", version, WEIGHT_TAG, "100")

@@ -82,6 +82,6 @@ def test_arrival_times_example_locates_its_transmitters(run):
         assert Geodesic.WGS84.Inverse(*result["position"].values(), *truth)["s12"] < 60
 
 
-def test_example_with_receivers_without_gps_locates_its_target(run):
+def test_clock_calibration_example_locates_its_target_without_gps(run):
     """The clock calibration example gives a fix within 150 m of the simulated target."""
     assert error_m(run(HOW_TO["clocks"]), (45.1, 7.6)) < 150

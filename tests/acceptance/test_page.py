@@ -71,7 +71,7 @@ def apart_m(driver):
 
 
 def touch(driver, *steps):
-    """Put fingers on the screen, move them through each step, and lift them."""
+    """Simulate a touch gesture by pressing the fingers down, moving them step by step, and lifting them."""
     for index, fingers in enumerate([*steps, []]):
         if not fingers:
             kind = "touchEnd"
@@ -89,7 +89,10 @@ def tapped(driver):
 
 
 def test_map_can_be_zoomed_and_panned_with_mouse_and_keyboard(driver, tmp_path):
-    """Zooming in updates the scale bar, keeps symbols the same size and reveals labels that did not fit."""
+    """The map can be zoomed and panned with the mouse and the keyboard.
+
+    Zooming in updates the scale bar, keeps symbols the same size and reveals labels that did not fit before.
+    """
     entries = [found(HOSTILE, A), found("b", B), *(found(f"near {n}", (50.001, 9 + n / 1e3)) for n in range(5))]
     _, svg = opened(driver, tmp_path / "page.html", entries)
     before, names = centres(driver), svg.find_elements(By.CSS_SELECTOR, "text.source")
@@ -117,7 +120,10 @@ def test_map_can_be_zoomed_and_panned_with_mouse_and_keyboard(driver, tmp_path):
 
 
 def test_pinch_zooms_and_tap_shows_fix_details_on_a_phone(driver, tmp_path):
-    """Pinching and tapping work among 1,000 fixes, even for a fix without its own section in the report."""
+    """On a phone, pinching zooms a map of 1,000 fixes, and tapping a fix shows its details.
+
+    Tapping works even for a fix that has no section of its own in the HTML report.
+    """
     emulate(driver, 390, 844, phone=True)
     entries = [found(f"fix {n}", A) for n in range(999)]
     opened(driver, tmp_path / "page.html", [*entries, Found(HOSTILE, timed(((49.0, 7.0), *EUROPE[1:])))])

@@ -63,7 +63,10 @@ def test_documented_programs_pass_strict_mypy(python):
 
 
 def test_documented_retry_loop_changes_the_job_id_only_after_a_stored_error():
-    """The documented retry loop keeps the job id after a timeout, and picks a new id after a stored error."""
+    """The documented retry loop picks a new job id only if an error is stored in Redis under the old id.
+
+    After a timeout, the loop retries with the same id.
+    """
     recipe, local = {"__name__": "recipe"}, heimdall.testing.LocalClient()
     exec(PROGRAMS["retry"], recipe)
     local.fail_next(heimdall.LocalizationTimeout("a", "no worker"))

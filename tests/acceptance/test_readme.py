@@ -17,8 +17,8 @@ WORKER, OWN_CLIENT, CLIENT, SWAP = blocks("README.md")
 (SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
-def test_a_worker_answers_and_swaps_its_model(own_station: Station, tmp_path: Path) -> None:
-    """The README's commands produce the reply that it shows.
+def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_station: Station, tmp_path: Path) -> None:
+    """The commands in README.md produce the example reply printed there.
 
     The test only replaces the server addresses and skips the installation step.
     """

@@ -48,7 +48,7 @@ def with_symlink(directory: Path) -> Path:
 
 
 def with_two_models(directory: Path) -> Path:
-    """Store two graphs, of which the digest covers only one."""
+    """Write two ONNX files, only one of which is covered by the model's registered digest."""
     write_model(directory / "model.onnx")
     shutil.copy(directory / "model.onnx", directory / "other.onnx")
     return directory
@@ -62,7 +62,7 @@ def with_linked_contract(directory: Path) -> Path:
 
 
 def with_external_data(directory: Path) -> Path:
-    """Store weights in a separate file, which the digest does not cover."""
+    """Write a model whose weights are in a separate file, which the model's registered digest does not cover."""
     path = write_model(directory / "model.onnx")
     model = onnx.load(path)
     weights = next(i for i in model.graph.initializer if i.name == "factor")
@@ -76,7 +76,7 @@ def with_external_data(directory: Path) -> Path:
 
 
 def with_pickles(directory: Path) -> Path:
-    """Store pickles instead of a graph, which a careless loader would execute."""
+    """Write pickle files in place of an ONNX model. A careless loader would execute the code in them."""
     (directory / "model.pkl").write_bytes(f"cos\nsystem\n(S'touch {directory}/was-here'\ntR.".encode())
     (directory / "MLmodel").write_text("flavors:\n  python_function:\n    loader_module: os\n")
     return directory
@@ -159,7 +159,7 @@ async def test_unsafe_model_files_are_rejected(own_station: Station, tmp_path: P
 
 
 async def test_job_cannot_choose_which_model_is_loaded(shared_station: Station, visited: list[str]) -> None:
-    """Paths and addresses in a job's fields, headers or id have no effect."""
+    """A job cannot select the model to load by putting a path or URL in its fields, headers or id."""
     address = f"{visited[0]}/model.onnx"
     async with publisher(shared_station.amqp_url) as jobs:
         body = f'{{"iq_data": [[0, 1]], "model": "{address}"}}'.encode()

@@ -84,7 +84,7 @@ async def test_redis_started_by_heimdall_up_keeps_outcomes_across_a_restart(tmp_
         await assert_a_batch_is_kept(server, server.url, "stop")
 
 
-def test_kubernetes_runs_redis_as_compose_does() -> None:
+def test_kubernetes_and_compose_use_the_same_redis_image_and_arguments() -> None:
     """Kubernetes and Compose use the same Redis image and arguments, so testing one covers both."""
     assert IN_KUBERNETES["image"] == SERVICES["redis"]["image"]
     assert IN_KUBERNETES["args"] == ["--dir", "/data", *SERVICES["redis"]["command"][1:]]

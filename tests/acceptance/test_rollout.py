@@ -44,7 +44,10 @@ async def versions_by_session(jobs: Publisher, sessions: int) -> dict[str, str]:
 async def test_session_is_always_routed_to_the_same_model_version(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
-    """A canary with weight 30 gets about 30 % of the sessions, and every worker picks the same sessions."""
+    """Every worker routes a given session id to the same model version.
+
+    A canary with weight 30 gets about 30 % of the session ids.
+    """
     canary = register(own_station, tmp_path, CANARY)
     registry.set_model_version_tag("heimdall", canary, WEIGHT_TAG, "30")
     first = own_station.worker()

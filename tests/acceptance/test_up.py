@@ -59,7 +59,7 @@ def ended(process):
         return True
 
 
-def test_up_serves_jobs_stops_cleanly_and_keeps_data_across_runs(tmp_path):
+def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp_path):
     """`heimdall up` keeps its model, data and URLs across runs, and leaves no process after Ctrl-C or SIGKILL."""
     interrupted = tmp_path / "up/data"  # Simulate a Ctrl-C during creation of the registry.
     interrupted.mkdir(parents=True)
@@ -102,7 +102,7 @@ def child_named(up, *names):
     return next(child for child in alive(psutil.Process(up.pid).children()) if child.name() in names)
 
 
-def test_up_recovers_from_a_pause_a_power_cut_and_server_crashes(tmp_path):
+def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(tmp_path):
     """`heimdall up` recovers from paused workers, a damaged Redis log and killed servers.
 
     The test also covers a folder name with a space, and checks that the servers require a password.

@@ -46,13 +46,17 @@ def test_every_reference_resolves() -> None:
 
 
 def test_every_message_is_in_a_channel() -> None:
-    """There are no unused messages."""
+    """Every message defined in the AsyncAPI document is used by a channel."""
     sent = {name for channel in DOCUMENT["channels"].values() for name in channel["messages"]}
     assert sent == set(DOCUMENT["components"]["messages"])
 
 
 def test_amqp_binding_names_either_a_queue_or_an_exchange() -> None:
-    """As AMQP binding 0.3.0 requires, `queue` channels name a queue and `routingKey` channels an exchange."""
+    """Each channel's AMQP binding names either a queue or an exchange.
+
+    Version 0.3.0 of the binding specification requires a queue for channels of type `queue`, and an exchange for
+    channels of type `routingKey`.
+    """
     for channel in DOCUMENT["channels"].values():
         if channel["address"] is None:
             continue

@@ -48,7 +48,10 @@ def test_constraints_between_settings_are_documented(changes: dict[str, Any]) ->
 
 
 def test_documented_memory_formula_matches_the_validation() -> None:
-    """The documented minimum memory budget is exact to the byte, with and without claim-check sources."""
+    """The documented formula gives exactly the smallest memory budget that the worker accepts.
+
+    This holds whether or not claim checks are enabled.
+    """
     assert "(`HEIMDALL_PREFETCH_COUNT` + 4 x `HEIMDALL_MAX_BATCH_SIZE`) x `HEIMDALL_MAX_BODY_BYTES`" in PAGE
     assert "5 x `HEIMDALL_CLAIM_MEMORY_BYTES`" in PAGE
     counts = {"prefetch_count": 40, "max_batch_size": 10, "max_body_bytes": 2**20, "claim_memory_bytes": 2**26}
@@ -59,7 +62,10 @@ def test_documented_memory_formula_matches_the_validation() -> None:
 
 
 def test_page_shows_no_password_or_host_name() -> None:
-    """Defaults with a password are masked, and the instance name is described instead of shown."""
+    """docs/configuration.md contains no password or host name.
+
+    Passwords in default values are masked, and the default instance name is described in words.
+    """
     assert "guest:guest" not in PAGE
     assert "amqp://guest:***@127.0.0.1/" in PAGE
     assert socket.gethostname() not in PAGE

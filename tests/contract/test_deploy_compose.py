@@ -76,7 +76,10 @@ def test_each_heimdall_image_is_built_by_exactly_one_service() -> None:
 
 
 def test_broker_health_check_runs_as_the_rabbitmq_user() -> None:
-    """The health check must not run as root, or it could create an Erlang cookie that the broker cannot read."""
+    """The broker's health check runs as the `rabbitmq` user.
+
+    If it ran as root, it could create an Erlang cookie file that the broker cannot read.
+    """
     assert SERVICES["rabbitmq"]["user"] == "rabbitmq"
 
 
@@ -188,7 +191,10 @@ def test_worker_has_time_to_drain_before_its_container_is_killed() -> None:
 
 
 def test_container_memory_limit_covers_the_workers_peak_use() -> None:
-    """The memory limit covers the job budget, model validation, the in-memory /tmp and the program itself."""
+    """The worker container's memory limit is large enough for the worker's peak memory use.
+
+    The peak includes the memory budget for jobs, model validation, the in-memory /tmp and the program itself.
+    """
     worker = SERVICES["worker"]
     (tmp,) = [re.search(r"size=(\w+)", mount)[1] for mount in worker["tmpfs"]]
     budgets = [int(worker["environment"][f"HEIMDALL_{name}_BYTES"]) for name in ("MEMORY_BUDGET", "PROOF_MEMORY")]
@@ -213,7 +219,10 @@ def test_containers_run_without_privileges() -> None:
 
 
 def test_prometheus_scrape_targets_exist() -> None:
-    """Prometheus refers only to existing services, ports and rule files, and Grafana points to it."""
+    """The Prometheus configuration refers only to existing services, ports and rule files.
+
+    The test also checks that Grafana's data source points to Prometheus.
+    """
     config = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text(encoding="utf-8"))
     assert all((ROOT / "deploy/prometheus" / file).exists() for file in config["rule_files"])
     for job in config["scrape_configs"]:

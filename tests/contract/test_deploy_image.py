@@ -41,7 +41,10 @@ def test_all_dependencies_are_installed_with_pinned_hashes() -> None:
 
 
 def test_image_includes_the_dependencies_of_all_its_commands() -> None:
-    """The worker's lock file covers every command's extras, plus HDF5 for recordings sent to the gateway."""
+    """The worker image's lock file includes the optional dependencies of every command.
+
+    It also includes HDF5 support, which is needed for recordings uploaded to the gateway.
+    """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     points = project["entry-points"]["heimdall.commands"]
     commands = " ".join(point for name, point in points.items() if name != "up")  # The image starts no servers.
@@ -61,7 +64,10 @@ def test_every_build_target_has_a_smoke_test() -> None:
 
 
 def test_images_use_numeric_user_ids_and_exec_form_entrypoints() -> None:
-    """Numeric ids let Kubernetes verify a non-root user, and exec form lets signals reach the program."""
+    """The images use numeric user ids and exec-form entrypoints.
+
+    A numeric id lets Kubernetes verify that the user is not root. The exec form lets signals reach the program.
+    """
     assert re.findall(r"^USER (\S+)", TEXT, re.MULTILINE) == ["10002", "10001"]
     assert all(words.startswith('["') for words in re.findall(r"^ENTRYPOINT (.*)", TEXT, re.MULTILINE))
     assert "/health/live" in TEXT

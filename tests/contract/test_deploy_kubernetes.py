@@ -78,7 +78,7 @@ def environment(manifests: tuple[Manifest, ...], deployment: str = "heimdall-wor
     return variables | seen
 
 
-def test_every_file_is_listed_and_every_listed_file_exists() -> None:
+def test_kustomization_files_list_exactly_the_existing_manifests() -> None:
     """The kustomization files list every manifest, and list no file that does not exist."""
     listed, unlisted = set(), {file for file in KUBERNETES.rglob("*.yaml") if file.name != "kustomization.yaml"}
     for file in KUBERNETES.rglob("kustomization.yaml"):
@@ -157,7 +157,10 @@ def test_container_memory_limit_covers_the_workers_peak_use(manifests: tuple[Man
 
 
 async def test_probes_and_metrics_scrapes_use_existing_worker_endpoints(manifests: tuple[Manifest, ...]) -> None:
-    """Probes and scrapes use the worker's real port and routes, and only readiness depends on other servers."""
+    """Health probes and metrics scrapes use a port and URL paths that the worker serves.
+
+    Only the readiness probe depends on other servers.
+    """
     pod = only(manifests, "Deployment", "heimdall-worker")["spec"]["template"]
     _, container = worker(manifests)
     paths = {name: container[f"{name}Probe"]["httpGet"]["path"] for name in ("startup", "liveness", "readiness")}
@@ -273,7 +276,10 @@ def test_documented_port_forwards_use_existing_services() -> None:
 
 @cache
 def kubectl_of_page() -> str:
-    """Run the guide's commands for Secrets with a stub kubectl, and return each call's arguments as a line."""
+    """Run the deployment guide's commands that create Secrets, using a stub in place of kubectl.
+
+    Return one line of arguments for each kubectl call.
+    """
     section = PAGE.split("### Secrets")[1].split("\n### ")[0]
     script = ['kubectl() { printf "%s\\n" "$*"; }', *re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]
     return subprocess.run(["sh", "-ec", "\n".join(script)], check=True, capture_output=True, text=True).stdout
@@ -373,7 +379,10 @@ def test_cluster_configuration_matches_the_single_broker_configuration() -> None
 
 
 def test_autoscaler_counts_unacknowledged_jobs(manifests: tuple[Manifest, ...]) -> None:
-    """KEDA scales on the sum of ready and unacknowledged jobs. Its target exceeds a worker's prefetch count."""
+    """The KEDA autoscaler counts unacknowledged jobs as well as jobs that are waiting in the queue.
+
+    Its target number of jobs per worker is greater than a worker's prefetch count.
+    """
     (trigger,) = only(manifests, "ScaledObject", "heimdall-worker")["spec"]["triggers"]
     assert trigger["metricType"] == "AverageValue", "KEDA 2.17.0 refuses `fallback` without it"
     metadata = trigger["metadata"]
@@ -398,7 +407,7 @@ def test_queue_renaming_guide_lists_every_affected_file() -> None:
 
 
 def test_queue_renaming_guide_extends_the_workers_read_permission() -> None:
-    """The documented pattern is the worker's current read permission with the new queue name added."""
+    """The guide to renaming the job queue adds the new queue name to the worker's existing read permission."""
     (now,) = (row["read"] for row in DEFINITIONS["permissions"] if row["user"] == "worker")
     then = now.replace("inference", "inference|inference-2")
     assert f"`{then}`" in RENAMING

@@ -10,7 +10,7 @@ from docs import figures
 
 @pytest.fixture(autouse=True)
 def runs(tmp_path, monkeypatch):
-    """Redirect the record of past runs to a temporary file."""
+    """Make `make figures` record the durations of its steps in a temporary file."""
     copy = tmp_path / "figures.json"
     copy.write_text('{"fuzz": {"minutes": 7, "commit": "abc1234"}}')
     monkeypatch.setattr(figures, "RUNS", copy)
@@ -40,7 +40,10 @@ def test_expected_durations_are_printed_and_actual_durations_recorded(runs, caps
 
 
 def test_failed_step_does_not_stop_the_other_steps(runs, capsys):
-    """When one step fails, its previous record is kept, the other steps still run, and the exit code is 1."""
+    """If one step of `make figures` fails, the other steps still run and the exit code is 1.
+
+    The record of the failed step's previous run is kept.
+    """
     assert figures.main(["fuzz", "map"], lambda module: module != "tests.fuzz") == 1
     assert "fuzz: failed" in capsys.readouterr().err
     assert json.loads(runs.read_text())["fuzz"]["minutes"] == 7

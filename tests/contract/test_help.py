@@ -37,7 +37,7 @@ def test_options_show_a_metavar_instead_of_a_python_type(name):
 
 
 def test_locate_help_shows_an_example_and_basic_options_first():
-    """The example and the options for a first local run come before the broker's options."""
+    """`locate --help` shows an example and the basic options before the broker options."""
     text = CliRunner().invoke(app, ["locate", "--help"], env={"COLUMNS": "200"}).stdout
     in_order = ["heimdall locate --local --receivers", "Arguments", "--time-sigma", "--csv", "--amqp-url"]
     assert sorted(in_order, key=text.index) == in_order

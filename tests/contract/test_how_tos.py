@@ -31,7 +31,10 @@ def numbers(text):
 
 @pytest.mark.slow
 def test_diagnosis_commands_show_what_the_guide_describes(tmp_path):
-    """The commands print the distance to the mark and the quality line, and save each receiver's residual."""
+    """The commands in the guide to diagnosing bad fixes produce the output that the guide describes.
+
+    They print the fix's quality and its distance from a marked position, and save each receiver's residual.
+    """
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     command = ["bash", "-euc", EXAMPLES["inspect"]]
     printed = subprocess.check_output(command, cwd=tmp_path, env=terminal(tmp_path), text=True)

@@ -35,7 +35,10 @@ def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("index", [0, 1])
 def test_golden_vector_with_the_wrong_axes_is_rejected(tmp_path: Path, index: int) -> None:
-    """A golden vector's expected outputs must have a batch axis if its input is a tensor, but not if it is IQ."""
+    """A golden vector is rejected if its expected outputs have the wrong axes.
+
+    The outputs must have a batch axis if the input is a tensor, and must not have one if the input is IQ samples.
+    """
     document = json.loads(EXAMPLE.read_text())
     golden = document["golden"][index]
     batched = "tensors" in golden
@@ -69,8 +72,8 @@ def load(directory: Path, document: dict[str, Any]) -> ModelVersion:
 def graph() -> onnx.ModelProto:
     """Build an ONNX graph that matches the example contract.
 
-    Its position is the mean of the north and east columns, weighted by the first column. Its log-variance is the mean
-    square of the first column.
+    The position output is a weighted mean of the input's north and east columns, with the first input column as the
+    weights. The log-variance output is the mean square of the first input column.
     """
     nodes = [
         helper.make_node("Cast", ["signal_mask"], ["absent"], to=TensorProto.FLOAT),

@@ -51,7 +51,10 @@ def test_schemas_have_documented_examples() -> None:
 
 
 def test_completion_event_accepts_single_and_batch_results() -> None:
-    """An event's data may be a result, or one prediction of a batch merged with the job's common fields."""
+    """The completion event's schema accepts the result of a single job or of one batch item.
+
+    The result of a batch item consists of its prediction and the fields that apply to the whole job.
+    """
     result, batch = example("docs/wire.md", "result"), example("docs/wire.md", "batch-result")
     of_job = {"inference_time_ms", "timings_ms", "predictions", "total_time_ms", "samples_per_second"}
     sample = {name: value for name, value in batch.items() if name not in of_job} | batch["predictions"][0]

@@ -135,7 +135,10 @@ async def test_worker_declares_only_passively_when_declaring_is_disabled() -> No
 
 
 async def test_access_refused_on_passive_declare_is_tolerated() -> None:
-    """A passive declare may fail with ACCESS_REFUSED (RabbitMQ 4.2 and later), but NOT_FOUND is still an error."""
+    """The worker tolerates ACCESS_REFUSED in response to a passive declare, but not NOT_FOUND.
+
+    RabbitMQ 4.2 and later can deny a passive declare in this way.
+    """
 
     async def refused(*_: object, **__: object) -> None:
         raise ChannelAccessRefused("ACCESS_REFUSED - configure access to exchange 'heimdall.events' refused")

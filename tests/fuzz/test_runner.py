@@ -66,7 +66,7 @@ def test_crash_is_reported_and_its_input_saved(monkeypatch, capsys, tmp_path):
     assert kept.read_bytes() == b"{"
 
 
-def test_numbered_inputs_are_reproducible():
+def test_same_input_number_generates_the_same_fuzz_input():
     """The same input number always generates the same fuzz input."""
     for name in ("iq", "sigmf", "amqp"):
         assert structured.input_of(name, 7) == structured.input_of(name, 7)
@@ -95,7 +95,10 @@ def test_coverage_guided_fuzzer_runs_and_reports_its_input_count(tmp_path, monke
 
 
 class CarelessSession(MemorySession):
-    """A deliberately faulty session that acknowledges all tags up to the highest finished one."""
+    """A deliberately faulty AMQP session that also acknowledges unfinished messages.
+
+    It acknowledges every delivery tag up to the highest tag of any finished message.
+    """
 
     def ack(self, messages):
         """Send one cumulative ack, which wrongly covers unfinished messages too."""

@@ -148,7 +148,7 @@ class Settling(RuleBasedStateMachine):
 
     @rule()
     def lose_a_confirm(self):
-        """Do not confirm the next publish."""
+        """Make the fake broker omit the publisher confirm for the next message."""
         self.broker.confirms_fail = True
 
     @rule()
@@ -158,7 +158,7 @@ class Settling(RuleBasedStateMachine):
 
     @rule(calls=st.integers(1, 3))
     def store_away(self, calls):
-        """Make the given number of upcoming store operations fail."""
+        """Simulate a Redis outage by making the given number of upcoming operations fail."""
         self.store.away = calls
 
     @rule()

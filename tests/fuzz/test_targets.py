@@ -37,7 +37,7 @@ def test_saved_corpus_inputs_cause_no_crash(name):
 @given(rng=randoms)
 @settings(max_examples=60)
 def test_generated_inputs_cause_no_crash(name, rng):
-    """Every input is accepted or raises a documented error."""
+    """Each fuzz target either accepts a generated input or raises a documented error."""
     target = TARGETS[name]
     assert target.run(target.make(rng)) in VERDICTS
 
@@ -93,7 +93,7 @@ def test_truncated_iq_data_is_accepted_only_at_a_sample_boundary(name, channels)
 
 
 def test_iq_data_shorter_than_its_declared_sample_ranges_is_rejected():
-    """With `heimdall:samples` the metadata define the length, so a truncated dataset is an error."""
+    """IQ data is rejected if it is too short for the sample ranges that `heimdall:samples` declares."""
     header = _header("ci16_le", 2, **{"heimdall:samples": [{"sample_start": 1, "sample_count": 4}]})
     body = bytes(8 * 5)
     assert read_sigmf(header, body).ranges == ((1, 4),)

@@ -30,7 +30,7 @@ def test_promtool_accepts_the_alert_rules() -> None:
 
 
 def test_each_alert_fires_at_the_expected_time_and_not_earlier() -> None:
-    """The rule tests pass, and cover every alert."""
+    """The promtool unit tests, which check when each alert fires, pass and cover every alert."""
     assert "SUCCESS" in promtool(["test", "rules", "alerts.test.yml"], FOLDER)
     names = {rule["alert"] for rule in RULES}
     assert expectations(fires=True) == names

@@ -13,7 +13,7 @@ from tests.support.networks import Layout, builtin
 from tests.support.station import command
 
 
-async def test_arrivals_are_batched_and_cached_like_iq(shared_station, jobs):
+async def test_arrival_time_jobs_are_batched_and_cached_like_iq_jobs(shared_station, jobs):
     """A repeated job is served from the cache, unless its transmitter options have changed."""
     shared_station.registry.register(BUILTIN)
     await command(jobs, command="reload")

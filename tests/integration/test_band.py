@@ -35,9 +35,10 @@ async def test_workers_find_the_same_transmitters_as_a_local_run(shared_station,
 
 
 async def test_subscriber_receives_each_published_emission_once(shared_station, jobs, tmp_path):
-    """Emissions are published without a session id, so that they are not joined into one track.
+    """A subscriber receives each published emission exactly once.
 
-    A second run with the same journal publishes nothing.
+    Repeating the command with the same journal file publishes nothing. Emissions carry no session id, so that they are
+    not joined into one track.
     """
     shared_station.registry.register(BUILTIN)
     await command(jobs, command="reload")

@@ -105,9 +105,10 @@ async def test_each_model_version_is_scored_once_per_recording(own_station, tmp_
 
 @pytest.mark.slow
 async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_station, tmp_path):
-    """A shadow model is scored even on jobs that the production model rejects.
+    """Beacon jobs that yield no fix are counted separately for the production model and the shadow model.
 
-    Expired jobs are not counted for either model.
+    The shadow model is scored even on jobs that the production model rejects. Expired jobs are not counted for either
+    model.
     """
     own_station.registry.register(write_model(tmp_path / "lenient.onnx", min_samples=256), alias=SHADOW)
     expired = {"headers": stating()["headers"] | {"deadline_ms": 1}, "properties": GUEST}
@@ -156,7 +157,10 @@ def test_invalid_ground_truth_sigma_is_rejected(sigma):
 
 
 async def test_invalid_ground_truth_does_not_fail_the_job(own_station):
-    """Invalid ground truth is counted and logged. A `null` header disables the SigMF annotations."""
+    """A job with invalid ground truth still succeeds, and the problem is counted and logged.
+
+    If the ground-truth header is `null`, any ground truth in the SigMF annotations is ignored.
+    """
     two = annotated(metadata(), (0, 10, point()), (10, 10, point(46.0)))
     bad = [{"headers": {"truth": truth}} for truth in ("45,7", 7, json.dumps(point(91.0)), {"a": 1})]
     bad += [{"sigmf": two}, {"sigmf": annotated(metadata(), (0, 10, "here"))}]
@@ -186,7 +190,10 @@ async def test_ground_truth_from_an_untrusted_publisher_is_ignored(own_station, 
 
 @pytest.mark.slow
 async def test_canary_with_biased_positions_is_rolled_back_within_50_jobs(own_station, tmp_path):
-    """Two workers pool their scores to detect a canary that is biased by three times its median error."""
+    """A canary model whose positions are biased is rolled back within 50 jobs.
+
+    The bias is three times the median position error. Two workers pool their accuracy scores to detect it.
+    """
     own_station.registry.register(DEMO_MODEL)
     shifted = Path(shutil.copy(DEMO_MODEL, tmp_path))
     contract = read_contract(shifted)
@@ -251,7 +258,10 @@ async def test_evaluating_archived_jobs_reproduces_the_live_error(own_station, t
 
 
 async def test_archived_job_is_evaluated_with_its_search_area(own_station, tmp_path):
-    """Evaluation reuses the job's `within` area, which determines the fix when the clocks are poor."""
+    """An archived job is evaluated with the search area (`within`) that it was submitted with.
+
+    This matters because the search area determines the fix when the receivers' clocks are inaccurate.
+    """
     own_station.registry.register(BUILTIN)
     capture = heimdall.load(DEMO_MODEL.parents[1] / "scene.sigmf-meta").capture
     capture = replace(
@@ -294,7 +304,7 @@ async def test_batch_and_json_jobs_are_archived_with_their_ground_truth(own_stat
 
 
 async def test_archive_stays_within_its_daily_byte_quota(own_station, tmp_path):
-    """Part of the daily quota is reserved for jobs that carry ground truth."""
+    """The job archive stays within its daily byte quota, part of which is reserved for jobs with ground truth."""
     settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 1}
     async with (
         running_service(own_station, keep_bytes_per_day=1_000_000, **settings) as worker,

@@ -73,7 +73,7 @@ def located(it: Running, jobs: list[RawJob]) -> dict[str, dict[str, Any]]:
 def test_outcome_check_ignores_jobs_left_from_an_earlier_trial(
     where: Place, workload: SmallWorkload, source: Traffic
 ) -> None:
-    """The outcome check passes even if 300 jobs from an earlier trial are still queued."""
+    """The benchmark's check of job results ignores 300 jobs that an earlier trial left in the queue."""
     with running(PLAIN_SCRIPT, RunConditions(where, workload, "heimdall.bench-leftover", max_batch=1)) as it:
         with paused(it.pids, where.amqp_port):
             source.fill(it.address, 300)

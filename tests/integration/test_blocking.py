@@ -26,7 +26,7 @@ def unanswered_url(amqp_url, broker, vhost):
     return amqp_url
 
 
-def test_threads_share_a_client():
+def test_threads_sharing_a_client_each_get_their_own_result():
     """Each thread receives the result of its own job."""
     ids = [f"job-{number}" for number in range(8)]
     with heimdall.BlockingClient(LocalClient()) as client, ThreadPoolExecutor(4) as threads:
@@ -34,7 +34,10 @@ def test_threads_share_a_client():
 
 
 def test_locate_many_iterates_its_input_in_the_calling_thread():
-    """A generator that blocks while waiting for a recording must not stall the connection thread."""
+    """`locate_many` iterates over its input in the calling thread.
+
+    Otherwise a generator that blocks while waiting for a recording would stall the connection thread.
+    """
     local = LocalClient()
 
     def recordings():
@@ -84,7 +87,7 @@ def test_a_failed_connection_leaves_no_thread():
     assert "heimdall-client" not in {thread.name for thread in set(threading.enumerate()) - before}
 
 
-def test_misuse_is_explained_and_does_not_hang(monkeypatch):
+def test_misusing_the_client_raises_a_clear_error_instead_of_hanging(monkeypatch):
     """Calling before `open`, opening twice and calling after a fork each raise a clear error."""
     client = heimdall.BlockingClient(LocalClient())
     with pytest.raises(heimdall.HeimdallError, match="not open"):

@@ -50,7 +50,7 @@ def disk(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def claim_station(
     broker: BrokerServer, redis_server: RedisServer, registry_file: Path, store: ObjectStore, disk: Path
 ) -> Iterator[Station]:
-    """Run a stack whose worker accepts claims under `s3://jobs/iq/` and in one local folder."""
+    """Run a worker that accepts claim checks referring to `s3://jobs/iq/` or to one local folder."""
     with (
         fresh_vhost(broker) as amqp_url,
         fresh_database(redis_server) as redis_url,
@@ -97,7 +97,7 @@ async def test_duplicate_job_is_answered_after_its_object_is_deleted(claims: Pub
 
 
 async def test_job_with_its_body_in_a_file_is_located(claims: Publisher, disk: Path) -> None:
-    """A file under an allowed folder is read."""
+    """A job is located if its claim check refers to a file in an allowed folder."""
     answer = await claims.locate(b"", headers=claim(f"file://{disk}/iq/tone.sigmf-data", tone()))
     assert answer.code is None, answer.json
 
@@ -132,8 +132,14 @@ async def test_forbidden_or_missing_claim_url_is_dead_lettered(
     assert (letter.body, letter.headers["claim"]) == (b"", headers["claim"])
 
 
-async def test_invalid_claim_gets_the_matching_error_code(claims: Publisher, disk: Path, store: ObjectStore) -> None:
-    """A wrong size or digest, an oversized object, an extra inline body and a JSON claim are rejected."""
+async def test_invalid_claim_check_gets_the_matching_error_code(
+    claims: Publisher, disk: Path, store: ObjectStore
+) -> None:
+    """Each kind of invalid claim check is rejected with the appropriate error code.
+
+    The cases are a wrong size, a wrong digest, an oversized object, a message that also has an inline body, and a claim
+    check on a JSON job.
+    """
     url, body = f"file://{disk}/iq/tone.sigmf-data", tone()
     store.client.put_object(Bucket="jobs", Key="iq/tone", Body=body)
     wrong: list[tuple[dict[str, Any], str]] = [
@@ -150,7 +156,7 @@ async def test_invalid_claim_gets_the_matching_error_code(claims: Publisher, dis
         assert answer.code == code, answer.json
 
 
-async def test_client_uploads_a_large_body_to_the_claim_store(
+async def test_client_uploads_a_large_body_and_publishes_a_claim_check(
     claim_station: Station, claims: Publisher, disk: Path, store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`publish` uploads the body to S3 or a folder, and sends a reference that the worker resolves."""
@@ -189,7 +195,7 @@ def listed(store: ObjectStore, name: str, files: list[bytes], **changes: object)
     return {"claim": json.dumps(stated)}
 
 
-async def test_claim_with_one_file_per_receiver_is_located(claims: Publisher, store: ObjectStore) -> None:
+async def test_job_that_references_one_file_per_receiver_is_located(claims: Publisher, store: ObjectStore) -> None:
     """Seven arrays in S3 give the same fix as one combined body. A duplicate job does not refetch them."""
     headers = listed(store, "seven", arrays(11, receivers=7))
     whole = await claims.locate(tone(11, channels=7), sigmf=metadata(7))
@@ -203,7 +209,9 @@ async def test_claim_with_one_file_per_receiver_is_located(claims: Publisher, st
     assert again.body == separate.body
 
 
-async def test_size_and_digest_are_optional_under_an_immutable_prefix(claims: Publisher, store: ObjectStore) -> None:
+async def test_claim_check_may_omit_size_and_digest_for_urls_configured_as_immutable(
+    claims: Publisher, store: ObjectStore
+) -> None:
     """A claim check may omit the size and digest only if its URLs have a prefix that is configured as immutable."""
     for name, code in (("kept", None), ("mutable", "claim_refused")):
         stated = json.loads(listed(store, name, arrays(14, receivers=7))["claim"])
@@ -229,7 +237,7 @@ async def test_per_receiver_files_may_hold_integer_pairs_or_raw_samples(claims: 
         ("changed", {"sha256": "0" * 64}, "claim_mismatch"),
     ],
 )
-async def test_one_bad_file_fails_a_multi_file_claim(
+async def test_job_fails_if_one_of_its_referenced_files_is_bad(
     claims: Publisher, store: ObjectStore, name: str, changes: dict[str, object], code: str
 ) -> None:
     """A missing, forbidden, oversized or modified file fails the job with the matching error code."""
@@ -238,7 +246,7 @@ async def test_one_bad_file_fails_a_multi_file_claim(
     assert answer.code == code, answer.json
 
 
-async def test_claim_with_inconsistent_files_is_rejected(claims: Publisher, store: ObjectStore) -> None:
+async def test_job_that_references_inconsistent_files_is_rejected(claims: Publisher, store: ObjectStore) -> None:
     """A job fails if a file has the wrong length, dtype, shape or header, or if there are too many files."""
     good, short = arrays(13, receivers=2), arrays(13, n=1000, receivers=2)
     lies = good[1].replace(b"(1024,)", b"(9024,)")

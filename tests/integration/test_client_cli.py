@@ -47,7 +47,9 @@ def recording(tmp_path: Path) -> Path:
     return path
 
 
-async def test_prints_a_readable_answer(locate: Locate, worker: FakeWorker, recording: Path) -> None:
+async def test_locate_command_prints_a_human_readable_result(
+    locate: Locate, worker: FakeWorker, recording: Path
+) -> None:
     """Standard output shows the position, ellipse, model, receivers and flags. Messages go to standard error."""
     ran = await locate(recording, "--rate", "2.4M", "--freq", "433.92M", "--rx", "Torino=45.044,7.672,250")
     assert ran.exit_code == 0, ran.output
@@ -64,7 +66,7 @@ async def test_prints_a_readable_answer(locate: Locate, worker: FakeWorker, reco
 
 
 async def test_geojson_of_several_files_is_one_collection(locate: Locate, worker: FakeWorker, recording: Path) -> None:
-    """Standard output is pure GeoJSON."""
+    """When several files are located, standard output holds one GeoJSON collection and nothing else."""
     second = recording.with_name("gate.cu8")
     second.write_bytes(IQ)
     ran = await locate(recording, second, "--rate", "2.4M", "--geojson")
@@ -82,7 +84,9 @@ async def test_error_reply_is_printed_with_a_remedy(locate: Locate, worker: Fake
         assert shown in ran.stderr
 
 
-async def test_json_prints_a_line_per_answer(locate: Locate, worker: FakeWorker, recording: Path) -> None:
+async def test_json_option_prints_one_line_per_result_or_error(
+    locate: Locate, worker: FakeWorker, recording: Path
+) -> None:
     """Results and errors are lines of JSON, one for each file."""
     worker.answer = lambda message: (
         problem(message.message_id or "", ErrorCode.INTERNAL)

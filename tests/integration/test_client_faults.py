@@ -43,7 +43,7 @@ async def test_job_is_republished_when_its_reply_is_lost(amqp_url: str, worker: 
     assert (first.message_id, first.body, first.headers) == (second.message_id, second.body, second.headers)
 
 
-async def test_timeout_names_the_job(amqp_url: str, worker: FakeWorker) -> None:
+async def test_timeout_error_includes_the_job_id(amqp_url: str, worker: FakeWorker) -> None:
     """The client republishes once, then raises a `LocalizationTimeout` that carries the job id."""
     worker.answer = lambda _: None
     async with HeimdallClient(amqp_url) as client:
@@ -90,7 +90,7 @@ async def test_call_times_out_when_the_broker_hangs(amqp_url: str, worker: FakeW
 
 
 async def test_missing_exchange_raises_publish_refused(amqp_url: str) -> None:
-    """The error names the missing exchange, and the client remains usable."""
+    """Publishing to a missing exchange raises `PublishRefused` with the exchange's name. The client stays usable."""
     async with HeimdallClient(amqp_url) as client:
         with pytest.raises(PublishRefused, match=EXCHANGE):
             await client.locate(capture())
@@ -153,7 +153,11 @@ async def test_closed_client_does_not_reconnect(amqp_url: str, worker: FakeWorke
 async def test_nack_caused_by_another_bound_queue_does_not_fail_the_job(
     amqp_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The broker nacks a job if any bound queue is full or being deleted, but the worker still replies."""
+    """A job succeeds even if the broker nacks it because of a second queue bound to the same exchange.
+
+    The broker nacks a message if any bound queue is full or being deleted, but the worker still gets the job and
+    replies.
+    """
     monkeypatch.setattr("heimdall.amqp.rpc._REFUSALS", 100, raising=False)  # However slow this machine's worker is.
     async with fake_worker(amqp_url), await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()

@@ -84,7 +84,7 @@ async def test_concurrent_calls_each_get_their_own_result(amqp_url: str, worker:
     assert [answer.job_id for answer in answers] == [f"job-{i}" for i in range(200)]
 
 
-async def test_locate_many_returns_errors_in_place(amqp_url: str, worker: FakeWorker) -> None:
+async def test_locate_many_returns_errors_and_results_in_input_order(amqp_url: str, worker: FakeWorker) -> None:
     """One failure does not affect the other results, which keep their order."""
 
     def answer(message: aio_pika.abc.AbstractIncomingMessage) -> LocalizationResult | Problem:
@@ -123,7 +123,9 @@ async def test_batch_job_lists_its_windows_in_the_metadata(amqp_url: str, worker
     assert metadata["global"]["heimdall:samples"][1] == {"sample_start": 300, "sample_count": 300}
 
 
-async def test_resamples_to_the_models_rate_once(amqp_url: str, worker: FakeWorker) -> None:
+async def test_client_resamples_and_resends_a_job_after_a_sample_rate_mismatch(
+    amqp_url: str, worker: FakeWorker
+) -> None:
     """After `sample_rate_mismatch`, the client resends the job at the model's rate under a new id."""
 
     def answer(message: aio_pika.abc.AbstractIncomingMessage) -> LocalizationResult | Problem:

@@ -38,7 +38,10 @@ def warnings(caplog):
 async def test_client_warns_once_when_an_old_worker_ignores_transmitter_options(
     amqp_url, caplog, stated, members, ignored
 ):
-    """The client recognises an old worker because its results lack the `signal` and `path` fields."""
+    """The client warns once if an old worker ignores a job's transmitter options.
+
+    The client recognises an old worker by the absence of the `signal` and `path` fields from its results.
+    """
     async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
         worker.answer = lambda message: result(message.message_id, **members)
         for _ in range(2):
@@ -58,7 +61,10 @@ async def test_client_warns_about_ignored_transmitter_options_in_a_batch_job(amq
 
 
 async def test_disabled_tls_verification_logs_one_warning_per_server(caplog):
-    """The warning is not repeated for each attempt or user, and omits the password."""
+    """Disabling TLS verification logs one warning per server, however many users or connection attempts there are.
+
+    The warning omits the password.
+    """
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         server = f"127.0.0.1:{closed.getsockname()[1]}"

@@ -220,7 +220,10 @@ ONLY_POSITIVE = ("Event-loop lag", "Processor", "Redis memory")
 def test_each_panel_shows_the_expected_values_for_a_known_load(
     server: str, world: Station, span: tuple[float, float]
 ) -> None:
-    """Counts are exact, and percentiles are within the width of a bucket."""
+    """Each dashboard panel shows the expected values for a known set of jobs.
+
+    Counts must be exact. Percentiles may be off by the width of one histogram bucket.
+    """
     by_tolerance = {0.001: counted_values(span[1] - span[0]), 0.14: ESTIMATED, 0.34: measured_values(world)}
     for tolerance, panels in by_tolerance.items():
         for title, expected in panels.items():
@@ -233,7 +236,10 @@ def test_each_panel_shows_the_expected_values_for_a_known_load(
 
 @pytest.mark.parametrize("expression", ANNOTATIONS)
 def test_annotations_query_metrics_that_exist(expression: str, server: str, span: tuple[float, float]) -> None:
-    """Each annotation query returns a series once its threshold is removed."""
+    """The dashboard's annotations query only metrics that exist.
+
+    The test removes the threshold from each query, and checks that Prometheus then returns a time series.
+    """
     assert evaluate(server, expression.removesuffix(" > 0"), *span)
 
 

@@ -76,14 +76,14 @@ class World:
         await self.channel.default_exchange.publish(message, DEAD)
 
     def store(self, job_id: str, *, body: bytes = BODY, publisher: str | None = None, **fields: Any) -> bytes:
-        """Store an outcome as a worker does for this input."""
+        """Store a job's result or error in Redis, as a worker would."""
         digest = input_digest(publisher, "application/octet-stream", SIGMF, blake3(body).digest())
         stored = json.dumps({"job_id": job_id, "input_digest": digest} | fields).encode()
         self.redis.set(f"heimdall:result:{job_id}", stored, ex=1000)
         return stored
 
     def stored(self, job_id: str) -> bytes | None:
-        """Read the stored outcome."""
+        """Read a job's result or error from Redis."""
         return self.redis.get(f"heimdall:result:{job_id}")
 
     async def take(self, queue: str = QUEUE) -> AbstractIncomingMessage:
@@ -167,9 +167,10 @@ async def test_unencodable_dead_letter_does_not_block_other_replays(
 
 
 async def test_replay_never_deletes_a_stored_result(world: World) -> None:
-    """A dead letter counts as answered if a result is stored for the same id and input.
+    """Replaying a dead letter never deletes a result that Redis holds under the same job id.
 
-    If the result is for different input, the dead letter stays queued until it is replayed with `--new-id`.
+    If the result is for the same input, the dead letter counts as already answered. If it is for different input, the
+    dead letter stays queued until it is replayed with `--new-id`.
     """
     await world.die("same")
     await world.die("other")
@@ -283,7 +284,7 @@ async def test_compressed_job_is_shown_decompressed_and_replayed_unchanged(world
     assert world.stored("packed") is None
 
 
-async def test_list_and_drop_preserve_the_order_of_dead_letters(world: World) -> None:
+async def test_list_and_drop_commands_preserve_the_order_of_dead_letters(world: World) -> None:
     """Dead letters stay in order after repeated listings and after some of them are dropped."""
     ids = [f"j{n}" for n in range(150)]
     for n, job_id in enumerate(ids):
@@ -315,7 +316,7 @@ async def test_concurrent_replays_publish_each_job_once(world: World) -> None:
     await world.until_empty()
 
 
-async def test_show_prints_the_diagnostics_and_saves_the_body(world: World, tmp_path: Path) -> None:
+async def test_show_command_prints_the_diagnostics_and_saves_the_body(world: World, tmp_path: Path) -> None:
     """All fields are shown, and the body is saved to a file."""
     await world.die("a", **{"heimdall-model-digest": "sha256:00", "heimdall-batch-mates": ["b", "c"]})
     text = (await world.run("show", "a", "--body", str(tmp_path / "body"))).stdout
@@ -397,10 +398,13 @@ if "worker.commands.dead.rerun" in sys.orig_argv:
 """
 
 
-async def test_explain_reports_the_step_in_which_a_job_crashes(
+async def test_explain_command_reports_the_step_in_which_a_job_crashes(
     world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the rerun crashes its child process, `explain` names the step and keeps the dead letter."""
+    """If a job crashes the child process that reruns it, `dead explain` reports the step that crashed.
+
+    The dead letter stays in its queue.
+    """
     use_real_children(monkeypatch)
     (tmp_path / "sitecustomize.py").write_text(DEADLY)
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *sys.path]))
@@ -425,7 +429,7 @@ async def test_explain_reports_the_step_in_which_a_job_crashes(
         ({"confidence": "much"}, "envelope", "fails in the step envelope: malformed_envelope"),
     ],
 )
-async def test_explain_reruns_a_job_step_by_step(
+async def test_explain_command_reruns_a_job_step_by_step(
     letter: dict[str, Any], last_step: str, verdict: str, world: World, registry_file: Path
 ) -> None:
     """`explain` reports each step up to the first failure, and keeps the dead letter."""
@@ -437,7 +441,7 @@ async def test_explain_reruns_a_job_step_by_step(
     assert await world.listed() == ["a"]
 
 
-async def test_explain_exit_code_shows_why_the_model_is_unavailable(
+async def test_exit_code_of_explain_command_shows_why_the_model_is_unavailable(
     world: World, registry_file: Path, tmp_path: Path
 ) -> None:
     """`explain` exits with 1 for an unknown model version and 3 for an unreachable registry.

@@ -41,7 +41,7 @@ async def test_undeliverable_dead_letters_do_not_block_the_listing(world: World)
     assert await world.count(DEAD) == 4
 
 
-async def test_show_prints_the_body_of_an_undeliverable_dead_letter(world: World) -> None:
+async def test_show_command_prints_the_body_of_an_undeliverable_dead_letter(world: World) -> None:
     """`show --body` works for a message that can only be read over AMQP 1.0."""
     done = await world.run("show", "uuid", "--body", "-")
     assert (done.exit_code, done.stdout_bytes) == (0, BODY)

@@ -45,7 +45,7 @@ def test_prometheus_accepts_the_alertmanager_example(tmp_path: Path) -> None:
     assert "SUCCESS" in promtool(["check", "config", "prometheus.yml"], tmp_path)
 
 
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+def test_systemd_accepts_the_documented_unit_file(tmp_path: Path) -> None:
     """The example unit starts an existing program, and its stop timeout lets the worker drain."""
     unit = ConfigParser(interpolation=None)
     unit.read_string(example("unit"))

@@ -55,7 +55,10 @@ class Diagnosis:
         }
 
     def one_fault(self, name: str) -> dict[str, str]:
-        """Assert that only the named check failed, with a remedy and exit code 1, and return its finding."""
+        """Assert that only the named check failed, and return that check's finding.
+
+        The finding must include a remedy, and the exit code must be 1.
+        """
         assert list(self.wrong()) == [name], self.findings
         assert self.code == 1
         assert self.wrong()[name]["cure"]
@@ -117,7 +120,10 @@ def test_redis_check_leaves_no_permanent_keys(own_station: Station, examine: Cal
 
 
 def test_archive_folder_is_checked_without_being_created(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
-    """An archive folder that could be created passes, and a path that is blocked by a file fails."""
+    """The doctor checks the archive folder without creating it.
+
+    The check passes if the folder could be created, and fails if a file is in the way.
+    """
     blocked = tmp_path / "a file"
     blocked.touch()
     assert examine("--only", "keep", KEEP_TO=(tmp_path / "new").as_uri()).of("well")
@@ -127,7 +133,10 @@ def test_archive_folder_is_checked_without_being_created(examine: Callable[..., 
 
 
 def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagnosis]) -> None:
-    """Access to the beacon score keys is required only if HEIMDALL_TRUTH_USERS is set."""
+    """The doctor reports Redis keys that the worker needs but has no permission to access.
+
+    The keys that hold beacon accuracy scores are needed only if HEIMDALL_TRUTH_USERS is set.
+    """
     with shipped_redis() as store, redis_client.Redis.from_url(store.url) as admin:
         url = with_login(store.url, "worker")
         assert examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").code == 0
@@ -195,7 +204,7 @@ async def declared(amqp_url: str) -> None:
         await Topology("heimdall.inference", "localize", 2**30, 2**28, declare=True).establish(connection.channel, 15)
 
 
-def test_the_doctor_changes_nothing(
+def test_doctor_does_not_create_missing_queues_or_folders(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, tmp_path: Path
 ) -> None:
     """The doctor neither creates nor reports missing queues and folders that a worker creates on startup."""
@@ -222,7 +231,7 @@ def test_missing_configure_permission_is_reported(
 def test_deleted_exchange_is_reported_and_not_recreated(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, declares: str
 ) -> None:
-    """A second run of the doctor still reports the exchange as missing."""
+    """The doctor reports a deleted exchange without recreating it, so a second run reports it again."""
     assert examine("--only", "rabbitmq", DECLARE_TOPOLOGY=declares).code == 0
     management(broker, "DELETE", f"/exchanges/{vhost}/heimdall.iq")
     for _ in range(2):
@@ -274,7 +283,7 @@ def test_queue_with_mismatched_arguments_is_reported(
 def test_missing_broker_permission_is_reported(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, permissions: dict[str, str], faults: list[str]
 ) -> None:
-    """Each read and write permission is checked separately against the existing topology."""
+    """The doctor reports each read or write permission that the broker user lacks."""
     assert examine("--only", "rabbitmq").code == 0
     user = urlsplit(broker.url).username
     own = {"configure": "^amq\\.gen.*$", "write": "^(amq\\..*|heimdall\\.(events|dead))$", "read": ".*"} | permissions
@@ -502,10 +511,13 @@ def test_model_digest_mismatch_is_reported(own_station: Station, examine: Callab
 # --- Claims, and this machine ---------------------------------------------------------------------------------------
 
 
-def test_inaccessible_claim_sources_are_reported(
+def test_inaccessible_claim_check_storage_is_reported(
     examine: Callable[..., Diagnosis], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An existing folder passes, while a missing folder and an unreachable S3 endpoint fail."""
+    """The doctor reports claim-check storage that is inaccessible: a missing folder or an unreachable S3 endpoint.
+
+    An existing folder passes the check.
+    """
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}"}).items():
         monkeypatch.setenv(name, value)
     sources = f"file://{tmp_path},file://{tmp_path}/missing,s3://recordings"
@@ -573,7 +585,7 @@ def test_missing_temporary_directory_is_reported(
     assert "/proc/none" in examine("--only", "machine").one_fault("machine: temporary folder")["found"]
 
 
-def test_misspelt_setting_and_busy_port_are_only_notes(examine: Callable[..., Diagnosis]) -> None:
+def test_misspelt_setting_and_busy_port_are_reported_but_exit_code_is_0(examine: Callable[..., Diagnosis]) -> None:
     """A misspelt variable and an HTTP port in use are reported, but the exit code stays 0."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         diagnosis = examine("--only", "machine", HTTP_PORT=str(taken.getsockname()[1]), STATE_DIR_="x")
@@ -582,7 +594,7 @@ def test_misspelt_setting_and_busy_port_are_only_notes(examine: Callable[..., Di
     assert "HEIMDALL_STATE_DIR" in diagnosis.of("note")["machine: settings"]["cure"]
 
 
-def test_setting_without_effect_is_noted(examine) -> None:
+def test_doctor_reports_a_setting_that_has_no_effect(examine) -> None:
     """The doctor notes that a cache TTL has no effect while the cache is disabled."""
     diagnosis = examine("--only", "machine", CACHE_ENABLED="false", CACHE_TTL_S="5")
     assert "HEIMDALL_CACHE_TTL_S has no effect" in diagnosis.of("note")["machine: settings"]["found"]
@@ -613,7 +625,7 @@ async def test_client_check_reports_clock_skew(own_station: Station, monkeypatch
 
 
 def test_client_check_reports_missing_topology(amqp_url: str) -> None:
-    """Publishing fails if no worker has ever declared the job queue."""
+    """`doctor --client` reports that it cannot publish if no worker has ever declared the job queue."""
     fault = doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("RabbitMQ: publish to heimdall.iq")
     assert "worker" in fault["cure"]
 
@@ -627,7 +639,7 @@ def test_client_check_reports_that_no_worker_replies(amqp_url: str) -> None:
 
 
 def test_client_check_reports_unreachable_redis(own_station: Station) -> None:
-    """The outcome lookup check fails if the Redis URL is wrong."""
+    """`doctor --client` reports that it cannot look up results if the Redis URL is wrong."""
     diagnosis = doctor(
         "--client", "--timeout", "1", "--url", own_station.amqp_url, "--redis-url", f"redis://{NOBODY}/0"
     )
@@ -644,7 +656,7 @@ def test_client_check_reports_unreachable_redis(own_station: Station) -> None:
         "--client --operator-url x",
     ],
 )
-def test_options_for_the_wrong_mode_are_rejected(arguments: str) -> None:
+def test_mixing_client_and_worker_options_is_rejected(arguments: str) -> None:
     """Client options require `--client`, and worker options cannot be combined with it."""
     ran = CliRunner().invoke(app, arguments.split(), env={"COLUMNS": "200"})
     assert (ran.exit_code, "--client" in ran.stderr) == (2, True)

@@ -83,7 +83,7 @@ async def test_the_same_id_with_another_body_is_a_conflict(jobs: Publisher, shar
     await jobs.until(lambda: any(letter.headers["heimdall-code"] == "job_id_conflict" for letter in jobs.dead))
 
 
-async def test_repeated_id_within_a_batch_is_a_duplicate_or_a_conflict(jobs: Publisher) -> None:
+async def test_repeated_job_id_in_a_batch_is_a_conflict_only_if_the_input_differs(jobs: Publisher) -> None:
     """An identical job gets the same outcome, while different input under the same id is a conflict."""
     job_id = uuid4().hex
     sent = [await jobs.publish(tone(seed), job_id=job_id) for seed in (1, 1, 2)]
@@ -142,7 +142,10 @@ async def test_reply_goes_to_a_queue_named_after_the_publisher(jobs: Publisher) 
 
 
 async def test_undeliverable_reply_does_not_block_the_worker(jobs: Publisher, shared_station: Station) -> None:
-    """If the reply queue is gone, the reply is counted as undeliverable; the result is in the store."""
+    """If a job's reply queue no longer exists, the reply is counted as undeliverable.
+
+    The result is still stored in Redis.
+    """
     before = value(shared_station.workers[0], UNDELIVERABLE)
     gone = await jobs.channel.declare_queue(exclusive=True)
     await gone.delete(if_unused=False, if_empty=False)

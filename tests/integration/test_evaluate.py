@@ -178,7 +178,9 @@ async def test_documented_commands_run(
         assert ran.exit_code == 0, ran.output
 
 
-async def test_nothing_is_sent_when_an_input_is_wrong(evaluate: Evaluate, worker: FakeWorker, dataset: Path) -> None:
+async def test_invalid_evaluation_input_is_rejected_before_any_job_is_sent(
+    evaluate: Evaluate, worker: FakeWorker, dataset: Path
+) -> None:
     """Missing ground truth, an invalid condition or a bad output path gives exit code 2."""
     ran = await evaluate(dataset, "--fail-if", "cov90<0.8")
     assert (ran.exit_code, "unknown metric 'cov90'" in ran.stderr) == (2, True)
@@ -223,7 +225,10 @@ def test_powder_example_evaluates_a_new_file_through_a_worker(
 def test_powder_example_is_skipped_when_its_data_set_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The data set is not part of the project, so its absence is only reported."""
+    """If the POWDER data set is missing, the example prints a notice instead of failing.
+
+    The data set is not distributed with the project.
+    """
     monkeypatch.setenv(DIRECTORY, str(tmp_path))
     assert main([]) == 0
     assert "skipped" in capsys.readouterr().out

@@ -56,7 +56,7 @@ def followed(heimdall: Run, broker: BrokerServer, vhost: str) -> Run:
     return run
 
 
-async def test_follow_prints_fixes_as_a_table(followed: Run, teller: Teller) -> None:
+async def test_follow_command_prints_fixes_as_a_table(followed: Run, teller: Teller) -> None:
     """Each row shows position, largest ellipse, age, model and job. Failures go to standard error."""
 
     async def tell() -> None:
@@ -73,7 +73,7 @@ async def test_follow_prints_fixes_as_a_table(followed: Run, teller: Teller) -> 
     assert "followed: fixes=1 failures=1" in ran.stderr
 
 
-async def test_follow_writes_a_geojson_text_sequence(followed: Run, teller: Teller) -> None:
+async def test_follow_command_writes_a_geojson_text_sequence(followed: Run, teller: Teller) -> None:
     """`--geojson-seq` writes the worker's features with the record framing of RFC 8142."""
     ran = await followed(lambda: teller.locate("job-1", times=3), "--count", 3, "--geojson-seq")
     assert ran.exit_code == 0, ran.stderr
@@ -85,7 +85,7 @@ async def test_follow_writes_a_geojson_text_sequence(followed: Run, teller: Tell
     assert features[0]["properties"]["warnings"] == "few receivers took part"
 
 
-async def test_follow_writes_cursor_on_target_events(followed: Run, teller: Teller) -> None:
+async def test_follow_command_writes_cursor_on_target_xml(followed: Run, teller: Teller) -> None:
     """`--cot` prints one XML event per fix, with its position and a UID derived from the session."""
     ran = await followed(lambda: teller.locate("job-1", times=2, session_id="a<b"), "--count", 2, "--cot")
     assert ran.exit_code == 0, ran.stderr
@@ -96,7 +96,7 @@ async def test_follow_writes_cursor_on_target_events(followed: Run, teller: Tell
     assert (float(point.attrib["lat"]), float(point.attrib["lon"])) == (45.044, 7.672)
 
 
-async def test_follow_filters_by_session(followed: Run, teller: Teller) -> None:
+async def test_follow_command_filters_events_by_session_id(followed: Run, teller: Teller) -> None:
     """`--session` shows only fixes and failures of that session."""
 
     async def tell() -> None:
@@ -111,14 +111,14 @@ async def test_follow_filters_by_session(followed: Run, teller: Teller) -> None:
     assert (ran.exit_code, sorted(jobs)) == (1, ["mine-1", "mine-2"])
 
 
-async def test_follow_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller) -> None:
+async def test_follow_command_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller) -> None:
     """If fewer than `--count` events arrive within `--timeout`, `follow` says how many arrived and exits with 3."""
     ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
     assert ran.exit_code == 3
     assert "0 of 5 results within 0.5 s" in ran.stderr
 
 
-async def test_batch_event_carries_its_sample_index(amqp_url: str, teller: Teller) -> None:
+async def test_event_of_a_batch_job_includes_the_batch_item_index(amqp_url: str, teller: Teller) -> None:
     """Each event of a batch job includes the index of the batch item that it describes."""
     batch = batch_result("batch", 2).model_dump(mode="json")
     sample = {name: value for name, value in batch.items() if name not in ("predictions", "timings_ms")}
@@ -132,7 +132,7 @@ async def test_batch_event_carries_its_sample_index(amqp_url: str, teller: Telle
     assert heard[0].data.sample == 0
 
 
-async def test_follow_reconnects_after_a_lost_connection(amqp_url: str, teller: Teller) -> None:
+async def test_event_subscriber_reconnects_after_a_lost_connection(amqp_url: str, teller: Teller) -> None:
     """Following continues after a lost connection, and invalid events are ignored."""
     proxy, ready = Proxy(amqp_url), asyncio.Event()
     heard: list[str] = []
@@ -156,8 +156,8 @@ async def test_follow_reconnects_after_a_lost_connection(amqp_url: str, teller: 
     assert heard == ["job-1", "job-2"]
 
 
-async def test_follow_resumes_after_the_broker_loses_its_exchange(amqp_url: str, teller: Teller) -> None:
-    """The subscriber waits until a worker has declared the exchange again."""
+async def test_event_subscriber_resumes_once_a_lost_exchange_is_declared_again(amqp_url: str, teller: Teller) -> None:
+    """If the events exchange disappears, a subscriber resumes once a worker has declared it again."""
     proxy, ready, lost = Proxy(amqp_url), asyncio.Event(), asyncio.Event()
 
     async def hear(url: str) -> str | None:
@@ -179,7 +179,7 @@ async def test_follow_resumes_after_the_broker_loses_its_exchange(amqp_url: str,
         assert await hearing == "job-1"
 
 
-async def test_follow_reports_a_missing_events_exchange(amqp_url: str) -> None:
+async def test_subscribing_to_a_missing_events_exchange_gives_a_clear_error(amqp_url: str) -> None:
     """The error names the missing exchange, which distinguishes it from a connection failure."""
     async with aclosing(follow(amqp_url)) as events:
         with pytest.raises(BrokerUnreachable, match=r"heimdall\.events"):
@@ -187,7 +187,10 @@ async def test_follow_reports_a_missing_events_exchange(amqp_url: str) -> None:
 
 
 async def test_result_command_prints_stored_outcomes(heimdall: Run, redis_url: str) -> None:
-    """Outcomes are printed as by `heimdall locate`, and the worst outcome determines the exit code."""
+    """`heimdall result` prints stored results and errors in the same format as `heimdall locate`.
+
+    The most serious failure determines the exit code.
+    """
     with redis_client.Redis.from_url(redis_url) as store:
         for outcome in (result("one"), batch_result("many", 2), problem("bad", ErrorCode.TOO_FEW_SAMPLES)):
             store.set(f"heimdall:result:{outcome.job_id}", outcome.model_dump_json())
@@ -236,7 +239,7 @@ async def test_result_command_reports_unreachable_redis(heimdall: Run) -> None:
     assert "s3cret" not in ran.output
 
 
-async def test_follow_resumes_after_the_process_was_suspended(amqp_url: str, teller: Teller) -> None:
+async def test_follow_command_resumes_after_its_process_was_suspended(amqp_url: str, teller: Teller) -> None:
     """`follow` recovers if its connection closed while it was suspended with unread events pending."""
     proxy = Proxy(amqp_url)
     async with proxy.running() as url, asyncio.timeout(60):

@@ -72,7 +72,10 @@ def code_of(action, *arguments, **options):
 
 @pytest.mark.parametrize("kind", kinds())
 def test_local_job_leaves_no_reference_cycle(kind):
-    """Each job is measured on its second run, because the first may import modules and fill caches."""
+    """Locating a job in the local process leaves no reference cycle.
+
+    Each job runs twice and only the second run is checked, because the first may import modules and fill caches.
+    """
     job, code = kinds()[kind]
     code_of(builtin().request, job)
     with cyclic_garbage() as garbage:
@@ -93,7 +96,7 @@ def test_locating_files_leaves_no_reference_cycle(name, tmp_path):
     assert not garbage
 
 
-def test_locate_all_leaves_no_cycles_beyond_the_model():
+def test_locate_all_function_leaves_no_reference_cycles_except_in_its_model():
     """The only cyclic garbage from `locate_all` is the model it loads, whose caches refer back to it."""
     locate_all(busy().capture)
     with cyclic_garbage() as of_a_model:
@@ -106,7 +109,7 @@ def test_locate_all_leaves_no_cycles_beyond_the_model():
 @pytest.mark.parametrize("where", ["local", "queued"])
 @pytest.mark.slow
 async def test_locate_all_command_keeps_no_samples_in_reference_cycles(own_station, tmp_path, where):
-    """The CLI's option parser creates cycles, but none of them holds samples."""
+    """`locate --all` leaves no IQ samples in reference cycles. The cycles that its option parser creates hold none."""
     own_station.registry.register(BUILTIN)
     way = ["--local"] if where == "local" else ["--amqp-url", own_station.amqp_url, "--timeout=120"]
     line = ["locate", "--all", "--json", *way, str(write(tmp_path, busy().capture))]

@@ -82,7 +82,10 @@ def parts(seed: int = 0, **changes: Any) -> dict[str, Any]:
 async def test_response_is_byte_identical_to_the_stored_result(
     http: httpx.AsyncClient, shared_station: Station
 ) -> None:
-    """The Idempotency-Key, quoted or not, becomes the job id under which the result is stored."""
+    """The gateway's response is byte-identical to the result stored in Redis.
+
+    The result's job id is the value of the Idempotency-Key header, which may be quoted or unquoted.
+    """
     key = uuid4().hex
     answer = await http.post(PREDICT, json={"iq_data": iq(1)}, headers={"Idempotency-Key": key})
     assert answer.status_code == 200, answer.text
@@ -153,7 +156,10 @@ async def test_error_names_the_missing_query_parameter(http: httpx.AsyncClient) 
 
 
 async def test_batch_endpoint_returns_predictions_and_errors_in_order(http: httpx.AsyncClient) -> None:
-    """A failed sample is reported in place, or fails the whole batch if `continue_on_error` is false."""
+    """The batch endpoint returns a prediction or an error for each batch item, in input order.
+
+    If `continue_on_error` is false, one failed item fails the whole batch.
+    """
     both = await http.post(BATCH, json={"iq_samples": [iq(4), iq(5)], "continue_on_error": False})
     assert both.status_code == 200, both.text
     assert [prediction["sample"] for prediction in both.json()["predictions"]] == [0, 1]
@@ -198,7 +204,10 @@ async def test_worker_error_is_mapped_to_an_http_status(
 async def test_broker_rejection_is_mapped_to_an_http_status(
     strict_broker: BrokerServer, strict_amqp_url: str, login: str, length: int, status: int, code: str
 ) -> None:
-    """Only a missing queue is reported as retriable, because a starting worker will declare it."""
+    """When the broker rejects a job, the gateway returns the corresponding HTTP status.
+
+    Only a missing queue is reported as retriable, because a worker will declare the queue when it starts.
+    """
     url, vhost = strict_amqp_url, strict_amqp_url.rpartition("/")[2]
     async with await aio_pika.connect(url) as connection:
         await (await connection.channel()).declare_exchange("heimdall.iq", durable=True)
@@ -352,7 +361,10 @@ async def test_deeply_nested_json_returns_400(http: httpx.AsyncClient, depth: in
 async def test_gateway_recovers_from_a_deleted_events_exchange(
     amqp_url: str, redis_url: str, teller: Teller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The gateway is unready while the exchange is missing. Its streams then report a gap and resume."""
+    """The gateway is not ready while the events exchange is missing, and recovers once it exists again.
+
+    The event streams then report a gap and resume.
+    """
     monkeypatch.setattr("heimdall.amqp.subscriber.BINDING_CHECK_S", 0.05)
     monkeypatch.setattr("heimdall.gateway.events._RETRY_S", 0.05)
     gateway = Gateway(GatewayOptions(amqp_url, redis_url))

@@ -46,7 +46,7 @@ async def test_located_job_increments_each_counter_once(jobs: Publisher, shared_
     assert value(worker, "model_loaded") == 1
 
 
-async def test_the_metrics_name_the_worker(jobs: Publisher, shared_station: Station) -> None:
+async def test_metrics_include_the_workers_instance_name(jobs: Publisher, shared_station: Station) -> None:
     """Metrics and replies have the same instance name, so that they can be matched."""
     answer = CommandReply.model_validate(await command(jobs, command="ping"))
     assert value(shared_station.workers[0], "heimdall_worker_info", worker=answer.instance) == 1
@@ -61,7 +61,7 @@ async def test_ping_and_info_report_the_workers_state(jobs: Publisher) -> None:
 
 
 async def test_command_with_an_unknown_field_is_rejected(jobs: Publisher) -> None:
-    """A reload command that specifies a model URL is invalid."""
+    """A reload command is rejected if it has an unknown field, such as a model URL."""
     reply = await command(jobs, command="reload", source="http://example.invalid/model.onnx")
     assert reply["ok"] is False
     assert "not a valid command" in str(reply["detail"])

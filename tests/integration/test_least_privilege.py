@@ -106,7 +106,7 @@ def top(secured: Secured, *arguments: str) -> Result:
     return CliRunner().invoke(app, ["--once", "--interval", "0.2", "--url", secured.amqp("operator"), *arguments])
 
 
-def test_top_distinguishes_a_forbidden_queue_from_a_missing_one(secured: Secured, world: Station) -> None:
+def test_top_command_distinguishes_a_forbidden_queue_from_a_missing_one(secured: Secured, world: Station) -> None:
     """If the operator lacks permission to inspect the job queue over AMQP, `top` uses the management API."""
     world.worker(HEIMDALL_CONTROL_USERS="operator")
     api = ("--management-url", secured.broker.management_url.replace("guest:guest", "operator:operator"))
@@ -143,7 +143,11 @@ def test_doctor_passes_with_the_deployed_worker_credentials(
 
 
 def test_client_doctor_reflects_each_deployed_users_permissions(secured: Secured) -> None:
-    """The doctor reports that `client` can follow events, `acquisition` cannot, and `monitor` cannot publish jobs."""
+    """`doctor --client` reports what each deployed broker user is permitted to do.
+
+    The `client` user can subscribe to events, but the `acquisition` user cannot. The `monitor` user cannot publish
+    jobs.
+    """
     where = ("--client", "--timeout", "1", "--url")
     diagnosis = doctor(*where, secured.amqp("acquisition"))
     assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]

@@ -59,7 +59,10 @@ def captures():
     ],
 )
 async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_station, jobs, model, last):
-    """Outcomes are identical apart from `MAY_DIFFER`. All errors but `no_common_signal` are dead-lettered."""
+    """A job gives the same result or error locally as through a worker, apart from the fields in `MAY_DIFFER`.
+
+    The worker dead-letters every failed job unless its error is `no_common_signal`.
+    """
     shared_station.registry.register(model)
     await command(jobs, command="reload")
     locator, ended = Locator(model), []

@@ -35,7 +35,7 @@ async def test_recording_is_located_at_the_position_that_the_model_computes(jobs
 
 
 async def test_reply_stored_result_and_event_are_identical(jobs: Publisher, shared_station: Station) -> None:
-    """The stored outcome and the reply have the same bytes, which are also the event's data."""
+    """A job's reply, its result in Redis and the data of its event are byte-identical."""
     answer = await jobs.locate(tone(4))
     job_id = answer.json["job_id"]
     assert shared_station.redis.get(f"heimdall:result:{job_id}") == answer.body
@@ -62,7 +62,7 @@ async def test_json_body_may_hold_one_or_several_receivers(jobs: Publisher) -> N
     assert LocalizationResult.model_validate_json(alone.body).receivers_used[0].geolocation is None
 
 
-async def test_batch_job_gets_a_result_for_each_sample(jobs: Publisher) -> None:
+async def test_batch_job_gets_a_result_or_error_for_each_item(jobs: Publisher) -> None:
     """The reply to a batch job with one invalid item lists the predictions and the error in input order.
 
     An event is published for each item.
@@ -95,7 +95,7 @@ async def test_batch_fails_as_a_whole_when_continue_on_error_is_false(jobs: Publ
 
 
 async def test_each_window_of_a_recording_is_located_separately(jobs: Publisher) -> None:
-    """Each part cut out by `heimdall:samples` is located as if it were a job."""
+    """Each time window that `heimdall:samples` lists is located as if it were a separate job."""
     body = tone(7, n=4096)
     ranges = [{"sample_start": 0, "sample_count": 1024}, {"sample_start": 2048, "sample_count": 1024}]
     answer = await jobs.locate(body, sigmf=metadata(1, **{"heimdall:samples": ranges}))
@@ -104,8 +104,8 @@ async def test_each_window_of_a_recording_is_located_separately(jobs: Publisher)
         assert prediction["position"]["latitude"] == pytest.approx(expected_position(part, 1)[0], abs=METRES)
 
 
-async def test_batch_of_100_samples_gets_one_complete_reply(jobs: Publisher) -> None:
-    """A batch job larger than a micro-batch gets one reply with all samples."""
+async def test_batch_job_with_100_items_gets_one_complete_reply(jobs: Publisher) -> None:
+    """A batch job with more items than fit in a micro-batch still gets one reply that covers all its items."""
     ranges = [{"sample_start": 320 * i, "sample_count": 1024} for i in range(100)]
     answer = await jobs.locate(tone(8, n=99 * 320 + 1024), sigmf=metadata(1, **{"heimdall:samples": ranges}))
     assert len(BatchResult.model_validate_json(answer.body).predictions) == 100

@@ -86,8 +86,8 @@ def bad(tmp_path: Path) -> Path:
     return folder / "model.onnx"
 
 
-def test_check_passes_for_the_demo_model(run: Run) -> None:
-    """The report lists every check, and ends with the verdict."""
+def test_check_command_passes_for_the_demo_model(run: Run) -> None:
+    """`model check` passes for the demo model, and prints every check followed by an overall verdict."""
     ran = run("check", DEMO)
     assert (ran.exit_code, ran.stderr) == (0, ""), ran.output
     assert re.search(r"ok +batch +alone and in a batch of 32: positions differ by at most", ran.stdout)
@@ -104,7 +104,7 @@ def test_check_exits_with_code_1_for_a_faulty_model(run: Run, bad: Path) -> None
     assert "cannot serve" in ran.stdout
 
 
-def test_check_prints_a_json_report(run: Run, bad: Path, model: Path) -> None:
+def test_check_command_prints_a_json_report(run: Run, bad: Path, model: Path) -> None:
     """`--json` prints one JSON object and does not change the exit code."""
     failed, passed = run("check", bad, "--json"), run("check", model, "--json", "--max-batch", 2)
     assert (failed.exit_code, passed.exit_code) == (1, 0)
@@ -150,10 +150,10 @@ def test_missing_registry_file_is_reported(run: Run, model: Path, name: str, tmp
     assert reported not in run("register", model, "--no-check", *there).stdout
 
 
-def test_register_stores_the_given_contract_file(
+def test_register_command_stores_the_given_contract_file(
     run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str
 ) -> None:
-    """The contract file is stored next to the model, and a check of the version reads it."""
+    """`model register` stores the given contract file next to the model, where `model check` later reads it."""
     beside = tmp_path / "c.json"
     beside.write_text(json.dumps(proven(card={"where": "beside"})))
     assert run("register", model, "--contract", beside, "--alias", "canary").exit_code == 0
@@ -164,7 +164,7 @@ def test_register_stores_the_given_contract_file(
 
 
 @pytest.mark.parametrize("alias", ["production", "canary", "shadow"])
-def test_register_reports_the_alias_that_it_set(run: Run, model: Path, name: str, alias: str) -> None:
+def test_register_command_reports_the_alias_that_it_set(run: Run, model: Path, name: str, alias: str) -> None:
     """The output names the alias, and the version can then be checked through that alias."""
     ran = run("register", model, "--alias", alias, "--no-check")
     assert f"The alias {alias} points to it" in ran.stdout
@@ -182,7 +182,10 @@ def test_register_without_an_alias_leaves_aliases_unchanged(run: Run, model: Pat
 
 
 def test_suggested_promote_command_includes_a_non_default_model_name(run: Run, model: Path, name: str) -> None:
-    """Without `--name`, the suggested command would promote a version of the default model."""
+    """The suggested `promote` command includes `--name` if the model does not have the default name.
+
+    Otherwise the command would promote a version of the default model.
+    """
     assert f"`heimdall ctl promote 1 --name {name}`" in run("register", model, "--no-check").stdout
     assert "`heimdall ctl promote 2`" in run("register", model, "--no-check", "--name", "heimdall").stdout
 
@@ -200,7 +203,10 @@ def test_suggested_promote_command_includes_a_non_default_model_name(run: Run, m
 def test_register_rejects_names_and_uris_that_workers_cannot_use(
     run: Run, model: Path, option: str, value: str, message: str
 ) -> None:
-    """MLflow itself would accept an invalid name, and would treat a host without `http://` as a folder."""
+    """`model register` rejects model names and registry URIs that workers cannot use.
+
+    MLflow itself would accept an invalid name, and would treat a host without `http://` as a folder.
+    """
     ran = run("register", model, "--no-check", option, value)
     assert (ran.exit_code, message in ran.stderr) == (2, True)
 
@@ -226,7 +232,7 @@ def test_model_that_fails_its_checks_is_not_registered(run: Run, bad: Path, name
 
 
 def test_check_detects_a_modified_model_file(run: Run, model: Path, tracking_uri: str, name: str) -> None:
-    """The file is compared with the digest in the registry."""
+    """`model check` detects a modified model file by comparing its digest with the digest in the registry."""
     run("register", model, "--alias", "production")
     source = Path(Registry(tracking_uri, name).find(alias="production").source.removeprefix("file://"))
     damaged = onnx.load(model)
@@ -238,7 +244,7 @@ def test_check_detects_a_modified_model_file(run: Run, model: Path, tracking_uri
 
 
 def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_path: Path, monkeypatch) -> None:
-    """Downloaded files are deleted."""
+    """`model check` deletes the files that it downloads."""
     run("register", model, "--alias", "production", "--no-check")
     scratch = tmp_path / "scratch"
     scratch.mkdir()
@@ -344,7 +350,7 @@ def test_init_prints_the_draft_contract_to_stdout(run: Run) -> None:
 
 
 def test_init_overwrites_a_contract_only_with_force(run: Run, model: Path, tmp_path: Path) -> None:
-    """A second draft does not overwrite an edited contract."""
+    """`model init` overwrites an existing contract file only if `--force` is given."""
     out = tmp_path / "contract.json"
     out.write_text("mine")
     assert run("init", model, "-o", out).exit_code == 2
@@ -435,7 +441,10 @@ def test_missing_or_out_of_folder_weights_are_not_embedded(run: Run, model: Path
 
 
 def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path) -> None:
-    """The written contract is valid and covers the preprocessing, and vectors can be added later."""
+    """`model golden` creates golden vectors from recordings and writes them to a valid contract.
+
+    The vectors also exercise the preprocessing, and more vectors can be added later.
+    """
     first, both = tmp_path / "1.json", tmp_path / "2.json"
     ran = run("golden", DEMO, SCENE, "-o", first)
     assert ran.exit_code == 0, ran.output
@@ -492,7 +501,10 @@ def test_golden_vector_is_cut_to_the_requested_length(run: Run, model: Path, tmp
 def test_replacing_the_production_version_records_the_previous_version(
     run: Run, model: Path, tracking_uri: str, name: str
 ) -> None:
-    """With no workers running, local validation suffices, and the old version is recorded for rollback."""
+    """Replacing the production version records the old version, so that a rollback is possible.
+
+    Since no workers are running, the new version only needs to pass local validation.
+    """
     for _ in range(2):
         ran = run("register", model, "--alias", "production", "--max-batch", 2)
         assert ran.exit_code == 0, ran.output
@@ -591,7 +603,9 @@ def test_all_commands_accept_a_logged_model_with_external_weights(run, model, tm
     assert run("check", f"runs:/{run_id}/model", "--max-batch", 2).exit_code == 0
 
 
-def test_a_version_from_a_file_has_no_training_run(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+def test_model_registered_from_a_file_has_no_training_run_tag(
+    run: Run, model: Path, tracking_uri: str, name: str
+) -> None:
     """Neither a version registered from a file nor a copy of that version has a training-run tag."""
     for source in (model, f"models:/{name}/1"):
         run("register", source, "--no-check")
@@ -600,7 +614,10 @@ def test_a_version_from_a_file_has_no_training_run(run: Run, model: Path, tracki
 
 
 def test_if_empty_option_skips_registration_when_a_version_exists(run, model, tracking_uri, name, nobody):
-    """`--if-empty` counts versions without an alias, and does not treat an unreachable registry as empty."""
+    """`--if-empty` skips registration if any model version exists, even a version without an alias.
+
+    An unreachable registry is not treated as empty.
+    """
     first = ["register", model, "--no-check", "--if-empty"]
     assert run(*first, "--tracking-uri", f"http://{nobody}").exit_code == 2
     assert "version 1 is registered" in run(*first).stdout
@@ -611,7 +628,9 @@ def test_if_empty_option_skips_registration_when_a_version_exists(run, model, tr
 
 @pytest.mark.slow
 @pytest.mark.parametrize("alias", ["production", "canary"])
-def test_register_warns_when_the_new_version_accepts_fewer_jobs(run, tmp_path, tracking_uri, name, alias):
+def test_register_command_warns_if_the_new_version_has_stricter_input_requirements(
+    run, tmp_path, tracking_uri, name, alias
+):
     """`register` warns about stricter input requirements first, and then sets the alias anyway."""
     run("register", write_model(tmp_path / "first.onnx"), "--no-check", "--alias", "production")
     ran = run("register", write_model(tmp_path / "strict.onnx", min_samples=1024), "--no-check", "--alias", alias)
@@ -620,8 +639,11 @@ def test_register_warns_when_the_new_version_accepts_fewer_jobs(run, tmp_path, t
     assert Registry(tracking_uri, name).view().aliases[alias] == "2"
 
 
-def test_list_shows_the_registry_without_a_broker(run, model, tracking_uri, name):
-    """`list` warns that live statistics are unavailable, and escapes control characters in failure reasons."""
+def test_list_command_shows_registered_versions_without_a_broker(run, model, tracking_uri, name):
+    """Without a broker, `model list` shows the registered versions and warns that live statistics are unavailable.
+
+    Control characters in a version's failure reason are escaped.
+    """
     assert run("list").exit_code == 2
     registry = Registry(tracking_uri, name)
     registry.register(model, tags={"heimdall.training_run": "run-1"})

@@ -290,7 +290,7 @@ def test_redis_permissions_match_the_documentation(secured: Secured, cell: Cell)
 @pytest.mark.parametrize("action", REDIS_ACTIONS)
 @pytest.mark.parametrize("user", [None, "default"])
 def test_redis_rejects_unauthenticated_clients(secured: Secured, user: str | None, action: str) -> None:
-    """The user `default` has every permission, but is switched off."""
+    """Redis rejects unauthenticated clients, because its `default` user is disabled despite having every permission."""
     with (
         redis_client.Redis.from_url(with_login(secured.store.url, user)) as client,
         pytest.raises(redis_client.AuthenticationError),
@@ -305,7 +305,10 @@ def test_tested_actions_match_the_documented_actions() -> None:
 
 
 def test_every_deployed_user_is_tested() -> None:
-    """Only the administrator and Redis's internal users, which have their own tests, are excluded."""
+    """The permission tests cover every user defined in deploy/.
+
+    The exceptions are the administrator and Redis's internal users, which have their own tests.
+    """
     deploy = Path(__file__).parents[2] / "deploy"
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))
     assert {user["name"] for user in definitions["users"]} - {"heimdall"} == {user for _, user, _ in AMQP_CELLS}

@@ -87,7 +87,9 @@ def times(jobs: Iterable[AbstractIncomingMessage]) -> list[str]:
     return [metadata(job)["captures"][0]["core:datetime"] for job in jobs]
 
 
-async def test_windows_are_cut_as_requested(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+async def test_recording_is_split_into_the_requested_time_windows(
+    publish: Publish, worker: FakeWorker, drive: Path
+) -> None:
     """Each window is sent once with the right samples and timestamp. Only the first requests a reply."""
     options = ("--window-ms", 200, "--windows-per-s", 10, "--rate", "10k", "--time", "2026-01-01T00:00:00Z")
     ran = await publish(drive, *options, "--rx", "A=45,7", "--rx", "B=45,8", "--json")
@@ -128,7 +130,10 @@ async def test_windows_are_resampled_to_the_rate_the_worker_requests(
 async def test_rejection_of_the_first_window_stops_publishing(
     publish: Publish, worker: FakeWorker, drive: Path
 ) -> None:
-    """An error that concerns all windows is reported once, and does not fill the dead-letter queue."""
+    """Publishing stops if the worker rejects the first time window of a recording.
+
+    An error that would affect every window is thus reported once, and does not fill the dead-letter queue.
+    """
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.RECEIVER_MISMATCH)
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE)
     assert ran.exit_code == 1
@@ -148,7 +153,9 @@ async def test_all_windows_are_queued_when_no_worker_replies(publish: Publish, w
 
 
 @pytest.mark.slow
-async def test_killed_run_resumes_from_its_journal(amqp_url: str, worker: FakeWorker, drive: Path) -> None:
+async def test_killed_publish_command_resumes_from_its_journal_file(
+    amqp_url: str, worker: FakeWorker, drive: Path
+) -> None:
     """A second run publishes the remaining windows, and every window ends up with exactly one job id."""
     options = (drive, "--window-ms", 20, "--rate", "10k", "--time", "2026-01-01T00:00:00Z", "--ask", 0)
     journal = ("--journal", drive.with_name("drive.journal"))
@@ -167,7 +174,7 @@ async def test_killed_run_resumes_from_its_journal(amqp_url: str, worker: FakeWo
     assert len(worker.jobs) <= 100 + before
 
 
-async def test_watch_publishes_new_files_in_a_folder(amqp_url: str, worker: FakeWorker, tmp_path: Path) -> None:
+async def test_watch_option_publishes_new_files_in_a_folder(amqp_url: str, worker: FakeWorker, tmp_path: Path) -> None:
     """New files are published when complete, a broken one is skipped, and Ctrl-C exits cleanly."""
     watching = started(amqp_url, tmp_path, "--watch", "--rate", "10k", "--ask", 0)
     with (tmp_path / "slow.cf32").open("wb") as slow:
@@ -226,7 +233,7 @@ async def test_publish_many_returns_ids_in_input_order(amqp_url: str, worker: Fa
 
 
 async def test_publish_many_limits_unconfirmed_jobs(amqp_url: str, worker: FakeWorker) -> None:
-    """While the broker does not confirm, only a limited number of captures is read."""
+    """`publish_many` stops reading its input when too many jobs are waiting for a publisher confirm."""
     proxy, taken = Proxy(amqp_url), 0
 
     def captures() -> Iterable[Capture]:
@@ -280,7 +287,10 @@ async def test_publish_many_waits_for_room_in_a_full_queue(amqp_url: str) -> Non
 
 
 async def test_publish_command_waits_for_room_in_a_full_queue(amqp_url: str, publish: Publish, drive: Path) -> None:
-    """The command retries all windows, including the first, which requests a reply."""
+    """`heimdall publish` retries every job that a full queue rejects.
+
+    This includes the first job, which differs from the rest in that it requests a reply.
+    """
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         queue = await declare_topology(channel, **{"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -336,7 +346,9 @@ async def test_publish_command_retries_the_initial_connection(
     assert len(worker.jobs) == 1
 
 
-async def test_publishing_nothing_exits_with_an_error(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+async def test_publish_command_fails_if_the_recording_is_shorter_than_one_window(
+    publish: Publish, worker: FakeWorker, drive: Path
+) -> None:
     """A recording shorter than a window gives a message and an error code."""
     ran = await publish(drive, "--window-ms", 5000, "--rate", RATE)
     assert ran.exit_code == 1, ran.output

@@ -19,9 +19,10 @@ HOUR_S = 3600
 
 @pytest.mark.slow
 async def test_flooding_publisher_is_throttled_without_affecting_others(own_station, start_redis):
-    """A flooding publisher may use the free memory, and then gets a retriable quota error.
+    """A publisher that floods Redis with results is throttled without affecting other publishers.
 
-    A later retry succeeds, and another publisher's results keep their full lifetime.
+    Once it has used up the free memory, it gets a retriable quota error, and a later retry succeeds. Another
+    publisher's results keep their full lifetime.
     """
     station = replace(own_station, redis_url=start_redis(maxmemory=str(MAX_MEMORY)).url)
     store, batch = station.redis, metadata()

@@ -64,7 +64,10 @@ def by_hand(monkeypatch, tmp_path):
 
 
 async def test_ready_worker_has_frozen_the_gc_and_published_its_model_info(own_station):
-    """The full garbage collection happens before any job, and the gateway's model data is in Redis."""
+    """By the time a worker is ready, it has called `gc.freeze` and stored its model information in Redis.
+
+    The full garbage collection therefore happens before any job. The gateway reads the model information.
+    """
     gc.unfreeze()
     async with running_service(own_station) as worker:
         assert gc.get_freeze_count() > 0
@@ -108,7 +111,10 @@ async def test_liveness_tolerates_jobs_stalled_by_a_redis_outage(own_station, st
 
 
 async def test_a_job_that_cannot_finish_in_the_grace_period_returns_to_the_queue(own_station, saving):
-    """The worker logs the unfinished batch and exits with code 0."""
+    """A job that is unfinished when the shutdown grace period ends returns to the queue.
+
+    The worker logs the unfinished batch and exits with code 0.
+    """
     async with running_service(own_station, grace_s=SHORT_GRACE_S) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.publish(tone(1))
         await until(saving.entered.is_set)
@@ -129,7 +135,7 @@ async def test_failed_background_task_stops_the_worker(error, monkeypatch):
 
 
 async def test_task_failure_during_the_drain_exits_with_code_1(own_station, saving, monkeypatch):
-    """The job in progress is still answered, but the exit code reports the failure."""
+    """If a background task fails during shutdown, the worker answers its current job and exits with code 1."""
     failing = asyncio.Event()
     monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(KeyError("a bug"), failing))
     async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
@@ -150,7 +156,10 @@ async def _fail(error, when=None):
 
 
 async def test_worker_is_unready_when_the_production_and_canary_models_both_fail(by_hand):
-    """Without a registry, the failed production version stays listed, but `model_loaded` drops to 0."""
+    """A worker is not ready once both its production model and its canary model have failed.
+
+    Since there is no registry, the failed production version stays listed, but the `model_loaded` metric drops to 0.
+    """
     async with running_service(without_servers(), ready=False) as worker:
         assert await worker.metric("model_loaded") == 0
         by_hand.serve(by_hand.production, by_hand.canary, 50.0)

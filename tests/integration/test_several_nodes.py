@@ -59,7 +59,10 @@ async def test_commands_fail_over_from_a_dead_node(shared_station, line):
 
 
 async def test_gateway_fails_over_from_a_dead_node(shared_station, broker, tmp_path):
-    """The gateway uses a token's broker credentials for every URL in the list."""
+    """The gateway connects to the next broker node if the first is down.
+
+    It uses the broker credentials of the caller's token for every node.
+    """
     tokens = write_tokens(broker, shared_station, tmp_path)
     parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
     urls = behind(NOBODY, shared_station.amqp_url)
@@ -112,14 +115,17 @@ async def test_doctor_reads_quorum_members_from_the_management_api(shared_statio
 
 
 async def test_client_fails_over_from_an_unresponsive_node(shared_station):
-    """A node that accepts connections but never responds uses only part of the connect timeout."""
+    """The client tries the next broker node if the first accepts the connection but never responds.
+
+    The unresponsive node uses up only part of the connect timeout.
+    """
     with socket.create_server(("127.0.0.1", 0)) as silent:
         urls = behind(f":{silent.getsockname()[1]}", shared_station.amqp_url)
         async with heimdall.HeimdallClient(urls, connect_timeout=6) as client:
             assert (await client.locate(capture(0), timeout=PATIENCE_S)).position
 
 
-async def test_errors_name_every_node_and_no_password(own_station):
+async def test_connection_errors_list_every_node_and_omit_the_password(own_station):
     """If all nodes fail, client and worker report each node's error and omit the password."""
     live = URL(own_station.amqp_url).with_password(SECRET)
     urls = behind(NOBODY, str(live))
@@ -155,7 +161,10 @@ def test_a_space_within_a_url_does_not_split_it():
 
 @pytest.mark.parametrize("second", ["amqp://v:p@b/", "amqp://u:p@b/other"])
 def test_client_urls_must_share_user_and_virtual_host(second):
-    """A job retried on another node must keep its user and virtual host to count as the same job."""
+    """All of a client's broker URLs must have the same user and virtual host.
+
+    Otherwise a job that is retried on another node would not count as the same job.
+    """
     with pytest.raises(heimdall.CaptureError, match="same user and virtual host"):
         heimdall.HeimdallClient(f"amqp://u:p@a {second}")
 

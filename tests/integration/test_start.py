@@ -48,7 +48,7 @@ def events(done: subprocess.CompletedProcess[str]) -> list[dict[str, Any]]:
 
 
 def test_each_invalid_setting_is_reported_on_its_own_line() -> None:
-    """All errors are reported at once."""
+    """The worker reports all invalid settings at once, each on its own line."""
     done = started(MLFLOW_TRACKING_URI="", REDIS_URL="redis://127.0.0.1/0?foo=bar", MAX_BATCH_SIZE="0")
     assert done.returncode == 2
     starts = [" ".join(line.split()[:2]) for line in done.stderr.splitlines()]

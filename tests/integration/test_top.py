@@ -41,7 +41,7 @@ async def viewed(station: Station, jobs: Publisher, *arguments: str) -> dict[str
         load.cancel()
 
 
-async def test_top_shows_the_rates_of_a_busy_worker(
+async def test_top_command_shows_the_job_rates_of_a_busy_worker(
     shared_station: Station, jobs: Publisher, broker: BrokerServer
 ) -> None:
     """Worker statistics come from the metrics endpoint, and queue statistics from the management API."""
@@ -65,7 +65,7 @@ async def test_top_shows_the_rates_of_a_busy_worker(
     assert view["problems"] == []
 
 
-def test_top_works_without_metrics_and_management_api(shared_station: Station) -> None:
+def test_top_command_works_without_metrics_or_management_api(shared_station: Station) -> None:
     """With only AMQP access, `top` shows the queue depth, consumers, worker states and model versions.
 
     The output also says how to get the remaining statistics.
@@ -78,7 +78,7 @@ def test_top_works_without_metrics_and_management_api(shared_station: Station) -
     assert row == ["heimdall.inference", "0", "-", "1", "-", "-"]
 
 
-def test_top_reports_an_unreachable_worker_and_a_missing_queue(shared_station: Station) -> None:
+def test_top_command_reports_an_unreachable_worker_and_a_missing_queue(shared_station: Station) -> None:
     """A wrong worker URL or a missing queue is reported, the rest is shown, and the exit code is 1."""
     text = top(shared_station, "--worker", f"http://{NOBODY}", "--queue", "heimdall.other", code=1)
     assert f"http://{NOBODY}" in text
@@ -86,14 +86,14 @@ def test_top_reports_an_unreachable_worker_and_a_missing_queue(shared_station: S
     assert "production 1" in text
 
 
-async def test_top_reports_an_empty_virtual_host(amqp_url: str) -> None:
+async def test_top_command_reports_an_empty_virtual_host(amqp_url: str) -> None:
     """The view shows that the virtual host has no workers and queues."""
     text = await asyncio.to_thread(top, Station(amqp_url, "", ""), code=1)
     assert "no worker answers" in text
     assert text.count("missing") == 4
 
 
-async def test_top_reports_a_deleted_exchange(
+async def test_top_command_reports_a_deleted_exchange(
     own_station: Station, broker: BrokerServer, vhost: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`top` detects a deleted exchange before any worker has noticed it."""
@@ -104,7 +104,7 @@ async def test_top_reports_a_deleted_exchange(
         assert "heimdall.iq is missing" in await asyncio.to_thread(top, own_station, code=1)
 
 
-def test_top_accepts_a_non_ascii_password(shared_station: Station, broker: BrokerServer) -> None:
+def test_top_command_accepts_a_non_ascii_password(shared_station: Station, broker: BrokerServer) -> None:
     """The password is sent to RabbitMQ's management API as UTF-8."""
     user = f"top-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "più€", "tags": "monitoring"})
@@ -122,7 +122,7 @@ def test_top_accepts_a_non_ascii_password(shared_station: Station, broker: Broke
         pytest.param(f"amqp://guest:secret@{NOBODY}/", 3, "no connection", id="nobody"),
     ],
 )
-def test_top_reports_an_invalid_or_unreachable_broker(url: str, code: int, message: str) -> None:
+def test_top_command_reports_an_invalid_or_unreachable_broker(url: str, code: int, message: str) -> None:
     """An invalid or unreachable broker URL gives a one-line error that omits the password."""
     text = top(Station(url, "", ""), code=code)
     assert message in text

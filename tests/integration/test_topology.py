@@ -38,7 +38,7 @@ async def channel(amqp_url):
 
 @pytest.mark.parametrize(("kind", "durable"), [(ExchangeType.TOPIC, False), (ExchangeType.FANOUT, True)])
 async def test_existing_exchange_with_different_arguments_is_used(own_station, channel, kind, durable):
-    """Events use the existing exchange, and the log says how it differs."""
+    """If the events exchange already exists with different arguments, the worker uses it and logs the difference."""
     await channel.declare_exchange(EXCHANGE, kind, durable=durable)
     async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.locate(tone(1))
@@ -75,10 +75,11 @@ async def test_a_worker_declares_deleted_exchanges_again(own_station, channel, b
 
 
 @pytest.mark.slow
-async def test_a_binding_that_raced_with_the_deletion_is_repaired(own_station, channel, monkeypatch):
-    """RabbitMQ 4.2 routes nothing through a binding that was created while its exchange was being deleted.
+async def test_binding_created_while_its_exchange_is_being_deleted_is_repaired(own_station, channel, monkeypatch):
+    """A binding that was created while its exchange was being deleted is repaired.
 
-    The test provokes this race by checking the topology continuously.
+    RabbitMQ 4.2 routes nothing through such a binding. The test provokes the race by checking the topology
+    continuously.
     """
     monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0)
 
@@ -106,7 +107,10 @@ async def test_worker_that_cannot_declare_exchanges_reports_a_deleted_exchange(o
 
 @pytest.mark.parametrize("at_once", [True, False])
 async def test_subscriber_rebinds_and_reports_a_gap_after_exchange_deletion(amqp_url, teller, channel, at_once):
-    """The gap is reported even if the exchange is recreated before the subscriber sees it missing."""
+    """After the events exchange is deleted, a subscriber binds its queue again and reports a gap in the events.
+
+    This holds even if the exchange is recreated before the subscriber notices that it is missing.
+    """
     seen = []
 
     async def follow():

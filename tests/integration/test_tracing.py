@@ -66,7 +66,10 @@ def collector() -> Iterator[Collector]:
 
 
 async def test_worker_exports_job_batch_and_stage_spans(own_station: Station, collector: Collector) -> None:
-    """Jobs continue their publisher's trace, the batch links to each of them, and each stage has a child span."""
+    """The worker exports a tracing span for each job, batch and processing stage.
+
+    A job's span continues the publisher's trace. A batch's span links to its jobs, and has a child span for each stage.
+    """
     worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=collector.url, HEIMDALL_INSTANCE="traced")
     async with publisher(own_station.amqp_url) as jobs:
         await command(jobs, command="pause")

@@ -48,7 +48,10 @@ async def publish_until(amqp_url, arguments, *steps):
 
 
 async def test_each_group_of_simultaneous_recordings_is_published_once(amqp_url, tmp_path):
-    """After a restart, a late file of an already published group is skipped, and a new group is published."""
+    """Each group of simultaneous recordings is published once, even if the command is restarted.
+
+    A file that arrives after its group was published is skipped, while a new group is published.
+    """
 
     def record(names, second):
         return lambda: [sigmf(tmp_path, f"{name}_{second}", second * 10**9 + 123) for name in names]

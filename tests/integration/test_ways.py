@@ -161,7 +161,7 @@ async def test_result_command_shows_a_published_fix_in_every_format(run, scene, 
 
 
 @pytest.mark.parametrize("output", [*OUTPUTS, "--tracks"])
-async def test_follow_shows_the_fix_in_every_format(run, scene, output, broker, shared_station):
+async def test_follow_command_shows_the_fix_in_every_format(run, scene, output, broker, shared_station):
     """`heimdall follow` shows the same fix and warning as `heimdall locate`."""
     session = uuid4().hex
     bindings = f"/exchanges/{shared_station.amqp_url.rpartition('/')[2]}/{EXCHANGE}/bindings/source"
@@ -181,7 +181,7 @@ async def test_follow_shows_the_fix_in_every_format(run, scene, output, broker, 
 
 
 async def test_warning_is_shown_when_several_sources_share_one_session(run, scene):
-    """`--session` causes a warning because subscribers would join all the sources into one track."""
+    """Using `--session` with several sources causes a warning, because subscribers would join them into one track."""
     header, *rows = Path("stamps.csv").read_text().splitlines()
     Path("two.csv").write_text("\n".join([header, *rows, *(row.replace("van", "bus") for row in rows)]))
     for options, is_said in (("--session hall", True), ("", False), ("--session hall --local", False)):
@@ -383,7 +383,10 @@ async def test_publish_applies_the_search_area_to_every_input_type(run, scene, w
 @pytest.mark.usefixtures("run")
 @pytest.mark.slow
 async def test_search_area_applies_in_python_and_at_the_gateway(scene, shared_station):
-    """`within` is part of a job's input, so results for a different circle are never reused."""
+    """The search area (`within`) takes effect both in the Python API and at the gateway.
+
+    It is part of a job's input, so a result computed for a different area is never reused.
+    """
     within = elsewhere(scene)
     async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
         for job in (make() for make in GIVEN.values()):
@@ -419,7 +422,10 @@ def options_of(name):
 
 
 def test_compatibility_rules_name_only_existing_options():
-    """A rule with a misspelt option would never take effect."""
+    """The rules about incompatible command-line options name only options that exist.
+
+    A rule with a misspelt option would never take effect.
+    """
     for rule in RULES:
         known = {option for name in rule.commands.split() for option in options_of(name)}
         assert set(f"{rule.options} {rule.needs} {rule.not_with}".split()) <= known
@@ -444,8 +450,11 @@ def test_option_without_effect_is_reported(rule, tmp_path, monkeypatch):
             assert (ran.exit_code, said in ran.stderr) == (2, True), ran.output
 
 
-def test_every_locate_option_works_with_arrivals_or_has_a_rule():
-    """A new `locate` option must be tried with `--arrivals`, and then be added to this test or to `RULES`."""
+def test_every_locate_option_supports_arrival_times_or_has_a_compatibility_rule():
+    """Every `locate` option either works with `--arrivals` or has a compatibility rule in `RULES`.
+
+    When you add an option, try it with `--arrivals`, and then list it in this test or in `RULES`.
+    """
     in_table = {option for rule in RULES if "--arrivals" in rule.not_with for option in rule.options.split()}
     in_table |= {option for rule in RULES if rule.needs in {"--all", "--watch"} for option in rule.options.split()}
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}

@@ -56,7 +56,10 @@ def differences(old, new):
 
 
 def assert_as_released(release, answers):
-    """Check that answers differ from the release's only as listed in corrections.toml, and that no entry is stale."""
+    """Check that the current answers match a past release's, except for the differences in corrections.toml.
+
+    Also check that every difference listed there still occurs.
+    """
     released = recorded(release, "answers.json")
     changes = {
         (case, aspect): difference

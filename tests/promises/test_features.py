@@ -72,7 +72,10 @@ def test_golden_vector_passes_with_a_different_kernel_implementation(stored_mode
 
 
 def of_this_version(contract):
-    """Mark the golden vector as current and shift its fix by 0.05 sigma, which is more than rounding explains."""
+    """Label a golden vector with the current `FEATURES_VERSION`, and shift its expected fix by 0.05 sigma.
+
+    The shift is too large to be a rounding error.
+    """
     expected = contract["golden"][0]["expected"]
     expected["position"][0] += 0.05 * expected["cholesky"][0]
     contract["golden"][0]["sigmf"]["global"][VERSION_KEY] = FEATURES_VERSION
@@ -101,7 +104,7 @@ def wrong_column_scale(contract):
 
 
 def wrong_shape(contract):
-    """Give the golden vector's expected residuals, which do not affect the fix, the wrong shape."""
+    """Give the wrong shape to a golden vector's expected residuals. The residuals do not affect the fix."""
     contract["golden"][0]["expected"]["residuals"].pop()
 
 

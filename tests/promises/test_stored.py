@@ -78,7 +78,7 @@ def test_outcomes_stored_by_old_releases_are_read_without_loss(file):
     assert_holds(read_outcome(stored["job_id"], body).model_dump(mode="json"), stored)
 
 
-def test_old_follow_events_are_read_and_give_the_same_geojson(release):
+def test_events_saved_by_old_releases_are_read_and_give_the_same_geojson(release):
     """Events saved by an old `heimdall follow` parse without loss and export to the same GeoJSON features."""
     written = []
     for line in (release / "follow.events.jsonl").read_bytes().splitlines():
@@ -159,7 +159,10 @@ def test_csv_output_keeps_its_column_order():
 
 
 def test_csv_output_in_local_coordinates_keeps_its_column_order(tmp_path):
-    """The newer columns for marks and speed uncertainty come after all the previously released columns."""
+    """CSV output in local coordinates keeps the column order of earlier releases.
+
+    The newer columns, for marked positions and speed uncertainty, come last.
+    """
     (tmp_path / "anchors.csv").write_text("name,x_m,y_m\na,0,0\nb,20,0\nc,20,20\nd,0,20\n")
     (tmp_path / "room.csv").write_text("transmission,receiver,arrival_ns\nt,a,0\nt,b,0\nt,c,0\nt,d,0\n")
     files = ["--receivers", str(tmp_path / "anchors.csv"), "--arrivals", str(tmp_path / "room.csv")]

@@ -41,7 +41,7 @@ def test_upgraded_folder_keeps_its_password(folder):
     assert (folder / "data/format.json").read_bytes() == stored
 
 
-def test_commands_find_a_running_heimdall_up_of_an_old_release(folder):
+def test_commands_find_servers_started_by_the_up_command_of_an_old_release(folder):
     """Current commands can read the server URLs of an old `heimdall up` that is still running."""
     with (folder / up_state.LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -12,7 +12,7 @@ from worker.amqp.flow import Flow
 
 
 class Session:
-    """A fake session whose consumer waits for a broker reply, and then until consumption is stopped."""
+    """A fake AMQP session whose consumer first waits for a broker reply, and then runs until it is stopped."""
 
     delivered = settled = held = 0
     refused = undeliverable = False
@@ -39,7 +39,7 @@ class Session:
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_a_session_lost_while_the_broker_replies_is_replaced(steps, monkeypatch):
+async def test_amqp_session_is_replaced_if_it_is_lost_just_as_a_broker_reply_arrives(steps, monkeypatch):
     """A session is replaced even if it is lost at the moment when a reply from the broker arrives.
 
     This case needs care because in Python 3.11, `asyncio.wait_for` ignores a cancellation that comes just after a

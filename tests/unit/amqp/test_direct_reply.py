@@ -13,7 +13,7 @@ MADE_BY_RABBITMQ = {
 
 @pytest.mark.parametrize("address", MADE_BY_RABBITMQ.values(), ids=MADE_BY_RABBITMQ)
 def test_node_name_is_decoded_from_a_direct_reply_address(address):
-    """The address encodes an Erlang process id, which contains the node name."""
+    """The broker node's name is decoded from the Erlang process id in a direct reply-to address."""
     assert (node_of(address) or "").startswith("reply@")
 
 
@@ -33,12 +33,18 @@ def test_node_name_is_decoded_from_a_direct_reply_address(address):
     ],
 )
 def test_malformed_direct_reply_address_has_no_node(address):
-    """Malformed addresses must be detected, because replying to one makes RabbitMQ close the connection."""
+    """No node name is returned for a malformed direct reply-to address.
+
+    Such an address must be detected, because replying to it makes RabbitMQ close the connection.
+    """
     assert node_of(address) is None
 
 
 async def test_only_replies_to_an_unreachable_node_are_dropped():
-    """The rest of the batch is kept, and a reachable node is probed only once."""
+    """Replies to an unreachable broker node are dropped, and the other replies in the batch are kept.
+
+    A reachable node is probed only once.
+    """
     tried = []
 
     class Connection:

@@ -3,7 +3,7 @@ import asyncio
 from worker.amqp.flow import Flow
 
 
-def test_flow_is_open_only_when_all_stop_reasons_are_cleared():
+def test_consumption_resumes_only_when_all_reasons_for_stopping_are_cleared():
     """Consumption resumes only when every reason for stopping is cleared. Active reasons are listed sorted."""
     flow = Flow()
     assert flow.open

@@ -13,7 +13,7 @@ from worker.jobs.delivery import read_delivery
 
 @pytest.fixture(autouse=True)
 async def patched_by_connecting(monkeypatch):
-    """Start from pamqp's own string decoder, and let the worker open a mock connection, which patches pamqp."""
+    """Restore pamqp's original string decoder, then open a mock connection so that the worker patches the decoder."""
     monkeypatch.setitem(pamqp.decode.METHODS, "shortstr", pamqp.decode.short_str)
     monkeypatch.setattr(connecting, "StreamConnection", Mock(return_value=AsyncMock()))
     await connecting.connect("amqp://unused/", "test")

@@ -44,7 +44,10 @@ async def bodies(queue, count):
 
 
 async def test_messages_arrive_in_order_with_their_properties(channel, way):
-    """Bodies may be empty, short or longer than a frame, and every property is kept."""
+    """Published messages arrive in order with all their properties.
+
+    The test covers empty bodies, short bodies and bodies longer than one frame.
+    """
     queue = await channel.declare_queue(exclusive=True)
     sent = [b"", b"a", b"b" * 300_000]
     publications = [to(queue.name, body, correlation_id=f"c{len(body)}", headers={"n": len(body)}) for body in sent]
@@ -58,7 +61,7 @@ async def test_messages_arrive_in_order_with_their_properties(channel, way):
 
 
 async def test_unroutable_message_is_reported_as_dropped(channel, way):
-    """A returned message affects neither the rest of its batch nor later batches."""
+    """An unroutable message is reported as dropped, without affecting its own batch or later batches."""
     queue = await channel.declare_queue(exclusive=True)
     nobody = to(f"nobody-{uuid4().hex}")
     assert await way.publish([to(queue.name, b"1"), nobody, to(queue.name, b"2"), nobody]) == [
@@ -100,7 +103,7 @@ async def test_closed_channel_fails_the_pending_publish(way):
 
 
 async def test_lost_connection_fails_the_pending_publish(connection, channel, way):
-    """The waiting task gets an error, because its confirm cannot arrive any more."""
+    """A pending publish raises an error if the connection is lost, because its confirm can no longer arrive."""
     queue = await channel.declare_queue(exclusive=True)
     waiting = asyncio.create_task(way.publish([to(queue.name)]))
     await asyncio.sleep(0)
@@ -113,7 +116,10 @@ async def test_lost_connection_fails_the_pending_publish(connection, channel, wa
     "spoilt", [{"correlation_id": "x" * 256}, {"headers": {"x": "y" * 140_000}}, {"headers": {"x": 2**64}}]
 )
 async def test_unencodable_message_does_not_affect_its_batch(channel, way, spoilt):
-    """The other messages of the batch are published, and later confirms are matched correctly."""
+    """If one message cannot be encoded, the rest of its batch is still published.
+
+    Later publisher confirms are still matched to the right messages.
+    """
     queue = await channel.declare_queue(exclusive=True)
     batch = [to(queue.name, b"1"), to(queue.name, b"2", **spoilt), to(queue.name, b"3")]
     assert await way.publish(batch) == [ACCEPTED, DROPPED, ACCEPTED]
@@ -143,7 +149,7 @@ async def test_optional_headers_are_dropped_in_order_until_the_frame_fits(strict
 
 
 async def test_cancelled_publish_does_not_affect_later_ones(channel, way):
-    """Confirms without a waiting task are ignored."""
+    """Cancelling a publish does not affect later publishes. The confirms of the cancelled publish are ignored."""
     queue = await channel.declare_queue(exclusive=True)
     given_up = asyncio.create_task(way.publish([to(queue.name)]))
     await asyncio.sleep(0)

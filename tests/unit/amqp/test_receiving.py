@@ -74,7 +74,7 @@ def test_delivery_frames_are_parsed_into_a_message():
 
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "reply_to", "content_type", "user_id"])
 def test_invalid_utf8_in_a_property_is_replaced(name):
-    """Each invalid byte becomes `?`, so that the text still fits a short string."""
+    """Each invalid UTF-8 byte in a property becomes `?`, so that the text still fits in an AMQP short string."""
     header = payload(**{name: "abc"}).replace(b"\x03abc", b"\x03\xff\xfe\xfd")
     assert getattr(read(header), name) == "???"
 
@@ -87,6 +87,6 @@ def test_truncated_delivery_raises_invalid_frame_error(method, header):
         read_delivery_frames(method or whole, header, b"body")
 
 
-def test_an_empty_property_is_none():
+def test_empty_message_property_is_parsed_as_none():
     """An empty property counts as missing."""
     assert read(payload()[:12] + struct.pack(">H", 1 << 7) + b"\x00").message_id is None

@@ -15,8 +15,11 @@ def test_reconnect_after_a_healthy_session_is_immediate():
     assert caution.one_by_one == 0
 
 
-def test_undeliverable_message_switches_to_one_job_at_a_time():
-    """The worker takes one job at a time, so the undeliverable message reaches its delivery limit within seconds."""
+def test_worker_takes_one_job_at_a_time_after_an_undeliverable_message():
+    """After the broker fails to deliver a message, the worker takes one job at a time.
+
+    The undeliverable message then reaches its delivery limit within seconds.
+    """
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, undeliverable=True)) < 1
     assert caution.one_by_one == PREFETCH
@@ -31,10 +34,10 @@ def test_reconnects_back_off_if_the_queue_has_no_delivery_limit():
     assert pauses[-1] == MAX_PAUSE_S
 
 
-def test_backoff_grows_while_sessions_settle_no_jobs():
-    """Reconnect delays grow, so that valid jobs do not reach the delivery limit.
+def test_reconnect_delay_grows_while_connections_fail_before_any_job_is_settled():
+    """The reconnect delay grows as long as each AMQP session fails before it settles a job.
 
-    A successful session resets the delay.
+    This keeps valid jobs from reaching the delivery limit. A successful session resets the delay.
     """
     caution = ReconnectPolicy(PREFETCH)
     pauses = [caution.after(SessionEnd(1, delivered=1)) for _ in range(DELIVERY_LIMIT)]
@@ -47,7 +50,10 @@ def test_backoff_grows_while_sessions_settle_no_jobs():
 
 
 def test_rejected_publish_triggers_backoff_even_after_settled_jobs():
-    """After a rejected publish, the next session takes jobs one at a time until it has settled a job."""
+    """After the broker rejects a publish, the worker waits before reconnecting, even if it had settled jobs.
+
+    The next AMQP session takes jobs one at a time until it has settled a job.
+    """
     caution = ReconnectPolicy(PREFETCH)
     assert caution.after(SessionEnd(600, delivered=1000, settled=900, refused=True)) > 0.5
     assert caution.one_by_one == 1

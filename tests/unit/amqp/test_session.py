@@ -39,7 +39,10 @@ class SilentConnection:
 
 
 async def test_cleanup_timeout_does_not_hide_the_connection_error(monkeypatch):
-    """If the second connection fails and closing the first times out, the original error is raised."""
+    """A timeout during cleanup does not hide the error that kept an AMQP session from opening.
+
+    A session has two connections. Here the second fails to open, and closing the first then times out.
+    """
     opened = iter([SilentConnection()])
 
     async def connect(url, name):
@@ -67,7 +70,10 @@ async def test_heartbeat_and_confirm_timeouts_have_descriptive_messages():
 
 
 async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
-    """A starting consumer is not idle, since a drain that ignored it would cause redeliveries."""
+    """Draining an AMQP session waits for a consumer that is still starting.
+
+    Treating that consumer as idle would cause redeliveries.
+    """
     requested = asyncio.Event()
 
     async def set_qos(**_):
@@ -96,7 +102,11 @@ async def opened(url: str) -> AsyncIterator[AmqpSession]:
 
 
 async def test_pausing_and_resuming_does_not_exceed_the_prefetch_limit(broker):
-    """A new consumer gets a fresh prefetch allowance, so it waits until all held messages are settled."""
+    """Pausing and resuming consumption never exceeds the prefetch limit.
+
+    The broker applies the limit afresh to each new consumer. The session therefore starts a new consumer only after all
+    earlier messages are settled.
+    """
     flow, got = Flow(), []
     async with opened(broker.url) as it, await aio_pika.connect(broker.url) as connection:
         channel = await connection.channel()
@@ -155,7 +165,10 @@ def retried(monkeypatch):
 
 
 async def test_new_session_retries_a_nacked_publish_on_another_channel(broker, retried):
-    """On RabbitMQ 3.10, a channel opened during a leader election nacks everything, so a retry is needed."""
+    """A newly opened AMQP session retries a nacked publish on another channel.
+
+    On RabbitMQ 3.10, a channel that was opened during a leader election nacks every message.
+    """
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         letter = Publication("", queue.name, b"x", "application/json", persistent=True, headers={"code": "expired"})
         publishing = asyncio.ensure_future(it.publish([letter]))
@@ -168,7 +181,10 @@ async def test_new_session_retries_a_nacked_publish_on_another_channel(broker, r
 
 
 async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, retried):
-    """A retry on another channel also drops the optional headers that do not fit in a frame."""
+    """Oversized headers do not end a newly opened AMQP session when it retries a publish on another channel.
+
+    Like the first attempt, the retry drops the optional headers that do not fit in a frame.
+    """
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         headers = {"code": "expired", "diagnosis": "d" * 131_072}
         letter = Publication("", queue.name, b"x", "application/json", headers=headers, sheds=("diagnosis",))
@@ -181,7 +197,10 @@ async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, re
 
 
 async def test_nacked_publish_is_retried_only_while_the_session_is_new(broker, monkeypatch):
-    """After the initial retry period, a nack is final and does not affect other messages."""
+    """A nacked publish is retried only for a limited time after the AMQP session opens.
+
+    After that time, a nack is final and does not affect other messages.
+    """
     monkeypatch.setattr(publishing, "PATIENCE_S", 0.5)
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         reply = Publication("", queue.name, b"reply", "application/json")
@@ -215,7 +234,7 @@ async def test_prefetch_stays_at_one_until_enough_jobs_are_settled(broker):
         consuming.cancel()
 
 
-async def test_publish_routes_are_checked_before_consuming(broker):
+async def test_amqp_session_fails_to_open_if_it_cannot_publish(broker):
     """The session does not open if it cannot publish; the check itself publishes nothing."""
     queue = f"test-{uuid4()}"
     topology = Topology(

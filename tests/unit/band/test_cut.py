@@ -19,7 +19,10 @@ def tones(time_s, *frequencies_hz):
 
 @pytest.mark.parametrize(("start", "stop"), [(5000, 6000), (5000, 40_000)], ids=["own transform", "shared transform"])
 def test_extracted_band_has_the_correct_start_time_and_centre_frequency(start, stop):
-    """In-band tones keep their level and delay, and an out-of-band tone is removed."""
+    """An extracted frequency band has the correct start time and centre frequency.
+
+    Tones inside the band keep their level and delay, and a tone outside it is removed.
+    """
     samples = tones(np.arange(48_000) / RATE, 67e3, 73e3, 95e3)
     wide = Capture(samples=samples, sample_rate=RATE, center_frequency=145e6, capture_time=TIME)
     cut = Cutter(wide).cut((65e3, 75e3), start, stop)

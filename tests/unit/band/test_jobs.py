@@ -44,13 +44,13 @@ def test_a_packet_on_the_centre_frequency_is_one_emission():
     assert found.snr_db == pytest.approx(15, abs=3)
 
 
-def test_consecutive_stations_of_equal_strength_are_separated():
-    """Two back-to-back stations are told apart by their relative signal levels across the receivers."""
+def test_consecutive_transmitters_of_equal_strength_are_detected_separately():
+    """Two transmitters that send back to back are told apart by their relative signal levels at the receivers."""
     found = emissions(scene(*(Station("", FOUR_FSK, {30e3: [span]}, 20) for span in [(0, 0.4), (0.4, 1)])).capture)
     assert np.ravel([emission.span_s for emission in found]) == pytest.approx([0, 0.4, 0.4, 1], abs=0.008)
 
 
-def test_weak_station_next_to_a_strong_one_is_detected_separately():
+def test_weak_signal_adjacent_to_a_strong_signal_is_detected_separately():
     """Adjacent signals are separated even if the spectrum shows only a step between them, not a dip."""
     found = emissions(scene(Station("", GMSK, {20e3: ALWAYS}, 30), Station("", QPSK, {36e3: ALWAYS}, 12)).capture)
     assert sorted(middles_khz(found)) == pytest.approx([20, 36], abs=4)
@@ -109,7 +109,10 @@ def test_jobs_for_a_long_emission_stay_within_the_sample_limit(monkeypatch):
 
 
 def test_job_ids_are_deterministic_and_depend_on_the_options():
-    """A different confidence level gives different job ids, so that workers do not return stale stored results."""
+    """Job ids are reproducible, but change with options such as the confidence level.
+
+    Otherwise workers would return stored results that were computed with other options.
+    """
     first, again, other, named = (
         [emission.job_id for emission in emissions(busy().capture, **options)]
         for options in ({}, {}, {"confidence": 0.5}, {"job_id": "x"})

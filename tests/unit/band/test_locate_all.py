@@ -50,7 +50,10 @@ def test_each_transmitter_is_found_once_and_described():
 
 
 def test_known_clock_offsets_are_corrected_before_the_search():
-    """All transmitters are found even if the known clock offsets are longer than a frequency hop."""
+    """Known receiver clock offsets are corrected before the search for transmitters.
+
+    All transmitters are found even if the offsets exceed the duration of one frequency hop.
+    """
     capture, late = busy().capture, [0, 7000, 0, 9001, 300]
     receivers = [
         rx.model_copy(update={"time_error_ns": 1e9 * delay / capture.sample_rate})
@@ -71,7 +74,7 @@ def test_continuous_wideband_signal_is_not_mistaken_for_the_noise_floor(rate_hz)
 
 
 def test_interval_with_a_collision_is_excluded_from_the_fix():
-    """A station is located from the samples before and after a second station interferes with it."""
+    """A transmitter is located without using the interval in which a second transmitter interferes with it."""
     truth = scene(Station("", QPSK, {30e3: ALWAYS}, 25), Station("", FOUR_FSK, {30e3: [(0.3, 0.45)]}, 23))
     found = locate_all(truth.capture)
     (steady, _), _ = match(truth, found)
@@ -79,7 +82,10 @@ def test_interval_with_a_collision_is_excluded_from_the_fix():
 
 
 def test_simultaneous_co_channel_transmitters_produce_a_warning():
-    """The `two_transmitters` warning survives splitting the emission, and does not suggest `--all` again."""
+    """Two simultaneous transmitters on one channel cause a `two_transmitters` warning.
+
+    The warning is kept even if the emission is split into parts. It does not suggest `--all`, which is already in use.
+    """
     found = locate_all(simulate(Situation(second_transmitter=True), np.random.default_rng(0)).capture)
     assert [["two_transmitters" in {warning.code for warning in fix.warnings}] for fix in found] == [[True]]
     assert "--all" not in found[0].model_dump_json()
@@ -113,7 +119,10 @@ def test_the_command_prints_a_line_per_transmitter(tmp_path):
 
 
 def test_csv_and_html_report_describe_each_transmitter(tmp_path):
-    """The output describes the transmitters above `--min-snr`, which excludes the weak frequency hopper."""
+    """The CSV output and the HTML report describe each transmitter whose SNR exceeds `--min-snr`.
+
+    The threshold excludes the test scene's weak frequency-hopping transmitter.
+    """
     ran = heimdall(tmp_path, busy().capture, "--all", "--min-snr=19", "--csv", "--map", tmp_path / "band.html")
     rows = list(csv.DictReader(ran.stdout.splitlines()))
     assert [row["activity"] for row in rows] == [station.kind for station in STATIONS[:3]]

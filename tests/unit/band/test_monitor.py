@@ -41,9 +41,10 @@ EVERY_S = 30
 
 
 def on_air(group, rng):
-    """Return the stations that transmit in the given group of recordings, keyed by name.
+    """Return the transmitters that are active in the given group of recordings, keyed by name.
 
-    "base" and "car" share a channel. On another channel, "comes" takes over from "goes".
+    The transmitters named "base" and "car" share a channel. On another channel, the transmitter named "goes" stops and
+    the one named "comes" replaces it.
     """
     time_s = group * EVERY_S
     hops = {channel: spans for channel, spans in HOPS.items() if rng.uniform() < 0.7} or HOPS
@@ -115,8 +116,8 @@ def monitored(watch, folder, channel, seed):
     return rows_of, list(map(len, names))
 
 
-def test_transmitters_that_come_go_and_move_keep_their_names(watch, tmp_path):
-    """Each station gets exactly one name and one track, with the times of its first and last detection."""
+def test_transmitters_keep_their_names_as_they_appear_disappear_and_move(watch, tmp_path):
+    """Each transmitter gets exactly one name and one track, with the times of its first and last detection."""
     rows_of, counts = monitored(watch, tmp_path / "iq", "direct", 0)
     assert counts == [1] * 6
     last = rows_of["comes"][-1]
@@ -126,7 +127,10 @@ def test_transmitters_that_come_go_and_move_keep_their_names(watch, tmp_path):
 
 @pytest.mark.slow
 def test_90_percent_of_transmitters_keep_their_names_under_fading_and_multipath(watch, tmp_path):
-    """A few extra names are tolerated, because the edge of a fading signal can look like a separate transmitter."""
+    """At least 90 % of transmitters keep their assigned names under fading and multipath.
+
+    A few extra names are tolerated, because the edge of a fading signal can look like a separate transmitter.
+    """
     runs = [(channel, seed) for channel in ("fading", "echoes") for seed in (1, 2, 3)]
     counts = [n_names for run in runs for n_names in monitored(watch, tmp_path / str(run), *run)[1]]
     assert counts.count(1) >= 0.9 * len(counts)
@@ -258,7 +262,10 @@ def test_processing_lag_is_logged_when_it_starts_doubles_and_ends(tmp_path, monk
 @pytest.mark.parametrize("turns", ["ababab", "aabbaabbab", "abcabcabc", "abcbacbabc"])
 @pytest.mark.parametrize("apart_m", [600, 1400])
 def test_alternating_stationary_transmitters_get_separate_names(turns, apart_m):
-    """Nearby stations that take turns look like one moving vehicle at first, but are eventually told apart."""
+    """Two nearby stationary transmitters that take turns eventually get separate names.
+
+    At first they look like one moving vehicle.
+    """
     known, names = roster.Roster(f"t{n}" for n in count(1)), []
     for minute, station in enumerate(3 * turns):
         (found,) = known.recognised([heard(apart_m * "abc".index(station))], 60.0 * minute)
@@ -276,7 +283,10 @@ def test_a_car_that_drives_there_and_back_keeps_its_name():
 
 @pytest.mark.slow
 def test_alternating_stationary_transmitters_are_not_given_a_speed(watch, tmp_path, monkeypatch):
-    """When two stations turn out to have shared a track, the track is restarted."""
+    """Two stationary transmitters that take turns are not reported as moving.
+
+    They share a track at first, and the track is restarted once they are told apart.
+    """
     monkeypatch.chdir(tmp_path)
     Path("receivers.csv").write_text(rooftops.TABLE)
     for minute in range(6):

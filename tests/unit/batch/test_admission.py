@@ -82,7 +82,7 @@ def test_digest_covers_publisher_content_type_metadata_and_body():
 
 @given(st.text("ab", max_size=3), st.text("ab", max_size=3), st.text("ab", max_size=3), st.text("ab", max_size=3))
 @example("a", TYPE + "b", "a" + TYPE, "b")
-def test_digest_respects_field_boundaries(user, sigmf, other_user, other_sigmf):
+def test_moving_bytes_between_fields_changes_the_input_digest(user, sigmf, other_user, other_sigmf):
     """Moving bytes from one hashed field to the next changes the digest."""
     digest = job_of(Message(user_id=user or None, headers={"sigmf": sigmf})).input_digest
     other = job_of(Message(user_id=other_user or None, headers={"sigmf": other_sigmf})).input_digest
@@ -90,7 +90,7 @@ def test_digest_respects_field_boundaries(user, sigmf, other_user, other_sigmf):
 
 
 def test_the_same_input_delivered_again_has_the_same_digest():
-    """Reply address and number of deliveries are not part of the input."""
+    """A redelivered job has the same input digest, because its reply address and delivery count are not hashed."""
     first = job_of(sigmf_message())
     again = job_of(
         sigmf_message(redelivered=True, correlation_id="c", reply_to="amq.gen-x", headers={"confidence": 0.5})
@@ -108,7 +108,7 @@ def test_metadata_as_bytes_or_text_gives_the_same_digest():
 
 @pytest.mark.parametrize(("header", "body", "expected"), [("h", "b", "h"), (None, "b", "b"), (None, None, None)])
 def test_session_header_overrides_the_json_body(version, header, body, expected):
-    """A JSON body may name the session; the header takes precedence."""
+    """A session id in the message header takes precedence over a session id in the JSON body."""
     assert json_job(version, {"session_id": header} if header else {}, session_id=body).session_id == expected
 
 
@@ -122,7 +122,7 @@ def test_cache_flag_in_the_json_body_overrides_the_header(version, header, body,
 
 
 def test_sigmf_capture_time_overrides_the_header(version):
-    """core:datetime takes precedence over the header."""
+    """The capture time in SigMF's `core:datetime` takes precedence over the capture time in the message header."""
     headers = {"capture_time": "2020-01-01T00:00:00Z"}
     assert json_job(version, headers).capture_time == "2020-01-01T00:00:00Z"
     assert json_job(version, {}).capture_time is None

@@ -95,7 +95,7 @@ async def test_full_batch_starts_immediately():
 
 
 async def test_partial_batch_starts_after_max_wait():
-    """The batch starts when its first item has waited long enough."""
+    """A partial batch starts once its first item has waited for the maximum time."""
     stage = Stage()
     async with running(stage, BatchPolicy(4, 0.05, eager=False)) as batcher:
         batcher.put("a")
@@ -107,7 +107,7 @@ async def test_partial_batch_starts_after_max_wait():
 
 
 async def test_eager_batcher_starts_a_single_item_immediately():
-    """If the stage is free, a single item starts at once."""
+    """With eager batching, a single item starts at once if the feature extraction stage is free."""
     stage = Stage()
     async with running(stage, BatchPolicy(4, 3600.0, eager=True)) as batcher:
         batcher.put("a")
@@ -116,7 +116,7 @@ async def test_eager_batcher_starts_a_single_item_immediately():
 
 
 async def test_items_accumulate_while_the_feature_stage_is_busy():
-    """Items that arrive while the stage is busy form the next batch."""
+    """Items that arrive while the feature extraction stage is busy form the next batch."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -132,7 +132,10 @@ async def test_items_accumulate_while_the_feature_stage_is_busy():
 
 
 async def test_batch_releases_the_feature_stage_only_once():
-    """A repeated release by one batch does not free the stage while another batch occupies it."""
+    """If a batch releases the feature extraction stage twice, the second release has no effect.
+
+    By then, another batch may be using the stage.
+    """
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=4) as batcher:
         for arrival in "abc":
@@ -150,7 +153,7 @@ async def test_batch_releases_the_feature_stage_only_once():
 
 
 async def test_finished_batch_releases_the_feature_stage_implicitly():
-    """A batch that ends early does not block the stage."""
+    """A batch frees the feature extraction stage when it ends, even if it never released the stage explicitly."""
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -205,7 +208,7 @@ async def test_suspected_poison_message_runs_in_isolation():
 
 
 async def test_batcher_continues_after_a_batch_raises():
-    """The exception is reported, and the next batch runs."""
+    """If a batch raises an exception, the batcher reports it and runs the next batch."""
     stage = Stage()
     async with running(stage, BatchPolicy(1, 0.0, eager=True)) as batcher:
         stage.error = ValueError("a bug")
@@ -257,7 +260,7 @@ async def test_draining_an_idle_batcher_ends_at_once():
 
 
 async def test_queued_suspected_poison_message_can_be_withdrawn():
-    """A suspected poison message counts as waiting until it starts to run."""
+    """A suspected poison message can be withdrawn from the batcher as long as it has not started to run."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.put("a")
@@ -311,8 +314,8 @@ async def test_all_items_can_be_withdrawn_before_the_batcher_starts():
     assert batcher.withdraw() == ["!", "a", "b"]
 
 
-async def test_progress_is_noted_when_batches_start_and_end():
-    """The liveness check sees the start and end of a batch."""
+async def test_last_progress_time_is_updated_when_a_batch_starts_or_ends():
+    """The time of last progress, which the liveness check reads, is updated when a batch starts or ends."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
         batcher.progress_at = 0.0
@@ -341,8 +344,8 @@ async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
         assert stage.batches == [["a", "B" * 12, "e", "f"], ["C" * 10]]
 
 
-async def test_low_priority_batch_frees_its_slot_but_still_counts_as_running():
-    """When a large job gives up its slot, other batches can start.
+async def test_low_priority_batch_lets_other_batches_start_but_still_counts_as_running():
+    """A large job that drops to low priority no longer counts towards the limit on concurrent batches.
 
     A drain, or a job that must run in isolation, still waits for the large job to finish.
     """
@@ -363,7 +366,7 @@ async def test_low_priority_batch_frees_its_slot_but_still_counts_as_running():
         await stage.until(lambda: stage.batches[2:] == [["!c"]])
 
 
-async def test_drop_removes_matching_waiting_items():
+async def test_drop_method_removes_the_waiting_items_that_match_a_predicate():
     """`drop` discards the waiting items that match a predicate, such as those of a lost session."""
     stage = Stage(hold=True)
     async with running(stage, FOREVER) as batcher:

@@ -42,7 +42,7 @@ async def test_hanging_onnx_run_is_stopped_and_its_session_stays_usable(stage, t
     assert await stage.run(lambda: run(-30))
 
 
-async def test_work_that_cannot_be_stopped_blocks_no_later_work(stage):
+async def test_stuck_thread_is_replaced_so_that_later_work_can_run(stage):
     """A stuck thread is replaced, so that one canary's hang does not make the next canary time out."""
     release = threading.Event()
     try:

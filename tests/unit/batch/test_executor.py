@@ -1,4 +1,4 @@
-"""Tests that inference runs queued for a slow model are merged without changing any sample's result."""
+"""Tests that inference runs queued for a slow model are merged without changing any batch item's result."""
 
 import asyncio
 import math
@@ -27,7 +27,7 @@ class Queue:
         self.metrics, self.outputs, self.stage = Metrics(), BatchOutputs(), Stage("session")
         self.executor = Executor(None, self.metrics, Stage("features"), self.stage)
         self.sizes = []
-        """Number of samples in each ONNX run."""
+        """Number of batch items in each ONNX call."""
         self.running, self.release = threading.Event(), threading.Event()
         self._folder = folder
 
@@ -46,19 +46,19 @@ class Queue:
         return version
 
     def run(self, version, *amplitudes):
-        """Return a run that is ready for inference, with one sample per amplitude."""
+        """Prepare an inference run that has one batch item for each given signal amplitude."""
         jobs = admitted(version, *(sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes))
         [group] = plan(jobs, (), ComputeLimits(CAPACITY))
         return FilledRun(group.runs[0], filled_runs(jobs, CAPACITY)[0])
 
     def positions(self, runs):
-        """Return the model's raw position output for each sample of the runs."""
+        """Return the model's raw position output for each batch item of the given inference runs."""
         return np.array(
             [self.outputs.samples[sample].row["position"] for filled in runs for sample in filled.run.samples]
         )
 
     async def waiting(self, runs):
-        """Block the ONNX session with a one-sample run, queue `runs` behind it, and return all the tasks."""
+        """Queue the given inference runs behind a single-item run that blocks the model, and return all their tasks."""
         first = asyncio.create_task(self.executor.infer([self.run(runs[0].planned.version, QUIET)], self.outputs))
         assert await asyncio.to_thread(self.running.wait, 60)
         tasks = [asyncio.create_task(self.executor.infer([run], self.outputs)) for run in runs]
@@ -82,8 +82,11 @@ async def queue(tmp_path_factory):
     made.stage.close()
 
 
-async def test_queued_runs_are_merged_into_one_onnx_call(queue):
-    """Merging does not change any sample's output, and the metrics count the actual ONNX calls."""
+async def test_queued_inference_runs_are_merged_into_one_onnx_call(queue):
+    """Queued inference runs are merged into one ONNX call without changing any batch item's output.
+
+    The metrics count the ONNX calls that were actually made.
+    """
     version, amplitudes = queue.version(), [(0.01,), (0.1, 0.3), (0.9,)]
     runs, alone = ([queue.run(version, *some) for some in amplitudes] for _ in range(2))
     assert await queue.infer(*runs) == [4]
@@ -94,7 +97,7 @@ async def test_queued_runs_are_merged_into_one_onnx_call(queue):
     np.testing.assert_array_equal(queue.positions(runs), expected)
 
 
-async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
+async def test_merging_inference_runs_keeps_no_second_copy_of_their_tensors(queue):
     """Merged runs share one buffer, because the memory budget does not allow for a copy."""
     version = queue.version()
     first, second = queue.run(version, 0.1), queue.run(version, 0.2)
@@ -103,20 +106,20 @@ async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
 
 
 async def test_merged_run_does_not_exceed_the_maximum_batch_size(queue):
-    """A run that does not fit into a merged run is left for the next ONNX call."""
+    """An inference run waits for the next ONNX call if merging it would exceed the maximum batch size."""
     version = queue.version()
     assert await queue.infer(*(queue.run(version, *[0.1] * count) for count in (2, 3, 2, 1))) == [4, 4]
 
 
 async def test_runs_of_different_model_versions_are_not_merged(queue):
-    """The production model and the canary each process only their own samples."""
+    """Inference runs for the production model are never merged with those for the canary model."""
     production, canary = queue.version(), queue.version(Shape(position=(10.0, 20.0)), "8")
     runs = [queue.run(version, 0.1) for version in (production, canary, production, canary)]
     assert await queue.infer(*runs) == [2, 2]
     assert (queue.positions(runs)[:, 0] < 30).tolist() == [False, True, False, True]
 
 
-async def test_low_priority_runs_of_large_jobs_are_not_merged(queue):
+async def test_low_priority_inference_runs_of_large_jobs_are_not_merged(queue):
     """Small jobs overtake the runs of a large job instead of being merged with them."""
     version = queue.version()
     large, small = queue.run(version, 0.1, 0.1), queue.run(version, 0.1)
@@ -129,8 +132,11 @@ async def test_low_priority_runs_of_large_jobs_are_not_merged(queue):
     assert queue.sizes == [1, 1, 2]
 
 
-async def test_failed_merged_run_is_retried_in_its_original_parts(queue):
-    """After a merged run fails, each part is retried separately, and only the failing part is split."""
+async def test_inference_runs_are_retried_separately_if_their_merged_call_fails(queue):
+    """If a merged ONNX call fails, the original inference runs are retried separately.
+
+    Only the run that fails again is split further.
+    """
     version = queue.version(Shape(fails_above=0.0))
     runs = [queue.run(version, QUIET), queue.run(version, QUIET, LOUD), queue.run(version, QUIET)]
     assert await queue.infer(*runs) == [4, 1, 2, 1, 1, 1]
@@ -138,7 +144,7 @@ async def test_failed_merged_run_is_retried_in_its_original_parts(queue):
     assert [isinstance(output, InferenceFailed) for output in found] == [False, False, True, False]
 
 
-async def test_a_cancelled_run_neither_runs_nor_holds_up_others(queue):
+async def test_cancelled_inference_run_is_skipped_and_does_not_block_the_queue(queue):
     """Cancelling queued runs, even the first in the queue, does not stop the rest from being merged."""
     version = queue.version()
     runs = [queue.run(version, 0.1) for _ in range(4)]

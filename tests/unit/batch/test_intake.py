@@ -15,7 +15,7 @@ MAX_BODY = 100_000
 
 
 class Session:
-    """A fake session that accepts released messages."""
+    """A fake AMQP session that records the messages it is asked to requeue."""
 
     def __init__(self):
         self.released = []
@@ -86,14 +86,17 @@ async def desk():
     ("stamp", "count", "least_s"), [(None, 0, 0), (timedelta(seconds=-100), 1, 100), (timedelta(days=1), 1, 0)]
 )
 async def test_queue_age_is_measured_from_the_publish_timestamp(desk, stamp, count, least_s):
-    """The time from publishing to delivery is never negative, and unknown without a timestamp."""
+    """A job's queue age is the time from its publish timestamp to its delivery.
+
+    The age is never negative, and is unknown if the message has no timestamp.
+    """
     desk.take("a", timestamp=None if stamp is None else datetime.now(UTC) + stamp)
     assert desk.value("heimdall_queue_age_seconds_count") == count
     assert least_s <= desk.value("heimdall_queue_age_seconds_sum") < least_s + 50
     assert desk.value("heimdall_deliveries_total") == 1
 
 
-async def test_drain_waits_for_claim_downloads_in_progress(desk):
+async def test_drain_waits_for_claim_check_downloads_in_progress(desk):
     """A drain waits for a job whose data is still downloading, although the job has not reached the batcher."""
     running = asyncio.create_task(desk.intake.run())
     desk.take("a")
@@ -109,7 +112,7 @@ async def test_drain_waits_for_claim_downloads_in_progress(desk):
     running.cancel()
 
 
-async def test_release_requeues_jobs_that_are_not_yet_in_a_batch(desk):
+async def test_release_method_requeues_jobs_that_are_not_yet_in_a_batch(desk):
     """`release` requeues and counts both waiting jobs and jobs whose data is still downloading."""
     desk.take("a")
     desk.take_claim("b")
@@ -120,7 +123,7 @@ async def test_release_requeues_jobs_that_are_not_yet_in_a_batch(desk):
 
 
 @pytest.mark.parametrize("end", ["run", "released", "lost"])
-async def test_claim_memory_is_freed_when_a_job_is_run_requeued_or_lost(desk, end):
+async def test_downloaded_data_is_freed_when_its_job_is_run_requeued_or_lost(desk, end):
     """A downloaded job frees its memory when it is run, requeued or lost.
 
     The budget has room for only one download, so the second job can be fetched only if the first has freed its memory.

@@ -40,7 +40,7 @@ def dead_letter(answer, instance):
 
 
 def stored(outcome):
-    """Return a copy of an outcome that is marked as read from the store."""
+    """Return a copy of a job's outcome, marked as having been read from Redis."""
     return replace(outcome, fresh=False)
 
 
@@ -56,7 +56,10 @@ def header_bytes(publication):
 
 
 def test_reply_sends_the_outcome_to_the_reply_to_address():
-    """A reply is mandatory and has the request's correlation id, but none of the request's headers."""
+    """A reply is sent to the request's `reply_to` address with the AMQP `mandatory` flag.
+
+    It has the request's correlation id, but none of the request's headers.
+    """
     job = job_of(outcome=RESULT, reply_to="amq.gen-x", correlation_id="c", headers={"CC": ["heimdall.inference"]})
     publication = reply(job)
     assert publication is not None
@@ -136,7 +139,7 @@ def test_dead_letter_identifies_the_error_publisher_and_worker():
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "br", "x" * 255])
-def test_a_dead_letter_has_the_body_as_sent(encoding):
+def test_dead_letter_keeps_the_original_compressed_body(encoding):
     """A dead letter keeps the compressed body and its encoding, so it fits the broker and can be replayed."""
     body = gzip.compress(bytes(100))
     job = job_of(InferenceFailed("no fix"), body=body, content_encoding=encoding)
@@ -146,12 +149,12 @@ def test_a_dead_letter_has_the_body_as_sent(encoding):
 
 
 def test_stored_error_with_an_unknown_code_is_not_dead_lettered():
-    """A worker tolerates a stored error code from another release when the job is redelivered."""
+    """A redelivered job is not dead-lettered if its stored error has an unknown code from another release."""
     assert not is_dead(job_of(outcome=Outcome(b"{}", "later", fresh=False), redelivered=True))
 
 
 def test_dead_letter_includes_an_invalid_job_id():
-    """The job can be found by the id it was sent with."""
+    """A dead letter includes the job's id even if the id is invalid, so that the job can be looked up."""
     assert dead_letter(job_of(MalformedIq("x"), message_id="a b"), "w").headers["heimdall-job-id"] == "a b"
     assert "heimdall-job-id" not in dead_letter(job_of(MalformedIq("x"), message_id=None), "w").headers
 
@@ -171,8 +174,8 @@ def test_long_dead_letter_reason_is_truncated():
     assert len(dead_letter(job_of(MalformedIq("x" * 5000)), "w").headers["heimdall-reason"]) == 1000
 
 
-def test_an_oversize_header_is_left_out():
-    """Headers that cannot be published again do not prevent the dead letter."""
+def test_dead_letter_omits_an_oversized_header():
+    """A header that is too large to republish is omitted, so that the job can still be dead-lettered."""
     headers = REPLAYED | {"session_id": "x" * 70_000, "capture_time": ["y"] * 30_000}
     letter = dead_letter(job_of(MalformedIq("x"), headers=headers), "w")
     assert not {"session_id", "capture_time"} & set(letter.headers)
@@ -187,7 +190,7 @@ def test_dead_letter_keeps_large_sigmf_metadata():
 
 @pytest.mark.parametrize("text", ["x" * 65_536, "\n" * 40_000, "'\"" * 30_000])
 def test_sigmf_size_limit_counts_unescaped_bytes(text):
-    """Line feeds and quotes count as one byte each, as on the wire."""
+    """Line feeds and quotes count as one byte each towards the SigMF header's size limit, as on the wire."""
     assert len(text) <= 65_536
     letter = dead_letter(job_of(MalformedIq("x"), headers={"sigmf": text}), "w")
     assert letter.headers.get("sigmf") == text
@@ -218,7 +221,10 @@ def test_dead_letter_keeps_a_long_non_ascii_session_id():
 
 
 def test_dead_letter_has_diagnostics_version_and_problem_reason():
-    """If a dead letter is too large, the version header is dropped after the other diagnostics."""
+    """A dead letter's headers include the version of the diagnostics format and the reason for the error.
+
+    If the dead letter is too large, the version header is the last diagnostic header to be dropped.
+    """
     letter = dead_letter(job_of(NeedsIq("x")), "w")
     assert (letter.headers["heimdall-diagnostics-version"], letter.headers["heimdall-problem-reason"]) == (
         1,

@@ -162,7 +162,7 @@ class Line:
 
     @property
     def runs(self):
-        """The number of ONNX runs of model version 7, and the total number of samples run."""
+        """Return the number of ONNX calls made to model version 7, and the total number of batch items in them."""
         sample = self.metrics.registry.get_sample_value
         return sample("heimdall_onnx_runs_total", {"version": "7"}), sample("heimdall_run_size_sum")
 
@@ -194,7 +194,7 @@ def good(folder):
 
 @pytest.fixture(scope="module")
 def bad(folder):
-    """A version that fails on loud recordings."""
+    """Return a model version that fails on high-amplitude recordings."""
     return load(folder(), FAILS, version="8")
 
 
@@ -219,7 +219,10 @@ async def test_production_model_answers_the_jobs_that_the_canary_fails_on(line, 
 
 @pytest.mark.parametrize("step", ["admission", "features", "run", "read"])
 async def test_production_model_answers_if_any_canary_step_raises(line, good, folder, monkeypatch, step):
-    """No job gets an error, and the canary is rolled back."""
+    """If any step raises an exception for the canary model, the production model answers the jobs.
+
+    No job gets an error, and the canary is rolled back.
+    """
     canary = load(folder(), version="9")
     model = canary.model
     owner, method = {
@@ -257,7 +260,7 @@ async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad,
 
 
 @pytest.mark.parametrize("previous", ["fails too", "refuses them", "does not exist"])
-async def test_production_is_not_rolled_back_if_the_previous_version_also_fails(line, bad, folder, previous):
+async def test_production_model_is_not_rolled_back_if_the_previous_version_also_fails(line, bad, folder, previous):
     """Failing jobs never trigger a rollback if the previous model version fails on them too."""
     line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
     line.models.replace(Rollout(bad))
@@ -266,8 +269,11 @@ async def test_production_is_not_rolled_back_if_the_previous_version_also_fails(
     assert line.failed == []
 
 
-async def test_job_is_answered_by_production_when_the_canary_hangs(line, good, folder):
-    """A job that needs several inference runs waits for the canary's timeout only once."""
+async def test_production_model_answers_a_job_when_the_canary_hangs(line, good, folder):
+    """The production model answers a job if the canary model hangs.
+
+    The job waits for the canary's timeout only once, even if it needs several inference runs.
+    """
     stuck, release, runs = load(folder(), version="9"), threading.Event(), []
 
     def hang(*_):
@@ -285,7 +291,7 @@ async def test_job_is_answered_by_production_when_the_canary_hangs(line, good, f
         release.set()
 
 
-async def test_job_rejected_by_both_versions_gets_the_production_error(line, folder):
+async def test_job_rejected_by_both_models_gets_the_error_from_the_production_model(line, folder):
     """A job that the production model also rejects does not count as a canary failure."""
     production, canary = load(folder(), min_samples=100_000), load(folder(), min_samples=200_000, version="9")
     line.models.replace(Rollout(production, canary, 100.0))
@@ -299,7 +305,10 @@ async def test_job_rejected_by_both_versions_gets_the_production_error(line, fol
 async def test_job_that_crashed_the_canary_is_run_on_the_production_model(
     line, good, folder, crashes, answered_by, failed
 ):
-    """The canary is blamed only if the process died while the job ran alone, not for a mere redelivery."""
+    """A job that crashed the worker while on the canary model is rerun on the production model.
+
+    The crash counts against the canary only if the job was running in isolation. A redelivery alone does not count.
+    """
     line.models.replace(Rollout(good, load(folder(), version="9"), 100.0))
     line.outcomes.starts["j0"] = crashes
     await line.run("j0", deliveries=3)
@@ -308,7 +317,7 @@ async def test_job_that_crashed_the_canary_is_run_on_the_production_model(
 
 
 async def test_working_canary_answers_its_jobs(line, good, folder):
-    """The reply names the canary's version, and there is no second run."""
+    """A working canary model answers its own jobs, and they are not rerun on the production model."""
     canary = load(folder(), Shape(position=(45.5, 7.6)), version="9")
     line.models.replace(Rollout(good, canary, 100.0))
     await line.run("j0")
@@ -316,8 +325,11 @@ async def test_working_canary_answers_its_jobs(line, good, folder):
     assert line.metrics.registry.get_sample_value("heimdall_canary_reruns_total") == 0
 
 
-async def test_canary_is_not_blamed_when_production_also_fails(line, bad, folder):
-    """The job has the same error as without a canary."""
+async def test_canary_failure_is_not_counted_if_the_production_model_also_fails(line, bad, folder):
+    """A job on which both the canary and the production model fail does not count against the canary.
+
+    The job gets the same error as it would without a canary.
+    """
     other = load(folder(), FAILS, version="9")
     line.models.replace(Rollout(bad, other, 100.0))
     await line.run(*names(7))
@@ -372,7 +384,10 @@ async def test_waiting_for_a_rollback_is_not_counted_as_a_crash(line, good, bad)
 
 
 async def test_cancellation_at_shutdown_is_not_counted_as_a_crash(line, good):
-    """A job that outlasts the grace period must not be classed as poison after a few restarts."""
+    """Cancelling a job at shutdown does not count as a crash.
+
+    Otherwise a job that outlasts the grace period would be classed as a poison message after a few restarts.
+    """
     line.models.replace(Rollout(good))
     for _ in range(4):
         running = asyncio.create_task(line.run("suspect", deliveries=2))
@@ -386,7 +401,7 @@ async def test_cancellation_at_shutdown_is_not_counted_as_a_crash(line, good):
     assert line.result("suspect").model_version == "7"
 
 
-async def test_held_jobs_are_dropped_when_their_session_is_lost(line, bad):
+async def test_held_jobs_are_dropped_when_the_broker_connection_is_lost(line, bad):
     """The worker drops the jobs that it holds when their broker session is lost.
 
     RabbitMQ requeues these jobs, so keeping them would only block a drain and use memory.
@@ -403,8 +418,11 @@ async def test_held_jobs_are_dropped_when_their_session_is_lost(line, bad):
     assert set(line.settler.answered) == set(names(8))
 
 
-async def test_held_jobs_of_a_lost_session_are_not_answered_after_rollback(line, good, bad):
-    """The broker redelivers these jobs in a new session, so answering them here would duplicate replies."""
+async def test_jobs_waiting_for_a_rollback_are_not_answered_if_their_connection_is_lost(line, good, bad):
+    """Jobs that are waiting for a model rollback are not answered if their AMQP session is lost meanwhile.
+
+    The broker redelivers them in a new session, so answering them would duplicate the replies.
+    """
     line.models.replace(Rollout(bad))
     for start in (0, 4):
         await line.run(*names(4, start))
@@ -445,7 +463,7 @@ async def test_stored_outcome_is_returned_without_inference(line, good):
     assert line.settler.answered["j1"].outcome.body == line.outcomes.stored["j1"]
 
 
-async def test_stored_outcome_for_different_input_is_a_conflict(line, good):
+async def test_job_id_already_used_for_different_input_gives_a_conflict_error(line, good):
     """A job whose id was already used for different input fails without running the model."""
     line.models.replace(Rollout(good))
     await line.run("j0")
@@ -456,7 +474,10 @@ async def test_stored_outcome_for_different_input_is_a_conflict(line, good):
 
 
 async def test_jobs_are_requeued_without_inference_when_redis_is_down(line, good):
-    """Running jobs without checking for stored outcomes could compute them twice."""
+    """While Redis is down, jobs are requeued without running the model.
+
+    The worker cannot check for stored results, so it might otherwise compute a job twice.
+    """
     line.models.replace(Rollout(good))
     line.outcomes.error = Unavailable("away")
     await line.run("j0", "j1")
@@ -517,8 +538,11 @@ async def test_total_length_of_overlapping_windows_is_limited(line, good):
     assert "5.0 times as long" in line.settler.answered["five"].outcome.detail
 
 
-async def test_sample_larger_than_the_memory_budget_is_rejected(line, good):
-    """The error gives the required memory. A sample that just fits is computed on its own."""
+async def test_batch_item_larger_than_the_memory_budget_is_rejected(line, good):
+    """A batch item that exceeds the memory budget is rejected with an error that says how much memory it needs.
+
+    An item that only just fits is computed on its own.
+    """
     needed = 16 * len(LOUD) // 8 + 2 * good.model.plan.item_bytes(len(LOUD) // 8)
     line.models.replace(Rollout(good))
     line.limit(memory_bytes=needed)
@@ -530,8 +554,11 @@ async def test_sample_larger_than_the_memory_budget_is_rejected(line, good):
     assert str(needed).encode() in line.settler.answered["c"].outcome.body
 
 
-async def test_large_job_is_abandoned_when_its_session_is_lost(line, good):
-    """The remaining runs are skipped, because the broker will redeliver the job."""
+async def test_large_job_is_abandoned_when_the_broker_connection_is_lost(line, good):
+    """A large job's remaining inference runs are skipped if its AMQP session is lost.
+
+    The broker will redeliver the job.
+    """
     line.limit(max_overlap=100.0)
     line.models.replace(Rollout(good))
     large = asyncio.create_task(line.run_large("large", 100))
@@ -545,7 +572,7 @@ async def test_large_job_is_abandoned_when_its_session_is_lost(line, good):
     assert line.settler.answered == {}
 
 
-async def test_canary_is_not_blamed_when_production_finds_no_signal(line, bad, folder, monkeypatch):
+async def test_canary_failure_is_not_counted_if_the_production_model_finds_no_signal(line, bad, folder, monkeypatch):
     """A canary failure counts only if the production model can locate the same job."""
 
     def silent(*_):
@@ -570,7 +597,9 @@ async def test_canary_is_not_blamed_when_production_finds_no_signal(line, bad, f
         (-15, -14, "ms before the job was computed$"),
     ],
 )
-async def test_expired_error_says_whether_clock_skew_may_be_the_cause(line, good, published_s, delivered_s, said):
+async def test_error_for_an_expired_job_says_whether_clock_skew_may_be_the_cause(
+    line, good, published_s, delivered_s, said
+):
     """The error explains why the deadline was missed, and includes the worker's current time."""
     line.models.replace(Rollout(good))
     now = time.time()
@@ -642,7 +671,10 @@ async def away(*_):
     ],
 )
 async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monkeypatch, fault, large):
-    """A reference cycle would keep the whole batch in memory until the next garbage collection."""
+    """A failure in the pipeline leaves no reference cycle.
+
+    A cycle would keep the whole batch in memory until the next garbage collection.
+    """
     canary = replace(bad, record=replace(bad.record, alias="canary"))
     line.models.replace({"canary": Rollout(good, canary, 100.0), "graph": Rollout(bad)}.get(fault, Rollout(good)))
     if fault == "store":

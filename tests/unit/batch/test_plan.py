@@ -12,7 +12,9 @@ times = st.floats(0, 1e9)
 
 
 @given(policies, st.integers(0, 2000), times, times, st.booleans())
-def test_batch_is_due_only_with_waiting_items_and_a_free_stage(policy, waiting, first, now, stage_free):
+def test_batch_is_scheduled_only_if_items_are_waiting_and_the_pipeline_stage_is_free(
+    policy, waiting, first, now, stage_free
+):
     """A batch is scheduled only if an item is waiting and the stage is free. It then starts within `max_wait`."""
     due = policy.due_in(waiting=waiting, first_arrival=first, now=max(first, now), stage_free=stage_free)
     if not waiting or not stage_free:
@@ -24,8 +26,8 @@ def test_batch_is_due_only_with_waiting_items_and_a_free_stage(policy, waiting, 
 
 
 @given(policies, st.integers(1, 2000), times, st.floats(0, 100))
-def test_a_full_batch_is_due_at_once(policy, waiting, first, later):
-    """A full batch does not wait; an eager policy never waits."""
+def test_full_batch_is_scheduled_immediately(policy, waiting, first, later):
+    """A full batch is scheduled immediately. With eager batching, so is a partial batch."""
     due = policy.due_in(waiting=waiting, first_arrival=first, now=first + later, stage_free=True)
     if policy.eager or waiting >= policy.max_batch_size:
         assert due == 0
@@ -53,18 +55,18 @@ def planned(version, *windows, cached=0, **limits):
     return [(len(group.jobs), [len(run.samples) for run in group.runs], group.large) for group in groups]
 
 
-def test_small_jobs_share_runs_and_large_jobs_run_separately(version):
-    """A large job gets its own group, so that small jobs do not wait for it."""
+def test_small_jobs_share_inference_runs_and_large_jobs_get_their_own(version):
+    """Small jobs share inference runs. A large job is processed separately, so that it does not delay them."""
     assert planned(version, 1, 2, 10, 3, 2) == [(2, [3], False), (1, [4, 4, 2], True), (1, [3], False), (1, [2], False)]
 
 
-def test_cached_samples_are_excluded_from_runs(version):
-    """A large job is treated as small if most of its samples are cached."""
+def test_cached_batch_items_are_excluded_from_inference_runs(version):
+    """Cached batch items need no inference, so a large job is treated as small if most of its items are cached."""
     assert planned(version, 10, cached=7) == [(1, [3], False)]
     assert planned(version, 2, cached=2) == [(1, [], False)]
 
 
-def test_runs_that_exceed_the_memory_budget_together_run_sequentially(version):
+def test_inference_runs_are_sequential_if_their_total_memory_exceeds_the_budget(version):
     """Inference runs are executed one after another if together they would exceed the memory budget.
 
     They are treated like a large job, because reserving all their memory at once would block for ever.

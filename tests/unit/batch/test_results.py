@@ -33,7 +33,7 @@ def version(tmp_path_factory):
 
 
 def test_result_matches_the_wire_format(version):
-    """Every field has the expected value for a job with one sample and three receivers."""
+    """Every field of the result has the expected value for one transmission recorded by three receivers."""
     message = sigmf_message(3, headers={"session_id": "s-1"}, user_id="alice")
     before = time.time_ns()
     job = located(version, message)[0]
@@ -127,7 +127,11 @@ def test_quality_flags_match_the_input(version, message, flags):
 
 
 def test_a_fresh_capture_is_not_stale(version):
-    """Age is measured from the capture time. It is negative for a future time and None without a time."""
+    """A recent capture is not flagged as stale.
+
+    Its age is measured from the capture time. The age is negative if that time is in the future, and None if it is
+    unknown.
+    """
     now = time.time_ns()
     message = sigmf_message(3)
     document = json.loads(message.headers["sigmf"])
@@ -145,13 +149,13 @@ def test_a_fresh_capture_is_not_stale(version):
     assert (result.age_ms, result.capture_time, result.flags) == (None, None, [])
 
 
-def test_a_fix_outside_the_area_is_flagged(tmp_path):
+def test_fix_outside_the_models_area_is_flagged(tmp_path):
     """A position outside the area given in the model's contract gets the `outside_area` flag."""
     result = result_of(load(tmp_path, area=[5.0, 43.0, 7.0, 47.0]), sigmf_message(3))
     assert "outside_area" in result.flags
 
 
-def test_receivers_that_were_left_out_are_named(version):
+def test_result_lists_the_ignored_receivers(version):
     """The strongest receivers are used, and the rest are listed as ignored with a reason."""
     iq = np.frombuffer(sigmf_message(5).body, "<c8").reshape(-1, 5) * np.array([1, 0.5, 0.1, 0.6, 0.7], "<c8")
     result = result_of(version, sigmf_message(5, body=iq.astype("<c8").tobytes()))
@@ -160,7 +164,7 @@ def test_receivers_that_were_left_out_are_named(version):
     assert "the strongest were kept" in result.receivers_ignored[0].reason
 
 
-def test_channels_without_receivers_are_numbered(version):
+def test_result_uses_channel_numbers_if_the_job_does_not_name_its_receivers(version):
     """If a job does not describe its receivers, the result lists them as "channel 0", "channel 1" and so on."""
     body = json.dumps({"iq_data": [[[0.1, 0.2]] * 256, [[0.2, 0.1]] * 256]}).encode()
     result = result_of(version, Message(body=body, content_type="application/json"))
@@ -177,7 +181,7 @@ def test_model_confidence_output_is_passed_through(tmp_path):
     assert result_of(sure, sigmf_message(1)).confidence == pytest.approx(0.75)
 
 
-def test_batch_result_has_one_prediction_per_sample(version):
+def test_batch_result_has_one_prediction_per_item(version):
     """Predictions are in request order, and job-level fields appear only at the top level."""
     job = located(version, sigmf_message(3, info={"heimdall:samples": SAMPLES}))[0]
     result = BatchResult.model_validate_json(job.outcome.body)
@@ -194,14 +198,14 @@ NAN_IN_SECOND = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 200,
 
 
 def half_broken(**changes):
-    """Return a batch job whose second sample contains a NaN."""
+    """Return a batch job whose second item contains a NaN."""
     iq = np.frombuffer(sigmf_message(1).body * 2, "<c8").copy()
     iq[300] = np.nan
     return sigmf_message(1, body=iq.tobytes(), info={"heimdall:samples": NAN_IN_SECOND}, **changes)
 
 
-def test_bad_sample_does_not_fail_the_rest_of_its_batch_job(version):
-    """The batch result contains a problem document in place of the bad sample's prediction."""
+def test_invalid_item_does_not_fail_the_rest_of_its_batch_job(version):
+    """An invalid batch item gets an error in place of its prediction, and the other items are still located."""
     result = BatchResult.model_validate_json(located(version, half_broken())[0].outcome.body)
     first, second = result.predictions
     assert not isinstance(first, Problem)
@@ -210,7 +214,7 @@ def test_bad_sample_does_not_fail_the_rest_of_its_batch_job(version):
 
 
 def test_first_error_fails_the_job_when_continue_on_error_is_false(version):
-    """The whole job is answered with the error of its first bad sample."""
+    """If `continue_on_error` is false, a batch job fails with the error of its first invalid item."""
     job = located(version, half_broken(headers={"continue_on_error": False}))[0]
     problem = Problem.model_validate_json(job.outcome.body)
     assert (problem.code, job.outcome.error) == (ErrorCode.NON_FINITE_IQ, "non_finite_iq")
@@ -219,8 +223,8 @@ def test_first_error_fails_the_job_when_continue_on_error_is_false(version):
     assert problem.sample == 1
 
 
-def test_batch_job_fails_if_all_its_samples_fail(version):
-    """If no sample is located, the job is answered with the first error."""
+def test_batch_job_fails_if_all_its_items_fail(version):
+    """If no item of a batch job can be located, the job fails with the first item's error."""
     iq = np.full(400, np.nan, "<c8").tobytes()
     job = located(version, sigmf_message(1, body=iq, info={"heimdall:samples": NAN_IN_SECOND}))[0]
     assert job.outcome.error == "non_finite_iq"
@@ -267,7 +271,7 @@ def test_huge_uncertainty_still_gives_a_valid_outcome(tmp_path):
     (LocalizationResult if outcome.error is None else Problem).model_validate_json(outcome.body)
 
 
-def test_an_error_without_an_id_is_not_stored(version):
+def test_error_of_a_job_without_a_valid_id_is_not_stored(version):
     """A job with an invalid id has no Redis key, so its error is only replied and dead-lettered."""
     job = located(version, Message(message_id="a b"))[0]
     assert (job.outcome.error, job.outcome.storable) == ("malformed_envelope", False)
@@ -282,7 +286,10 @@ def test_job_id_conflict_is_not_stored(version):
 
 
 def test_stored_outcome_is_returned_unchanged(version):
-    """Stored results and errors keep their bytes. An entry without the job's input digest is a conflict."""
+    """A result or error that was stored in Redis is returned byte for byte.
+
+    If the stored entry does not have the job's input digest, the job gets a conflict error instead.
+    """
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
         assert stored_answer(job, job.outcome.body).outcome == replace(job.outcome, fresh=False)
@@ -291,7 +298,7 @@ def test_stored_outcome_is_returned_unchanged(version):
 
 
 def test_located_job_produces_one_event(version):
-    """The event carries the result as it was stored."""
+    """A located job produces one event, whose data is the stored result."""
     outcome = located(version, sigmf_message(1))[0].outcome
     ((key, body),) = event_bodies(outcome)
     event = CompleteEvent.model_validate_json(body)
@@ -309,8 +316,8 @@ def test_failed_job_produces_one_event(version):
     assert (failed.data.code, failed.data.session_id) == (ErrorCode.MALFORMED_METADATA, "s")
 
 
-def test_batch_job_produces_one_event_per_sample(version):
-    """Each sample's event has the job's identifiers, along with either a fix or a problem document."""
+def test_batch_job_produces_one_event_per_item(version):
+    """Each item of a batch job produces an event with the job's identifiers and either a fix or an error."""
     job = located(version, half_broken(headers={"session_id": "s"}))[0]
     (first_key, first), (second_key, second) = event_bodies(job.outcome)
     assert (first_key, second_key) == (COMPLETE, FAILED)
@@ -329,8 +336,8 @@ def test_session_id_that_looks_like_json_is_not_misparsed(version, text):
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-def test_sample_with_overflowing_features_is_excluded_from_inference(version):
-    """The overflowing sample gets `non_finite_iq`, and the other sample stays in the run."""
+def test_batch_item_whose_features_overflow_is_excluded_from_inference(version):
+    """A batch item whose features overflow gets the error `non_finite_iq`. The other item still reaches the model."""
     loud = np.full(256, 1e30, "<c8").tobytes()
     (run,) = filled_runs(admitted(version, sigmf_message(1, body=loud), sigmf_message(1, message_id="b")))
     assert [sample.job.job_id for sample in run.without_errors().samples] == ["b"]
@@ -355,7 +362,7 @@ def test_batched_features_equal_individually_computed_features(version):
 
 
 def test_unexpected_exception_fails_only_its_own_job(version, monkeypatch):
-    """The affected jobs get the error `internal`, and the rest of the batch is located."""
+    """A job that raises an unexpected exception gets the error `internal`, and the rest of its batch is located."""
     decode, read_one = models.decode_capture, admission.read_sigmf
 
     def broken_decode(recording, *arguments, **options):

@@ -52,7 +52,7 @@ class Desk:
         return self.metrics.registry.get_sample_value(name, labels) or 0
 
     def counts(self):
-        """Return the numbers of compared, failed and dropped samples."""
+        """Return the numbers of batch items that were compared, that failed and that were dropped."""
         return tuple(self.value("heimdall_shadow_samples_total", result=r) for r in ("compared", "failed", "dropped"))
 
 
@@ -64,8 +64,12 @@ async def desk():
     await made.shadow.close()
 
 
-async def test_divergence_from_production_is_measured(desk, production, candidate):
-    """The metrics show a distance of 1.1 km, a Mahalanobis distance of 1 and an area ratio of 2."""
+async def test_metrics_report_the_difference_between_shadow_and_production_fixes(desk, production, candidate):
+    """Metrics report how the shadow model's fix differs from the production model's fix.
+
+    The shadow's fix is 0.01° (1.1 km) further north. That is one sigma of the production fix, so the Mahalanobis
+    distance is 1. The shadow's latitude sigma is twice as large, so the ratio of the ellipse areas is 2.
+    """
     await desk.compare(answered(production, sigmf_message(1)), candidate)
     north, _ = metres_per_degree(45.0)
     assert desk.counts() == (1, 0, 0)
@@ -84,7 +88,7 @@ async def test_shadow_identical_to_production_shows_no_divergence(desk, producti
 
 
 async def test_shadow_run_does_not_change_job_timings(desk, production, candidate):
-    """The timings, which are the only mutable part of a computed job, exclude the shadow's work."""
+    """Running the shadow model does not change a job's timings, which are the only mutable part of a computed job."""
     jobs = answered(production, sigmf_message(1))
     before = jobs[0].job.times.seconds
     await desk.compare(jobs, candidate)
@@ -117,7 +121,7 @@ async def test_jobs_without_a_fix_are_not_compared(desk, production, candidate):
     assert desk.counts() == (0, 0, 0)
 
 
-async def test_sample_that_the_shadow_cannot_locate_counts_as_failed(desk, production, tmp_path):
+async def test_batch_item_that_the_shadow_model_cannot_locate_counts_as_failed(desk, production, tmp_path):
     """Both a NaN output and a rejection by the shadow's contract count as failures."""
     (tmp_path / "nan").mkdir()
     (tmp_path / "long").mkdir()
@@ -131,7 +135,7 @@ async def test_sample_that_the_shadow_cannot_locate_counts_as_failed(desk, produ
 
 
 async def test_shadow_exception_is_only_logged(desk, production, tmp_path):
-    """The exception is not raised, and the next comparison runs."""
+    """An exception in the shadow model is logged instead of raised, and the next comparison still runs."""
     broken = load(tmp_path, Shape(fails_above=0.0), version="8")
     jobs = answered(production, sigmf_message(1, body=tone(0, amplitude=1000.0)))
     with capture_logs() as logs:
@@ -158,8 +162,11 @@ async def test_close_does_not_wait_for_a_running_comparison(desk, production, ca
     assert desk.counts() == (0, 0, 0)
 
 
-async def test_each_run_is_freed_before_the_next(desk, production, candidate, monkeypatch):
-    """Keeping all runs in memory could make a job of 100 samples exceed the memory budget."""
+async def test_memory_of_each_inference_run_is_freed_before_the_next_starts(desk, production, candidate, monkeypatch):
+    """The shadow model frees the memory of each inference run before it starts the next.
+
+    Otherwise a batch job with 100 items could exceed the memory budget.
+    """
     jobs = answered(production, *(sigmf_message(1) for _ in range(3)))
     held = []
     allocate = Run.allocate

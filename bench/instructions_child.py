@@ -95,7 +95,7 @@ class Session(AmqpSession):
         return await super().publish(publications)
 
     def deliver(self, method: bytes, header: bytes, body: bytes) -> Delivery:
-        """Create a job from the payloads of its frames."""
+        """Simulate a delivery from the broker: build a job from the payloads of its AMQP frames."""
         message = read_delivery_frames(method, header, body)
         self._ledger.deliver(message.delivery_tag)
         return read_delivery(self, message, _MAX_BODY)

@@ -14,7 +14,10 @@ _SECONDS: Final = 12.0
 _TIMES: Final = (1, 10)
 _RTL_SDR_HZ: Final = 2.4e6
 _WIDE_SHARE: Final = 1 / 6
-"""The factor by which the wideband recording is shortened, to limit the simulation's memory."""
+"""The duration of the wideband recording as a fraction of the normal duration.
+
+The recording is shortened to limit the simulation's memory use.
+"""
 
 
 def compare_wide(folder: Path, rounds: int, scale: float = 1.0) -> str:

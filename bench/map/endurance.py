@@ -40,7 +40,10 @@ AT_A_TIME: Final = 10
 """Number of transmitter sessions that are active at the same time."""
 LONGEST_SESSION_S: Final = 30.0
 WARM_SESSIONS: Final = 2.5
-"""Duration of the warm-up, in session lifetimes. After it, the map's content has reached a steady size."""
+"""Duration of the warm-up, as a multiple of the time for which one simulated transmitter is active.
+
+After the warm-up, the amount of data on the map is steady.
+"""
 BAD_EVERY: Final = 20
 CAPTURES: Final = 60
 SAMPLES: Final = 60

@@ -1,4 +1,7 @@
-"""Helpers with which all competing frameworks store a result and publish its reply and event before acknowledging."""
+"""Helpers that store a job's result and publish its reply and event, shared by all benchmarked frameworks.
+
+Each framework performs these steps before it acknowledges the job.
+"""
 
 import os
 import sys

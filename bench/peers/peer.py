@@ -70,7 +70,10 @@ class RunSettings:
 
     @property
     def prefetch(self) -> int:
-        """The prefetch count, which covers four batches as in the worker: one filling, two running, one finishing."""
+        """The AMQP prefetch count, which is four times the batch size, as in Heimdall's worker.
+
+        This allows one batch to fill while two are computed and one is being completed.
+        """
         return 4 * self.max_batch
 
     @property

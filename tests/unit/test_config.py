@@ -43,7 +43,10 @@ def test_every_setting_has_a_description():
 
 
 def test_trailing_whitespace_is_stripped_from_urls_and_passwords(monkeypatch):
-    """Trailing whitespace would select a different SQLite file or RabbitMQ virtual host."""
+    """Trailing whitespace is stripped from URL and password settings.
+
+    Trailing whitespace would select a different SQLite file or RabbitMQ virtual host.
+    """
     monkeypatch.setenv("HEIMDALL_AMQP_URL", "amqp://broker/ ")
     monkeypatch.setenv("HEIMDALL_MLFLOW_TRACKING_URI", "sqlite:////mlflow.db \n")
     monkeypatch.setenv("REDIS_HOST", "redis")
@@ -114,7 +117,7 @@ def test_blank_state_directory_means_unset(monkeypatch, value):
         ({"stale_after_s": 0}, "stale_after_s"),
     ],
 )
-def test_a_wrong_setting_is_named(changes, field):
+def test_validation_error_names_the_invalid_setting(changes, field):
     """The start fails at once and names the setting."""
     assert refusal(**changes).errors()[0]["loc"] == (field,)
 
@@ -127,7 +130,7 @@ def test_redis_url_may_be_plain_tls_or_a_unix_socket(url):
 
 @pytest.mark.parametrize("url", ["redis://h", "redis://h/", "redis://h/12?client_name=w", "unix:///x.sock?db=2"])
 def test_redis_database_number_is_optional(url):
-    """Everything that the Redis client accepts is passed on."""
+    """A Redis URL needs no database number. Any form that the Redis client accepts is kept unchanged."""
     assert Settings(redis_url=url).redis_url.get_secret_value() == url
 
 
@@ -200,7 +203,10 @@ def test_registry_database_without_its_driver_is_rejected(monkeypatch):
 
 
 def test_prefetch_must_cover_four_batches():
-    """A smaller prefetch would leave pipeline stages idle. The error gives both numbers."""
+    """A prefetch count below four times the batch size is rejected.
+
+    A smaller prefetch would leave pipeline stages idle. The error gives both numbers.
+    """
     Settings(prefetch_count=128, max_batch_size=32)
     assert "HEIMDALL_PREFETCH_COUNT 127 is less than 4 x HEIMDALL_MAX_BATCH_SIZE 32" in str(
         refusal(prefetch_count=127, max_batch_size=32)
@@ -223,13 +229,13 @@ def test_prefetched_jobs_must_fit_the_memory_budget():
         ("HEIMDALL_FAVOURITE_COLOUR", None),
     ],
 )
-def test_a_misspelt_variable_is_found(name, known):
+def test_misspelt_environment_variable_is_reported_with_the_similar_setting_name(name, known):
     """The message suggests the setting with a similar name."""
     assert unknown_variables([name, "PATH", "HEIMDALL_AMQP_URL", "heimdall_eager"]) == {name: known}
 
 
 def test_variables_of_test_tools_are_not_reported_as_unknown():
-    """Tests, fault tests and local servers start workers with variables of their own."""
+    """Environment variables set by tests, fault injection and local servers are not reported as unknown settings."""
     tools = [value for value in vars(injection).values() if isinstance(value, str) and value.startswith(ENV_PREFIX)]
     assert len(tools) == 6
     tools += [apt.MARK, broker.URL_VARIABLE, broker.MANAGEMENT_VARIABLE, store.URL_VARIABLE]
@@ -249,7 +255,7 @@ def test_url_passwords_are_not_shown():
 
 
 def test_the_registrys_password_is_not_shown():
-    """MLflow accepts a user name and password in its URL."""
+    """A password in the URL of the MLflow registry is hidden when the settings are displayed."""
     settings = Settings(mlflow_tracking_uri=f"http://u:{SECRET}@mlflow:5000")
     assert SECRET not in repr(settings)
 
@@ -290,7 +296,10 @@ def test_unprefixed_variables_are_used_as_fallbacks(monkeypatch):
 
 
 def test_kubernetes_service_address_in_redis_port_is_ignored(monkeypatch):
-    """For a service named redis, Kubernetes sets REDIS_PORT to an address in every container."""
+    """REDIS_PORT is ignored if it holds a Kubernetes service address instead of a port number.
+
+    For a service named redis, Kubernetes sets REDIS_PORT to an address in every container.
+    """
     monkeypatch.setenv("REDIS_PORT", "tcp://10.0.0.7:6379")
     assert Settings().redis_url == Settings.model_fields["redis_url"].default
     monkeypatch.setenv("REDIS_HOST", "redis")
@@ -345,7 +354,7 @@ def test_unescaped_slash_in_a_password_is_rejected_without_showing_it(name, sche
     assert not [part for part in ("12345", SECRET) if part in explained]
 
 
-def test_a_path_in_a_parameter_may_hold_an_at_sign():
+def test_file_path_in_a_url_query_parameter_may_contain_an_at_sign():
     """A certificate path may contain `@`, as the home directories of domain users do."""
     url = "amqps://host:5671/?cacertfile=/home/a@corp/ca.pem"
     assert Settings(amqp_url=url).amqp_url.get_secret_value() == url
@@ -392,7 +401,7 @@ def test_setting_max_wait_disables_eager_batching(monkeypatch, line, eager):
         ("RABBITMQ_PASSWORD=secret", "", "HEIMDALL_AMQP_URL=amqp://rabbitmq/"),
     ],
 )
-def test_a_setting_without_effect_is_named_with_the_cause(monkeypatch, ignored, others, effective_with):
+def test_setting_that_has_no_effect_is_reported_with_the_reason(monkeypatch, ignored, others, effective_with):
     """A variable is reported as ignored only if it is set and another setting makes it ineffective."""
     assert ignored_variables(read_from(monkeypatch, others), os.environ) == {}
     ((variable, reason),) = ignored_variables(read_from(monkeypatch, ignored), os.environ).items()

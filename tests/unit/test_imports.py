@@ -42,7 +42,10 @@ Registry clients belong in the registry's child process, and CLI libraries in th
 
 @pytest.mark.parametrize("module", NOT_AT_A_START)
 def test_startup_avoids_unneeded_heavy_imports(module):
-    """Workers are started on demand, so every second of startup delays the waiting jobs."""
+    """Entry modules do not import slow packages that they do not need at startup.
+
+    Workers are started on demand, so every second of startup delays the waiting jobs.
+    """
     statement = f"import json, sys, {module}; print(json.dumps(list(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True)
     imported = set(json.loads(done.stdout))

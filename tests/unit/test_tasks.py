@@ -10,7 +10,10 @@ from worker.amqp.connect import CLOSE_TIMEOUT_S
 
 
 async def test_task_that_swallows_cancellation_is_cancelled_again():
-    """A task that is connecting to the broker can swallow a cancellation, which would block shutdown."""
+    """A task that ignores its first cancellation is cancelled again.
+
+    A task that is connecting to the broker can swallow a cancellation, which would block shutdown.
+    """
 
     async def forget():
         for _ in range(2):
@@ -26,11 +29,14 @@ async def test_task_that_swallows_cancellation_is_cancelled_again():
 
 
 def test_second_cancellation_waits_for_the_session_close_timeout():
-    """Cancelling too early would drop pending acknowledgements, and their jobs would be answered twice."""
+    """The delay before a task is cancelled again is at least the timeout for closing the AMQP session.
+
+    Cancelling too early would drop pending acknowledgements, and their jobs would be answered twice.
+    """
     assert service._CANCEL_AGAIN_S >= CLOSE_TIMEOUT_S
 
 
-async def test_abandoned_shielded_failure_logs_no_traceback(caplog):
+async def test_shielded_task_that_fails_after_its_waiter_was_cancelled_logs_no_traceback(caplog):
     """Unlike `asyncio.shield` in Python 3.14, `shield` logs nothing if its waiter was cancelled."""
 
     async def fail():

@@ -50,14 +50,17 @@ def test_certificate_options_without_tls_are_rejected(scheme: str, name: str, au
         check_url(f"{scheme}://u:p@host/?{name}={authority}")
 
 
-def test_a_missing_file_is_named() -> None:
+def test_error_names_the_missing_certificate_file() -> None:
     """The error names a missing certificate file, which the TLS library's own message does not do."""
     with pytest.raises(ValueError, match=r"^cafile: /nowhere/ca\.crt does not exist"):
         check_url("amqps://u:p@host/?cafile=/nowhere/ca.crt")
 
 
 def test_malformed_url_is_rejected_without_showing_its_password() -> None:
-    """An unescaped slash in a password makes a part of it look like a port."""
+    """A malformed URL is rejected with an error that omits its password.
+
+    An unescaped slash in a password makes a part of it look like a port.
+    """
     with pytest.raises(ValueError, match="percent-encode") as caught:
         check_url("amqp://user:canary/rest@host/")
     assert "canary" not in str(caught.value)

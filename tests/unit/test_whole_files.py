@@ -30,14 +30,17 @@ def test_an_ordinary_file_is_replaced_atomically(file):
 
 
 def test_a_hard_link_shows_the_new_content(file):
-    """Nothing of the longer old content remains."""
+    """After a file is rewritten, a hard link to it shows the new content, with nothing left of the longer old one."""
     os.link(file, link := file.with_name("link"))
     write_whole(file, b"new")
     assert link.read_text() == "new"
 
 
 def test_a_failed_write_in_place_restores_the_old_content(file):
-    """A limit on the size of files stands in for a full disk."""
+    """If overwriting a file in place fails, its old content is restored.
+
+    A limit on the size of files stands in for a full disk.
+    """
     os.link(file, file.with_name("link"))
     limited = f"import resource; resource.setrlimit({resource.RLIMIT_FSIZE}, (20, 20)); {WRITE}"
     without_coverage = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE")}

@@ -59,7 +59,8 @@ def match(scene: Scene, found: Sequence[LocatedTransmitter]) -> tuple[list[Match
 def error_when_told_m(scene: Scene, truth: Placed) -> float:
     """Compute the baseline position error that results when a transmitter's true band and times are known.
 
-    Its longest emissions are located separately, and the fixes are averaged with inverse-covariance weights.
+    The transmitter's longest emissions are located separately, and the fixes are averaged with inverse-covariance
+    weights.
     """
     capture, half_hz, iq = scene.capture, truth.station.mode.width_hz / 2, scene.capture.array()
     emissions = [(middle_hz, span) for middle_hz, spans in truth.station.channels.items() for span in spans]

@@ -117,7 +117,7 @@ class _Plan:
 def stations(rate_hz: float, duration_s: float, rng: np.random.Generator, *, decoys_only: bool) -> Iterator[Station]:
     """Generate about ten transmitters, plus three decoy signals that should not be located.
 
-    The transmitters send continuously, take turns on a shared channel, send packets, or hop in frequency.
+    Each transmitter sends continuously, takes turns on a shared channel, sends packets, or hops in frequency.
     """
     plan, always, is_wide = _Plan(rate_hz, rng), [(0.0, duration_s)], rate_hz > 1e6
 

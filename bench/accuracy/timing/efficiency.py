@@ -40,7 +40,10 @@ class Medians(NamedTuple):
 
 
 def measure(situation: Situation, scenes: int) -> Medians:
-    """Simulate and locate the scenes of one situation. Every call uses the same random positions and waveforms."""
+    """Simulate and locate the recordings of one scenario, and return the median position errors.
+
+    Every call uses the same random positions and waveforms.
+    """
     bandwidths_hz: list[float] = []
 
     def noted(time_s: Array, rate_hz: float, rng: np.random.Generator) -> waveforms.Signal:

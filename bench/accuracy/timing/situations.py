@@ -1,4 +1,4 @@
-"""Locate simulated situations with the built-in model's defaults, and write the accuracy table in the manual.
+"""Measure the built-in model's accuracy with default settings in simulated scenarios, and write the manual's table.
 
     python -m bench.accuracy.timing.situations
     python -m bench.accuracy.timing.situations hopping FT8 --scenes 20
@@ -32,14 +32,17 @@ MAX_OVER_PLAIN: Final = 2.0
 """The largest acceptable ratio between the median errors of the model and of a plain cross-correlation."""
 _TABLE: Final = re.compile(r"(?<=<!-- situations -->\n).*?(?=<!-- /situations -->)", re.DOTALL)
 _NO_DOUBT: Final = frozenset({"few_receivers", "stale"})
-"""Flags that do not count as a warning of a wrong fix, because they say nothing about the signal."""
+"""Flags that are ignored when deciding whether the model warned about a wrong fix.
+
+These flags say nothing about the quality of the signal.
+"""
 _GEOMETRY: Final = frozenset({"poor_geometry", "second_position"})
 """Warnings that depend only on geometry. They are common with three receivers, whose hyperbolas often cross twice."""
 
 
 @dataclass(frozen=True, slots=True)
 class SituationTargets:
-    """A situation with its accuracy targets. The limit `MAX_MISLEADING` also applies to every situation.
+    """A simulated scenario with its accuracy targets. The limit `MAX_MISLEADING` also applies to every scenario.
 
     Attributes:
         plain_band_hz: the signal's true band, if the row is compared with a plain correlation in it.
@@ -59,7 +62,7 @@ class SituationTargets:
 
 @dataclass(frozen=True, slots=True)
 class SituationFigures:
-    """The accuracy measured in one simulated situation.
+    """The accuracy measured in one simulated scenario.
 
     Attributes:
         refused: fraction of the scenes that the model rejected.
@@ -104,7 +107,10 @@ def _with_7_and_3(
 
 
 def _signal(waveform: waveforms.Waveform, frequency_hz: float, rate_hz: float, duration_s: float) -> Situation:
-    """Build a situation with three receivers. It specifies a ground wave, so that HF is not treated as a sky wave."""
+    """Build a simulated scenario in which three receivers record the given waveform.
+
+    The scenario specifies ground-wave propagation, so that an HF signal is not treated as a sky wave.
+    """
     tuned = Situation(receivers=3, frequency_hz=frequency_hz, sample_rate_hz=rate_hz, duration_s=duration_s)
     return replace(tuned, waveform=waveform, stated=Transmitter(propagation="ground"))
 
@@ -178,7 +184,7 @@ class _Fix(NamedTuple):
 
 
 def measure(row: SituationTargets, scenes: int, seed: int = 0) -> SituationFigures:
-    """Simulate and locate the scenes of one situation, and return their accuracy."""
+    """Simulate and locate the recordings of one scenario, and return the accuracy of the fixes."""
     rng = np.random.default_rng([seed, zlib.crc32(row.name.encode()), row.situation.receivers])
     fixes = [fix for _ in range(scenes) if (fix := _locate(simulate(row.situation, rng), row.plain_band_hz))]
     if not fixes:

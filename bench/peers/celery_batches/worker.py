@@ -39,7 +39,10 @@ app.conf.update(
 
 
 FLUSH_INTERVAL_S = 0.05
-"""The batching window. At the 5 ms used for other frameworks, Celery sometimes flushes a half-received batch."""
+"""The time in seconds for which Celery collects jobs before it processes them as a batch.
+
+The other frameworks use 5 ms, but with that interval Celery sometimes processes a half-received batch.
+"""
 
 
 @app.task(name=TASK, base=Batches, flush_every=settings.max_batch, flush_interval=FLUSH_INTERVAL_S, acks_late=True)

@@ -42,7 +42,7 @@ def test_two_checks_for_the_same_flag_are_rejected() -> None:
         ModelContract.model_validate(contract(checks=[check, check]))
 
 
-def test_checks_extend_the_required_outputs_and_minimum_length() -> None:
+def test_contract_checks_add_required_model_outputs_and_a_minimum_recording_length() -> None:
     """A check's output is added to the model outputs, and a statistics check requires `SEGMENT` samples."""
     checks = [
         {"flag": "inconsistent", "output": "p", "below": 0.01},
@@ -83,7 +83,7 @@ def test_fitted_check_round_trips_through_json() -> None:
     assert read == check
 
 
-def test_fit_omits_redundant_statistics() -> None:
+def test_out_of_distribution_check_is_fitted_without_redundant_statistics() -> None:
     """The fit uses entropy and correlation in decibels only, because their linear versions add nothing."""
     check = fit(signals(1, 100), signals(2, 100), 0.05)
     assert check.statistics is not None
@@ -93,7 +93,10 @@ def test_fit_omits_redundant_statistics() -> None:
 
 
 def test_fitting_with_too_few_jobs_is_rejected() -> None:
-    """The minimum number of jobs depends on the number of statistics and the requested false-alarm rate."""
+    """Fitting an out-of-distribution check on too few jobs raises an error.
+
+    The minimum number of jobs depends on the number of statistics and the requested false-alarm rate.
+    """
     jobs = np.zeros((50, len(STATISTICS)))
     with pytest.raises(ValueError, match="too few"):
         fit(jobs[:40], jobs, 0.05)

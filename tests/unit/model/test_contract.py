@@ -189,7 +189,10 @@ def test_all_frames_are_kept_if_no_frame_count_is_given():
     ],
 )
 def test_an_unknown_key_is_an_error(path):
-    """A misspelt option must not silently get its default."""
+    """A contract with an unknown key is rejected.
+
+    A misspelt option must not silently get its default.
+    """
     assert "colour" in refusal(changed(path, 1))
 
 
@@ -271,7 +274,10 @@ def test_contract_that_would_fail_every_job_is_rejected(path, value):
 
 
 def test_relative_columns_need_an_origin():
-    """Relative metres and degrees are meaningless without an origin."""
+    """A contract with relative position columns is rejected unless it specifies an origin.
+
+    Relative metres and degrees are meaningless without an origin.
+    """
     columns = {"feature": "receiver_features", "axes": ["batch", "receiver", "column"]}
     for name in ("north_m", "east_m", "delta_lat", "delta_lon"):
         assert "origin" in refusal(changed("inputs/f", columns | {"columns": [{"name": name}]}))
@@ -359,7 +365,7 @@ def test_output_names_are_deduplicated():
     ],
 )
 def test_receiver_positions_are_required_only_if_the_model_uses_them(document, needed):
-    """Jobs need receivers only for models that use them."""
+    """A job must give receiver positions only if the model uses them."""
     assert ModelContract.model_validate(document).needs_positions is needed
 
 

@@ -79,7 +79,7 @@ def loaded(model, directory):
 
 
 def read(model, outputs, origin=None):
-    """Read the fix from the raw outputs of one item."""
+    """Decode the model's raw outputs for one batch item into a fix."""
     return read_outputs(contract_of(model), {name: np.array([row]) for name, row in outputs.items()}, [origin])
 
 
@@ -172,7 +172,7 @@ def spectrogram(count, samples):
     return feed["mel_spectrogram"][0], heard
 
 
-def test_the_z_score_is_taken_before_the_crop():
+def test_spectrogram_is_normalised_before_it_is_cropped():
     """Normalisation uses all frames, so the cropped frames do not have zero mean and unit variance."""
     mel, heard = spectrogram(3, 60_000)
     np.testing.assert_allclose(mel, [envelope_mel(iq) for iq in heard.iq], atol=2e-4)
@@ -262,7 +262,10 @@ def test_strongest_receivers_are_chosen_by_power_at_the_antenna():
 
 
 def test_altitude_column_can_be_clamped_to_zero():
-    """A model trained without altitudes gets 0 for any receiver, and positions relative to the centroid."""
+    """A model trained without altitudes gets an altitude of 0 for every receiver.
+
+    Its latitude and longitude inputs are relative to the centroid of the receivers.
+    """
     heard = scene(64, NETWORK)
     feed, assigned = tensors_of(family("heimdall_net"), heard)
     places = np.array([[p.latitude - assigned.origin[0], p.longitude - assigned.origin[1], 0] for p in NETWORK])
@@ -298,7 +301,10 @@ def test_receiver_ids_input_can_come_from_a_lookup_table(tmp_path):
 
 
 def test_sigma_in_degrees_is_converted_to_metres_at_the_latitude_of_the_fix():
-    """A hundredth of a degree is 1114 m to the north and 558 m to the east at 60° N."""
+    """A sigma in degrees is converted to metres at the latitude of the fix.
+
+    A hundredth of a degree is 1114 m to the north and 558 m to the east at 60° N.
+    """
     fix = read(family("localization_net"), {"positions": [60.0, 10.0], "uncertainties": [0.01, 0.02]})
     assert (fix.latitude_deg[0], fix.longitude_deg[0]) == (60.0, 10.0)
     sigma = np.array([0.02 * AT_60_NORTH[1], 0.01 * AT_60_NORTH[0]])
@@ -318,7 +324,10 @@ def test_standardised_flat_plane_output_is_converted_to_wgs84():
 
 
 def test_degree_offsets_and_total_log_variances_are_decoded():
-    """Each uncertainty component is the logarithm of twice the variance along its axis, in square degrees."""
+    """Position offsets in degrees and logarithmic variances are decoded into a fix.
+
+    Each uncertainty component is the logarithm of twice the variance along its axis, in square degrees.
+    """
     outputs = {"position": [0.5, -0.25], "uncertainty": np.log([2e-4, 8e-4])}
     fix = read(family("heimdall_net"), outputs, (59.5, 10.25))
     assert (fix.latitude_deg[0], fix.longitude_deg[0]) == pytest.approx((60.0, 10.0), abs=1e-9)
@@ -357,7 +366,10 @@ def test_receiver_features_match_the_documented_formulas():
 
 
 def test_clip_bounds_in_descending_order_are_rejected():
-    """Bounds in the wrong order would silently make a column constant."""
+    """A feature column is rejected if its lower clipping bound exceeds its upper bound.
+
+    Bounds in the wrong order would silently make a column constant.
+    """
     document = copy.deepcopy(family("triangulation_model").contract)
     document["inputs"]["receiver_features"]["columns"][0]["clip"] = [1, 0]
     with pytest.raises(ValidationError, match="must ascend"):

@@ -71,7 +71,10 @@ def test_each_spectrogram_is_written_to_the_row_of_its_receiver():
     ("channels", "source"), [((0, -1, -1), [0, 0, 0]), ((0, 1, -1), [0, 1, 0]), ((-1, 0, -1), [0, 0, 0])]
 )
 def test_repeat_padding_cycles_through_the_present_receivers(channels, source):
-    """Some models were trained with repeated receivers instead of empty rows."""
+    """With repeat padding, unused tensor rows are filled by cycling through the receivers that are present.
+
+    Some models were trained with repeated receivers instead of empty rows.
+    """
     samples = iq_of(1, max(channels) + 1)
     mel = filled(plan_of({"mel": mel_input()}), item_of(samples, channels))["mel"][0]
     alone = [filled(plan_of({"mel": mel_input()}), item_of(samples, (c, -1, -1)))["mel"][0, 0] for c in source]
@@ -118,7 +121,7 @@ def test_raw_iq_is_cropped_padded_and_scaled(length, place, pad, expected):
     assert not iq[0, 1:].any()
 
 
-def test_measured_columns_follow_their_formulas():
+def test_feature_columns_computed_from_iq_samples_match_their_formulas():
     """SNR, density, offset and presence are computed from the samples, then shifted, scaled and clipped."""
     samples = iq_of(4, 2)
     measured = receiver_features(samples, RATE)
@@ -162,7 +165,7 @@ def test_position_columns_contain_absolute_and_relative_coordinates():
 
 
 def test_metres_on_a_flat_plane_are_degrees_times_a_constant():
-    """Models trained on a flat plane get metres on that plane."""
+    """For a model trained on a flat-Earth approximation, offsets in metres are degrees times a constant."""
     position = {
         "output": "p",
         "frame": "enu_m",
@@ -189,7 +192,10 @@ def test_job_without_a_sample_rate_uses_the_model_rate():
 
 
 def test_level_unit_mismatch_between_capture_and_contract_raises_value_error():
-    """A capture in dBFS with a contract in dBm is a programming error that would give meaningless features."""
+    """A capture whose power unit differs from the unit in the model contract raises `ValueError`.
+
+    A capture in dBFS with a contract in dBm is a programming error that would give meaningless features.
+    """
     plan = plan_of({"mel": mel_input()}, level="dbm")
     with pytest.raises(ValueError, match="the capture is in dbfs, the contract in dbm"):
         filled(plan, item_of(iq_of(1, 2)))
@@ -249,7 +255,7 @@ def test_features_are_bit_identical_in_any_batch(seeds, row):
         {"feature": "receiver_features", "axes": COLUMN_AXES, "columns": [{"name": "snr_db"}, {"name": "lat"}]},
     ],
 )
-def test_filling_several_items_at_once_matches_filling_them_one_by_one(bound, channels):
+def test_input_tensors_are_identical_whether_items_are_written_together_or_one_by_one(bound, channels):
     """Vectorised filling is bit-exact for every feature type and receiver layout."""
     plan = plan_of({"x": bound})
     items = [item_of(iq_of(seed, max(channels) + 1), channels) for seed in range(4)]
@@ -259,7 +265,7 @@ def test_filling_several_items_at_once_matches_filling_them_one_by_one(bound, ch
     assert at_once["x"][0].tobytes() == plan.allocate(1, 512)["x"][0].tobytes()
 
 
-def test_filling_items_with_different_receiver_layouts_at_once_is_rejected():
+def test_items_with_different_receiver_layouts_cannot_be_written_to_tensors_in_one_call():
     """Items filled in one call must assign channels to the same rows, or their receivers would be mixed up."""
     plan = plan_of({"mel": mel_input()})
     items = [item_of(iq_of(0, 2)), item_of(iq_of(1, 2), (1, 0, -1))]
@@ -330,7 +336,7 @@ def test_shapes_follow_the_contract():
     assert (tensors["f"] == 5).all()
 
 
-def test_shape_key_depends_on_length_only_if_the_frame_count_is_variable():
+def test_batching_key_depends_on_recording_length_only_if_the_frame_count_is_variable():
     """Items can share a batch if their spectrograms have the same number of frames."""
     fixed, free = plan_of({"mel": mel_input()}), plan_of({"mel": mel_input(frames=None)})
     assert fixed.shape_key(512) == fixed.shape_key(9999) == (4,)

@@ -179,7 +179,10 @@ def test_each_uncertainty_kind_has_the_expected_number_of_components(kind, compo
     ],
 )
 def test_wrong_number_of_uncertainty_components_is_rejected(kind, uncertain):
-    """A full matrix read as a diagonal would silently lose its correlation."""
+    """An uncertainty output with the wrong number of components is rejected.
+
+    A full matrix read as a diagonal would silently lose its correlation.
+    """
     with pytest.raises(ValueError, match=rf"output 'u' has {np.size(uncertain)} components; {kind} has"):
         read(METRES, {"kind": kind}, [[0, 0]], [uncertain])
 
@@ -297,7 +300,7 @@ def test_sigmas_may_be_in_degrees_while_the_position_is_in_metres():
     np.testing.assert_allclose(covariance_of(stated, [0.5, 0.25], scale=[1e4, 1e4]), expected, rtol=1e-6)
 
 
-def test_sigmas_in_a_different_axis_order_use_the_matching_position_scale():
+def test_each_sigma_uses_the_scale_of_its_own_axis_if_sigma_and_position_axis_orders_differ():
     """North-first sigmas are scaled correctly when the position is east-first."""
     found = covariance_of({"kind": "sigma", "axes": ["north", "east"]}, [3, 4], scale=[10, 100])
     np.testing.assert_allclose(found, np.diag([40**2, 300**2]))

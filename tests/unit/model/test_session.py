@@ -22,7 +22,7 @@ def check(path, shape, **changes):
 
 
 def feed(batch=2, level=-20.0):
-    """Build tensors for `LINEAR`."""
+    """Build the input tensors for the test graph `LINEAR`."""
     return {"mel": np.full((batch, 3, 8, 4), level, np.float32), "mask": np.ones((batch, 3), bool)}
 
 
@@ -34,7 +34,7 @@ def test_run_returns_the_requested_outputs(tmp_path):
     np.testing.assert_allclose(outputs["uncertainty"], [[0.01, 0.02]] * 2)
 
 
-def test_failed_run_raises_a_single_line_runtime_error(tmp_path, capfd):
+def test_failed_inference_raises_a_runtime_error_with_a_single_line_message(tmp_path, capfd):
     """An ONNX Runtime error is shortened to one line and not printed, and the session stays usable."""
     session = session_of(tmp_path, Shape(fails_above=0.0))
     with pytest.raises(RuntimeError, match="the model failed: ") as caught:
@@ -159,7 +159,7 @@ def test_contract_without_a_frame_count_matches_a_dynamic_frame_axis(tmp_path):
     )
 
 
-def test_metadata_is_read(tmp_path):
+def test_onnx_session_exposes_the_metadata_of_the_model_file(tmp_path):
     """The session exposes the ONNX metadata properties, where the contract may be stored."""
     model = graph()
     onnx.helper.set_model_props(model, {"heimdall.contract": "{}", "other": "x"})

@@ -135,7 +135,10 @@ def test_batched_features_match_unbatched_ones_with_silent_receivers(tmp_path):
 
 
 def test_recording_shorter_than_one_chunk_is_rejected(tmp_path):
-    """The error names the required number of samples."""
+    """A recording is rejected if it is shorter than one of the chunks over which features are averaged.
+
+    The error names the required number of samples.
+    """
     version = loaded(triangulation_model(), tmp_path)
     with pytest.raises(TooFewSamples, match="needs at least 10000"):
         located(version, recording(7, NETWORK, "full scale", seconds=0.1))
@@ -182,7 +185,7 @@ def test_golden_vectors_catch_any_wrong_measurement_setting(path, value, tmp_pat
     ],
 )
 def test_invalid_measurement_settings_are_rejected(changes, message):
-    """The whole contract is validated before anything is computed."""
+    """A contract with invalid feature measurement settings is rejected before anything is computed."""
     with pytest.raises(ValidationError, match=message):
         ModelContract.model_validate(triangulation_model().contract | changes)
 

@@ -113,7 +113,7 @@ PING = {"command": "ping", "command_id": "1"}
 RELOAD = {"command": "reload", "command_id": "2", "expect": "7"}
 
 
-async def test_an_allowed_user_is_answered(desk, tmp_path):
+async def test_command_from_an_authorised_user_gets_a_reply(desk, tmp_path):
     """The reply names the worker, the action and the served versions."""
     desk.models.replace(Rollout(load(tmp_path)))
     reply = await desk.send(PING)
@@ -156,7 +156,10 @@ async def test_invalid_command_is_rejected(desk, body):
 
 
 async def test_reload_passes_on_the_expected_version(desk):
-    """The reply contains the reload's result or the reason why it failed."""
+    """A reload command passes the model version that the operator expects to the reload operation.
+
+    The reply contains the reload's result or the reason why it failed.
+    """
     assert (await desk.send(RELOAD)).detail == "version 7 serves"
     assert desk.reloads == ["7"]
     for number, error in enumerate((ModelRejected("golden[0]"), Unavailable("registry away"))):
@@ -190,7 +193,10 @@ async def test_command_without_a_valid_reply_address_runs_without_a_reply(desk, 
 
 
 async def test_command_counts_as_done_if_its_reply_cannot_be_sent(desk):
-    """The command was carried out, and the operator can repeat it to get the reply."""
+    """An executed command is counted as done even if its reply cannot be sent.
+
+    The operator can repeat the command to get the reply.
+    """
     desk.session.error = Unavailable("lost")
     with capture_logs() as logs:
         assert await desk.send(RELOAD) is None
@@ -262,7 +268,7 @@ async def test_duplicate_waits_for_the_command_in_progress(desk, monkeypatch):
 
 
 async def test_close_cancels_a_command_in_progress(desk, monkeypatch):
-    """A stopping worker does not wait for a reload."""
+    """Closing the command handler cancels a running command, so that a model reload does not delay shutdown."""
     ended = asyncio.Event()
 
     async def endless_reload(expect):

@@ -39,7 +39,10 @@ def test_stalled_jobs_fail_the_liveness_probe():
 
 
 def test_unavailable_dependency_fails_readiness_but_not_liveness():
-    """Restarting the worker would not bring Redis back, so the worker stays live."""
+    """An unavailable dependency, such as Redis, fails the readiness probe but not the liveness probe.
+
+    Restarting the worker would not bring the dependency back.
+    """
     away = probes(obstacles=["Redis does not take writes"])
     assert away.live() == []
     assert away.ready() == ["Redis does not take writes"]
@@ -63,7 +66,10 @@ def test_startup_probe_passes_once_the_worker_has_been_ready(started, obstacles,
 
 
 def test_first_startup_probe_of_a_ready_worker_succeeds():
-    """A failed first probe would make the orchestrator wait another period for the worker."""
+    """If the worker is already ready, its very first startup probe succeeds.
+
+    A failed first probe would make the orchestrator wait another period for the worker.
+    """
     readiness = Readiness()
     readiness.on_store(True)
     readiness.on_serving()

@@ -60,7 +60,10 @@ async def test_health_endpoints_return_200_when_there_are_no_problems(problems, 
 
 @pytest.mark.parametrize(("problem", "statuses"), [("draining", (200, 503, 503)), ("stuck", (503, 503, 503))])
 async def test_failing_health_endpoint_returns_503_with_the_reason(problems, problem, statuses):
-    """A draining worker stays live, while a blocked event loop fails every probe."""
+    """A failing health probe returns status 503 and the reason for the failure.
+
+    A draining worker stays live, while a blocked event loop fails every probe.
+    """
     problems.append(problem)
     async with serving(problems) as client:
         for probe, status in zip(("live", "ready", "startup"), statuses, strict=True):

@@ -10,7 +10,7 @@ from worker.operate.operations import Operations
 
 
 class Session:
-    """A fake session, with or without a consumer."""
+    """A fake AMQP session, with or without a consumer."""
 
     missing = ()
 
@@ -83,7 +83,10 @@ async def test_consuming_worker_reports_the_state_serving(parts):
     ],
 )
 async def test_every_stop_reason_has_a_readable_description(parts, reason, text):
-    """Operators see these descriptions in command replies and at the health endpoints."""
+    """Every reason for which a worker can stop taking jobs has a human-readable description.
+
+    Operators see these descriptions in command replies and at the health endpoints.
+    """
     parts.flow.stop(reason)
     assert parts.operations.state() == text
     assert parts.readiness.started == ("paused" in reason), "a worker that starts during a pause completes its start"
@@ -118,7 +121,7 @@ async def test_reload_forwards_the_expected_version_and_its_result(parts):
 
 
 async def test_reload_is_delayed_by_random_jitter(monkeypatch):
-    """The delay is random, up to the configured maximum."""
+    """A model reload starts after a random delay, up to the configured maximum."""
     slept = []
 
     async def sleep(seconds):
@@ -168,7 +171,10 @@ async def test_fleet_pause_takes_effect_while_a_model_is_loading(parts, monkeypa
 
 
 async def test_rejected_model_does_not_fail_pause_or_resume(parts):
-    """The fleet pauses and resumes; only a registry that cannot be read fails the command."""
+    """Fleet-wide pause and resume commands succeed even if the worker rejects the registry's model.
+
+    They fail only if the registry cannot be read.
+    """
     parts.paused_by, parts.error = "alice", ModelRejected("golden[0]")
     assert await parts.operations.pause(fleet=True) == "the fleet is paused by an operator"
     parts.paused_by = None
@@ -201,7 +207,7 @@ async def test_drain_ends_when_all_jobs_have_finished(parts):
 
 
 async def test_drain_without_a_connection_waits_for_jobs_in_progress(parts):
-    """Without a session there is no consumer, so only jobs in progress count."""
+    """Without a broker connection, a drain only waits for the jobs in progress, as there is no consumer to stop."""
     parts.session = None
     draining = asyncio.create_task(parts.operations.drain(fleet=False))
     await asyncio.sleep(0.01)
@@ -212,7 +218,10 @@ async def test_drain_without_a_connection_waits_for_jobs_in_progress(parts):
 
 
 async def test_drained_fleet_resumes_when_the_pause_tag_is_removed(parts):
-    """A worker that misses the `resume` command resumes at its next registry poll."""
+    """A drained worker takes jobs again when the fleet's pause tag is removed from the model registry.
+
+    A worker that misses the `resume` command resumes at its next registry poll.
+    """
     parts.paused_by = "alice"
     parts.error = ModelRejected("golden[0]")  # A rejected model must not affect the drain.
     parts.held.set()

@@ -73,7 +73,10 @@ def test_model_endpoints_describe_the_served_versions(pages, models, performance
 
 
 async def test_unserialisable_model_info_is_logged_and_not_fatal(pages):
-    """A model card may contain values that the JSON encoder rejects, such as a 70-bit integer."""
+    """Model information that cannot be serialised as JSON is logged, and does not stop the worker.
+
+    A model card may contain values that the JSON encoder rejects, such as a 70-bit integer.
+    """
     pages = SimpleNamespace(versions=lambda: ["7"], report=pages.report, of_fleet=lambda _: {"card": 2**70})
     board = SimpleNamespace(exchange_reports=AsyncMock(return_value=[]))
     store = SimpleNamespace(up=True, explain=str)

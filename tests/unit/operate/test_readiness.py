@@ -57,7 +57,10 @@ def test_worker_takes_jobs_again_when_the_reason_for_stopping_is_gone():
 
 
 def test_worker_can_compute_unless_model_or_redis_is_missing():
-    """A worker that waits for a model or for Redis must not be restarted for lack of progress."""
+    """`can_compute` is false without a working model or Redis, but stays true while the worker is paused.
+
+    A worker that waits for a model or for Redis must not be restarted for lack of progress.
+    """
     readiness = serving()
     readiness.pause()
     assert readiness.can_compute

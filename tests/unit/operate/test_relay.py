@@ -50,7 +50,10 @@ async def fail(site, role):
 
 
 async def test_rollback_notice_stops_a_canary_when_the_registry_is_read_only(site):
-    """The notice is renewed, so polling the registry does not bring the canary back."""
+    """One worker's rollback notice stops the canary on another worker, even with a read-only registry.
+
+    The notice is renewed, so polling the registry does not bring the canary back.
+    """
     site.mlflow.set_model_version_tag = Mock(side_effect=Unavailable("read-only"))
     follower = await fail(site, "canary")
     assert follower.serving == {"production": "2"}
@@ -72,7 +75,10 @@ async def test_stale_notice_does_not_stop_a_restarted_canary(site):
 
 
 async def test_worker_follows_the_registry_after_a_rollback_notice_expires(site):
-    """A worker that missed the operator's command catches up."""
+    """After a rollback notice expires, a worker serves the versions that the registry specifies.
+
+    A worker therefore serves a restarted canary even if it missed the operator's command.
+    """
     follower = await fail(site, "canary")
     site.rollouts().canary("3", 50)
     await site.redis.execute("FLUSHDB")

@@ -27,7 +27,7 @@ def pixel_of(title, drawing):
 
 
 @pytest.mark.parametrize("fixes", [1, 2])
-def test_within_circle_is_drawn_in_full_with_the_right_centre_and_radius(fixes):
+def test_search_area_circle_is_drawn_in_full_with_the_right_centre_and_radius(fixes):
     """The circle fits on the map and agrees with marks placed at its centre and on its edge."""
     drawing = first_map("--within=4000,3000,9000", "--mark=centre=4000,3000", "--mark=edge=13000,3000", fixes=fixes)
     (path,) = re.findall(r'class="within" d="([^"]*)"', drawing)
@@ -37,7 +37,7 @@ def test_within_circle_is_drawn_in_full_with_the_right_centre_and_radius(fixes):
     assert ((points > 0) & (points < (480, 400))).all()
 
 
-def test_marks_are_drawn_over_tracks():
+def test_known_site_markers_are_drawn_on_top_of_tracks():
     """Marks are drawn last, because an accurate track would otherwise hide the known site."""
     drawing = first_map("--tracks", "--mark=site=4500,2500", fixes=2)
     assert drawing.index('class="truth"') > drawing.rindex('class="track')

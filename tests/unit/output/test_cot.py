@@ -47,7 +47,7 @@ def test_event_contains_the_largest_ellipse() -> None:
 
 
 def test_uid_is_the_session_id_or_else_the_job_id() -> None:
-    """The uid is based on the session if there is one, and otherwise on the job id and batch sample index."""
+    """The CoT uid is based on the fix's session id if it has one, or else on its job id and batch item index."""
     assert event(session_id="fox").get("uid") == "heimdall.fox"
     assert event(session_id=None).get("uid") == "heimdall.job-1"
     sample = SampleResult.model_validate({**JOB, **FIX, "job_id": "many", "session_id": None, "sample": 3})

@@ -118,7 +118,10 @@ def test_kml_output_is_readable_by_gdal():
 
 
 def test_geojson_output_is_readable_by_gdal():
-    """Ellipses carry the flags too, so that a layer can be coloured by them."""
+    """GDAL can read the GeoJSON output.
+
+    The ellipse features carry the flags of their fixes, so that a map layer can be coloured by flag.
+    """
     locate(f"{TABLE} --geojson")
     shapes, fields = by_gdal("geojson")
     assert [shape.geom_type for shape in shapes[fields["flags"] == "inconsistent"]] == ["Polygon", "Polygon", "Point"]
@@ -225,7 +228,10 @@ def test_tracking_warns_if_timestamps_do_not_increase(step_ns, warnings):
 
 
 def test_user_is_told_if_no_html_report_was_written():
-    """The notice prevents a report left by an earlier run from being mistaken for the current one."""
+    """The command prints a notice if it did not write the requested HTML report.
+
+    The notice prevents a report left by an earlier run from being mistaken for the current one.
+    """
     line = TABLE.replace("arrivals.csv", "- --map fix.html")
     ran = CliRunner().invoke(app, ["locate", *line.split()], input="transmission,receiver,arrival_ns\n")
     assert "fix.html was not written" in ran.stderr
@@ -286,7 +292,10 @@ def test_markup_in_kml_descriptions_is_escaped():
 
 @pytest.mark.parametrize("name", ["=a", "+a", "-a", "@a", " =a"])
 def test_csv_cells_are_escaped_against_formula_injection(name):
-    """Formula-like names are escaped but negative numbers are not, and a leading error row drops no columns."""
+    """Names that look like spreadsheet formulas are escaped in the CSV output, but negative numbers are not.
+
+    The CSV has all its columns even if its first row is an error.
+    """
     south = result("a", position={"latitude": -33.5, "longitude": -70.5}, local_position=None)
     hall = result("b", local_position={"x_m": -1, "y_m": 2})
     written = exported(

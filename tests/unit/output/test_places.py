@@ -21,7 +21,10 @@ def test_nearest_town_and_surface_type_are_correct(at, words, beneath):
 
 
 def test_swapped_coordinates_get_a_hint():
-    """European receivers that end up off Somalia get a hint, but receivers on small islands do not."""
+    """The user gets a hint if the receivers' latitudes and longitudes appear to be swapped.
+
+    Swapping them moves European receivers into the sea off Somalia. Receivers on small islands cause no hint.
+    """
     swapped = [at[::-1] for at in EUROPE]
     assert "swapped" in swap_hint(timed(swapped))
     assert swap_hint(timed(EUROPE)) is None

@@ -32,7 +32,10 @@ def test_the_repr_is_a_few_lines():
 
 
 def test_result_rows_can_be_loaded_into_a_data_frame():
-    """Rows always give the 95 % ellipse, whatever confidence was requested, and failed samples get a row too."""
+    """A result's rows can be loaded into a data frame, including the rows of failed batch items.
+
+    Rows always give the 95 % ellipse, whatever confidence was requested.
+    """
     half = ELLIPSE | {"confidence": 0.5, "semi_major_m": 1177.4}
     table = pd.DataFrame([result("a", ellipse=half, ellipses=[half]).row("=first"), *batch_result("b", 2).rows()])
     assert tuple(table.columns) == COLUMNS
@@ -48,7 +51,10 @@ def test_height_column_is_empty_for_a_sky_wave_fix():
 
 
 def test_geo_interface_is_compatible_with_shapely():
-    """`__geo_interface__` gives longitude before latitude, and no geometry for a failed sample."""
+    """Shapely can read `__geo_interface__`, which gives longitude before latitude.
+
+    A failed batch item has no geometry.
+    """
     assert shapely.geometry.shape(DOUBTFUL.__geo_interface__["geometry"]).coords[0] == EUROPE[0][::-1]
     assert [feature["geometry"] is None for feature in batch_result("b", 2).__geo_interface__["features"]] == [
         False,

@@ -65,7 +65,7 @@ def test_region_outline_follows_the_chi_square_contour(east):
         )
 
 
-def test_a_second_position_has_a_region_of_its_own(tmp_path):
+def test_ambiguous_fix_has_one_confidence_region_per_candidate_position(tmp_path):
     """Collinear receivers give one region on each side of their line."""
     fix = located((0.2, 0.4), LINE, [50.0] * 4)
     rings = regions_of(fix)[0].rings
@@ -83,7 +83,7 @@ def test_no_region_is_drawn_if_the_ellipse_is_adequate():
     assert regions_of(result("a")) == []
 
 
-def test_within_circle_limits_the_regions():
+def test_search_area_limits_the_size_of_confidence_regions():
     """A `within` circle shrinks a region that would otherwise extend for hundreds of kilometres."""
     at, reach_m = (0.2, -1.0), []
     for options in ({}, {"within": (*at, 60e3)}):

@@ -86,7 +86,10 @@ def test_close_up_map_shows_a_small_ellipse_at_the_right_size_and_azimuth(tmp_pa
 
 
 def test_report_shows_receivers_warnings_and_the_second_position(tmp_path: Path) -> None:
-    """An unknown flag is shown by name, and the `stale` flag is replaced by the age of the capture."""
+    """The HTML report shows a fix's receivers, its warnings and its second candidate position.
+
+    An unknown flag is shown by name, and the `stale` flag is replaced by the age of the capture.
+    """
     warning = {"code": "later", "detail": "two places fit"}
     answer = timed(EUROPE, flags=["stale", "novel"], warnings=[warning], second_position=second_position(49.0, 5.0))
     deaf = answer.arrivals[0].model_copy(update={"id": "deaf", "heard": False, "coherence": None, "delay_ns": None})

@@ -103,7 +103,7 @@ def test_non_utf8_file_name_is_printed_escaped(capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().out.count("Gr\\udcfcn.wav") == 4
 
 
-def test_detailed_output_shows_failed_samples_and_omits_missing_fields() -> None:
+def test_detailed_output_shows_failed_batch_items_and_omits_missing_fields() -> None:
     """A failed batch sample is shown with its error, and a missing value gets no line."""
     console = Console(file=io.StringIO(), width=200)
     console.print(describe_result("iq", batch_result("j", 2)))

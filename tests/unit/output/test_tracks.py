@@ -72,12 +72,15 @@ def test_tracks_agree_in_json_geojson_and_cot() -> None:
 
 
 def test_shared_error_option_widens_the_track_ellipse() -> None:
-    """The part of the error that all fixes have in common is not averaged out."""
+    """Specifying an error that is common to all fixes widens the track's ellipse.
+
+    The part of the error that all fixes have in common is not averaged out.
+    """
     none, whole = (json.loads(lines("--tracks", "--json", "--shared-error", share)[-2])["data"] for share in "01")
     assert whole["covariance_m2"][0][0] - none["covariance_m2"][0][0] == pytest.approx(400, rel=1e-3)
 
 
-def test_follow_supports_csv_kml_and_html_output(tmp_path) -> None:
+def test_follow_command_supports_csv_kml_and_html_output(tmp_path) -> None:
     """Formats that need closing, such as KML and HTML, are completed when `follow` stops."""
     rows = list(csv.DictReader(lines("--tracks", "--csv")))
     assert (len(rows), rows[0]["source"]) == (FIXES + 1, "a<b")
@@ -88,7 +91,10 @@ def test_follow_supports_csv_kml_and_html_output(tmp_path) -> None:
 
 
 def test_tracking_warns_once_about_fixes_without_a_capture_time(monkeypatch):
-    """Without capture times the track uses the worker's processing times, so its speed may be meaningless."""
+    """Tracking warns only once about fixes that have no capture time.
+
+    Without capture times the track uses the worker's processing times, so its speed may be meaningless.
+    """
 
     async def follow(*_, **__):
         for number in range(2):

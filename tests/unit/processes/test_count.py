@@ -74,8 +74,11 @@ def test_memory_limit_respects_the_cgroup_limits(machine, files, limit):
     assert memory.memory_limit() == limit
 
 
-def test_auto_starts_one_process_per_core_if_memory_allows(machine):
-    """Each process needs its own memory budget, which is 1 GiB by default."""
+def test_automatic_process_count_is_one_per_core_if_memory_allows(machine):
+    """The automatic process count is one per core, unless there is too little memory.
+
+    Each process needs its own memory budget, which is 1 GiB by default.
+    """
     settings = Settings(processes="auto")
     for there, processes in ((64 * GIB, 8), (4 * GIB + BASE_BYTES, 4), (GIB // 4, 1)):
         machine(memory=there)
@@ -83,7 +86,10 @@ def test_auto_starts_one_process_per_core_if_memory_allows(machine):
 
 
 def test_process_count_that_exceeds_the_memory_limit_is_rejected(machine):
-    """All budgets plus the base usage must fit in memory. A single process is not checked."""
+    """A process count is rejected if the processes' memory budgets plus the base usage exceed the memory limit.
+
+    A count of one is not checked.
+    """
     machine(memory=4 * GIB + BASE_BYTES)
     assert count_processes(Settings(processes=4)) == 4
     with pytest.raises(SettingRefused, match="HEIMDALL_PROCESSES 5 x HEIMDALL_MEMORY_BUDGET_BYTES 1073741824"):

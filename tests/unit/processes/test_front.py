@@ -57,7 +57,10 @@ async def answered(**processes):
 
 
 async def test_liveness_needs_all_processes_and_readiness_needs_one():
-    """A dead process that is being restarted fails neither liveness nor readiness."""
+    """The worker is live if all its running processes are live, and ready if at least one is ready.
+
+    A dead process that is being restarted fails neither liveness nor readiness.
+    """
     first, second = Process(), Process()
     async with answered(one=first, two=second, dead=None) as aggregator:
         assert (await aggregator.live(), await aggregator.ready()) == ([], [])
@@ -69,7 +72,10 @@ async def test_liveness_needs_all_processes_and_readiness_needs_one():
 
 
 async def test_unresponsive_process_fails_liveness(monkeypatch):
-    """A process with a blocked event loop can be detected only by its missing reply."""
+    """The liveness probe fails if one worker process does not respond.
+
+    A process with a blocked event loop can be detected only by its missing reply.
+    """
     monkeypatch.setattr(front, "ANSWER_S", 0.2)
     stuck = Process()
     stuck.live = asyncio.Event().wait

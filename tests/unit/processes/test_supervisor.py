@@ -175,7 +175,10 @@ def test_failed_fork_is_retried(monkeypatch):
 
 
 def test_front_process_restart_is_delayed_during_a_drain():
-    """Forking in a tight loop would use up the time that workers have for their last jobs."""
+    """If the HTTP front process dies while workers drain, it is restarted only after a delay.
+
+    Forking in a tight loop would use up the time that workers have for their last jobs.
+    """
     supervisor = Supervisor({}, lambda: 1)
     supervisor._stop()
     now = time.monotonic()

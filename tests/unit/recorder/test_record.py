@@ -237,7 +237,11 @@ def test_gnss_position_overrides_a_manually_configured_one(setting, typed, shown
 
 
 def test_converter_offset_is_subtracted_and_the_password_is_escaped():
-    """A converter offset applies even if it is sent after the sample rate, and a password cannot inject commands."""
+    """The recorder subtracts a receiver's frequency converter offset, and escapes the password that it sends.
+
+    The offset applies even if the receiver reports it after the sample rate. Escaping prevents a password from
+    injecting commands.
+    """
     dialogue = Dialogue(Status(), 144.3e6, "Heimdall", "a b")
     for frame in (b"MSG sample_rate=12001.1", b"MSG freq_offset=116000.000"):
         dialogue.receive(frame)

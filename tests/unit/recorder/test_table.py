@@ -72,7 +72,10 @@ def test_adding_a_receiver_keeps_existing_clock_calibrations(table):
 
 
 def test_receiver_already_listed_under_an_alias_is_not_added_again(table):
-    """A second row would make it ambiguous which receiver a file belongs to."""
+    """A receiver that the table already lists under an alias is not added again.
+
+    A second row would make it ambiguous which receiver a file belongs to.
+    """
     table.write_bytes(text := b"id,name,lat,lon\n1,New,45,7\n")
     assert add(table, NEW).listed["New"].id == "1"
     assert table.read_bytes() == text

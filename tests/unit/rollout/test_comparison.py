@@ -82,7 +82,10 @@ def test_bias_of_three_median_errors_is_detected_within_50_jobs(world):
     [({"error": 3, "ellipse": 3}, "its error"), ({"ellipse": 1 / 3}, "ellipse"), ({"ellipse": 4}, "far larger")],
 )
 def test_canary_with_larger_errors_or_miscalibrated_ellipses_fails(canary, finding):
-    """The rollback reason gives the mean error and the coverage of both versions."""
+    """A canary is rolled back if its position errors are larger or its ellipses are miscalibrated.
+
+    The rollback reason gives the mean error and the coverage of both versions.
+    """
     for seed in range(20):
         reason = World(200).verdict(seed, 200, **canary)
         assert finding in reason
@@ -98,7 +101,7 @@ def test_single_beacon_detects_a_smaller_bias_within_200_jobs():
     assert share_failed(World(), 20, 200, shift=2.2) >= 0.8
 
 
-def test_biased_canary_fails_even_if_production_is_overconfident():
+def test_biased_canary_is_rolled_back_even_if_the_production_model_is_overconfident():
     """A large canary bias is detected with one beacon, even if the production model's ellipses are far too small."""
     assert share_failed(World(overconfidence=4), 20, 50, shift=20) == 1
 
@@ -111,7 +114,7 @@ def test_better_or_slightly_worse_canary_is_not_rolled_back(canary):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("world", [World(1, lasting=0.9), World(10, lasting=0.5, freedom=2)], ids=str)
-def test_an_equally_good_canary_fails_in_at_most_1_of_100_runs(world):
+def test_equally_good_canary_is_rolled_back_in_at_most_1_of_100_simulated_rollouts(world):
     """The false-alarm rate holds over 10,000 sequential checks, with heavy tails and per-beacon bias."""
     assert share_failed(world, 100, 10_000) <= 0.01
 

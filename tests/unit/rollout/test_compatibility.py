@@ -55,7 +55,10 @@ def test_a_contract_that_accepts_the_same_jobs_is_not_reported(changes):
 
 
 def test_replacing_the_builtin_model_reports_the_new_restrictions():
-    """Unlike a trained model, the built-in model accepts any receivers, any rate and arrival times."""
+    """Replacing the built-in model with a trained model gives warnings about the new restrictions on jobs.
+
+    Unlike a trained model, the built-in model accepts any receivers, any rate and arrival times.
+    """
     builtin = load_model(BUILTIN, SessionOptions())[0].contract
     text = "; ".join(newly_refused(builtin, changed()))
     assert all(kind in text for kind in ("other than rx0, rx1, rx2", "other than 48000 Hz", "times of arrival"))

@@ -65,7 +65,10 @@ def test_outdated_registry_is_not_migrated_implicitly(older, tmp_path):
 
 
 def test_migrate_upgrades_the_registry_and_keeps_a_backup(older, registry_file):
-    """Afterwards the registry has the same content, and a second call changes nothing."""
+    """`heimdall model migrate` backs up the registry database and upgrades its schema.
+
+    The registry keeps its content, and a second call changes nothing.
+    """
     revision = sql(older, "select * from alembic_version")
     ran = heimdall(older, "migrate")
     assert ran.exit_code == 0, ran.output

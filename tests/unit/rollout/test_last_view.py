@@ -27,7 +27,10 @@ def test_cached_registry_view_is_shared_between_processes(file):
 
 
 def test_latest_view_is_available_without_a_fingerprint(file, tmp_path):
-    """The last snapshot is needed during a registry outage, when there is no fingerprint to compare."""
+    """The latest cached registry snapshot can be read without supplying a registry fingerprint.
+
+    The last snapshot is needed during a registry outage, when there is no fingerprint to compare.
+    """
     assert LastView(file).latest() == VIEW
     assert LastView(tmp_path / "none.json").latest() is None
 

@@ -126,7 +126,7 @@ def test_file_digest_is_its_sha256(tmp_path):
 
 @pytest.mark.parametrize("beside", [None, ""])
 def test_a_model_without_contract_is_rejected(tmp_path, beside):
-    """Without a contract, the inputs are unknown."""
+    """A model without a contract is rejected, because its inputs are unknown."""
     with pytest.raises(ModelRejected, match=r"no contract: neither contract\.json"):
         load(tmp_path, write(tmp_path, beside=beside))
 
@@ -142,12 +142,12 @@ def test_a_model_without_contract_is_rejected(tmp_path, beside):
     ],
 )
 def test_a_contract_that_cannot_be_read_is_rejected(tmp_path, text, message):
-    """The error names the field."""
+    """A model whose contract cannot be parsed is rejected, and the error names the invalid field."""
     assert message in refusal(tmp_path, LINEAR, text)
 
 
 def test_an_impossible_spectrogram_is_rejected(tmp_path):
-    """A band beyond the sample rate is found when the version is loaded."""
+    """Loading rejects a model whose spectrogram band is too high for its sample rate."""
     inputs = contract()["inputs"] | {"mel": mel_input(fmax=30_000)}
     assert "features cannot be computed" in refusal(tmp_path, LINEAR, contract(inputs=inputs))
 
@@ -213,7 +213,7 @@ def test_model_that_outputs_nan_is_rejected(tmp_path):
 
 
 def test_a_model_that_cannot_take_a_whole_batch_is_rejected(tmp_path):
-    """Warm-up runs every size up to the largest batch; the error names the failing one."""
+    """A model that cannot run a full batch is rejected during warm-up, and the error names the failing batch size."""
     shape = Shape(fails_from_batch=4)
     assert "warm-up with a batch of 4 failed" in refusal(tmp_path, shape, proven(), max_batch_size=8)
     load(tmp_path, write(tmp_path, shape, beside=proven()), max_batch_size=3)
@@ -259,7 +259,7 @@ def test_golden_tensors_use_the_axis_order_of_the_graph(tmp_path):
 
 
 def test_version_with_a_wrong_output_shape_is_rejected(tmp_path):
-    """A position with four numbers cannot be read, so the version must not serve."""
+    """A model version is rejected if its position output has four numbers, which cannot be decoded."""
     shape = Shape(position_columns=4)
     golden = tensor_golden()
     golden["expected"] = {"uncertainty": golden["expected"]["uncertainty"]}
@@ -269,7 +269,10 @@ def test_version_with_a_wrong_output_shape_is_rejected(tmp_path):
 
 @pytest.mark.parametrize("durations", [[0.006, 0.005, 0.0001, *[0.005] * 5], [0.3]])
 def test_model_speed_is_taken_from_the_fastest_warm_up_run(tmp_path, monkeypatch, durations):
-    """One interrupted run does not mark a fast model as slow. A slow model is timed only once."""
+    """A model's time per batch is taken from its fastest inference run during warm-up.
+
+    One interrupted run does not mark a fast model as slow. A slow model is timed only once.
+    """
     model = load(tmp_path, write(tmp_path, beside=proven())).model
     clock = accumulate(step for duration in durations for step in (0.0, duration))
     monkeypatch.setattr(loading, "time", SimpleNamespace(perf_counter=lambda: next(clock)))

@@ -36,7 +36,7 @@ def changed(directory, change, document):
 
 
 def goldens():
-    """Return golden vectors that even a model which mixes batch items reproduces when run singly."""
+    """Return golden vectors that pass at a batch size of 1, even if the model mixes up the items of a batch."""
     return [iq_golden(contract(), LINEAR)]
 
 

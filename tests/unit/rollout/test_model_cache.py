@@ -96,7 +96,10 @@ def test_rejected_version_is_not_cached(cache, registry, home):
 
 @pytest.mark.parametrize("without", ["directory", "digest"])
 def test_caching_needs_a_directory_and_a_digest(registry, home, without):
-    """Without a digest, the files could not be verified later."""
+    """A model version is cached only if there is a cache directory and the version has a digest.
+
+    Without a digest, the files could not be verified later.
+    """
     cache = ModelCache(registry, None if without == "directory" else home, "heimdall")
     record = replace(registry.record, digest=None) if without == "digest" else registry.record
     use(cache, record)
@@ -269,7 +272,7 @@ def test_files_cached_by_an_earlier_release_are_used(cache, registry, home):
 
 
 def test_cleanup_tolerates_a_folder_removed_by_another_worker(cache, registry, home, monkeypatch):
-    """A folder may disappear between listing and reading."""
+    """Cache cleanup succeeds even if another worker removes a folder after it has been listed."""
     use(cache, registry.record)
     stat = Path.stat
 

@@ -19,7 +19,7 @@ def test_session_key_maps_to_a_stable_percentage(key):
 
 
 def test_canary_weight_is_its_percentage_of_sessions():
-    """A canary of 10 % gets 900 to 1100 of ten thousand sessions."""
+    """A canary with a weight of 10 % is assigned 900 to 1,100 of 10,000 session ids."""
     rollout = Rollout("production", canary="canary", canary_weight=10.0)
     chosen = [rollout.choose(f"session-{i}") for i in range(10_000)]
     assert 900 <= chosen.count("canary") <= 1100
@@ -98,7 +98,7 @@ def test_aliases_determine_the_role_of_each_version():
 
 @pytest.mark.parametrize("aliases", [{}, {"canary": "1"}, {"production": "9"}])
 def test_plan_fails_without_a_production_version(aliases):
-    """If the alias is missing or dangling, the error says what to do."""
+    """Planning a rollout fails if the production alias is missing or dangling, and the error says what to do."""
     with pytest.raises(ModelRejected, match="names no version for production"):
         plan_rollout(view(made("1"), **aliases))
 

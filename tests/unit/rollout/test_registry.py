@@ -140,7 +140,7 @@ def test_model_without_a_production_version_is_rejected(registry, model):
 
 
 def test_an_unknown_model_is_rejected(registry, uri, model):
-    """The registry is reachable, but does not have the model."""
+    """A model name that does not exist in a reachable registry is rejected."""
     registry.register(model)
     with pytest.raises(ModelRejected, match="the registry refuses"):
         production(Registry(uri, "nobody"))
@@ -156,7 +156,7 @@ def test_a_deleted_version_is_rejected(registry, model):
 
 @pytest.mark.parametrize("extra", ["second.onnx", None])
 def test_version_must_contain_exactly_one_onnx_file(registry, model, extra):
-    """With several graphs or none, the version is ambiguous."""
+    """A model version is rejected if it contains several ONNX files or none."""
     registry.register(model)
     record = production(registry)
     artifacts = Path(record.source.removeprefix("file://"))
@@ -202,7 +202,7 @@ def test_local_write_error_is_reported_as_such(registry, model):
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_version_registered_elsewhere_has_no_digest(registry, model):
+def test_version_registered_directly_with_mlflow_has_no_digest(registry, model):
     """A version registered with MLflow's own tools has no digest tag, so it is rejected when it is loaded."""
     version = registry.register(model)
     registry._client().delete_model_version_tag(registry._name, version, "heimdall.digest")
@@ -210,14 +210,17 @@ def test_a_version_registered_elsewhere_has_no_digest(registry, model):
 
 
 def test_nan_metric_is_dropped_from_the_version_record(registry, model):
-    """NaN is not equal to itself, so keeping it would make every poll detect a change."""
+    """A metric whose value is NaN is omitted from the record of a model version.
+
+    NaN is not equal to itself, so keeping it would make every poll detect a change.
+    """
     registry.register(model, metrics={"accuracy": 120.5, "loss": math.nan})
     record = production(registry)
     assert record.metrics == {"accuracy": 120.5}
     assert record == production(registry)
 
 
-def test_a_version_without_a_run_has_no_metrics(registry, model):
+def test_version_without_a_training_run_has_no_metrics(registry, model):
     """Files can be registered without a training run."""
     registry.register(model)
     source = production(registry).source
@@ -227,7 +230,7 @@ def test_a_version_without_a_run_has_no_metrics(registry, model):
     assert (record.run_id, record.metrics) == (None, {})
 
 
-def test_version_of_a_deleted_run_loses_only_its_metrics(registry, model):
+def test_version_whose_training_run_was_deleted_loses_only_its_metrics(registry, model):
     """A version remains usable after `mlflow gc` has deleted its run."""
     registry.register(model)
     client = registry._client()
@@ -240,7 +243,10 @@ def test_version_of_a_deleted_run_loses_only_its_metrics(registry, model):
 
 
 def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry, model, monkeypatch):
-    """The registry user needs no permission to read experiments. Other errors still raise `Unavailable`."""
+    """A model version is read without metrics if access to its training run is denied.
+
+    The registry user needs no permission to read experiments. Other errors still raise `Unavailable`.
+    """
     registry.register(model, metrics={"accuracy": 120.5})
     error = MlflowException("Permission denied", PERMISSION_DENIED)
 
@@ -272,7 +278,10 @@ def test_a_database_that_cannot_be_read_is_unavailable(tmp_path):
 
 @pytest.mark.parametrize("uri", ["sqlite:///wrong/place.db", "sqlite:///wrong.db?timeout=5", "sqlite+pysqlite:///w.db"])
 def test_only_a_registration_creates_a_registry(uri, tmp_path, monkeypatch):
-    """A mistyped path is named in full, and neither the file nor its folder is created."""
+    """A missing registry database is created only when a model is registered.
+
+    Reading from a mistyped path reports the full path, and creates neither the file nor its folder.
+    """
     monkeypatch.chdir(tmp_path)
     registry = Registry(uri, "m")
     registry.prepare()
@@ -306,7 +315,10 @@ def test_view_contains_production_canary_and_shadow(registry, model):
 
 
 def test_version_with_production_and_canary_aliases_is_production(registry, model):
-    """The canary's alias may still exist after its promotion."""
+    """A version that has both the production and the canary alias is served as the production version.
+
+    The canary's alias may still exist after its promotion.
+    """
     version = registry.register(model)
     registry._client().set_registered_model_alias(registry._name, "canary", version)
     record = registry.view().records[version]
@@ -458,7 +470,10 @@ def test_file_store_registry_is_created_by_registering_a_model(model, tmp_path):
 
 
 def test_failed_artifact_upload_registers_no_version(registry, model):
-    """The reason is given, the run is closed as failed, and no version is registered."""
+    """If uploading the model files fails, no version is registered.
+
+    The error gives the reason, and the MLflow run is closed as failed.
+    """
     experiment = registry._client().create_experiment(registry._name, artifact_location=model.as_uri())
     with pytest.raises(Unavailable, match="the model's files cannot be stored"):
         registry.register(model)
@@ -468,7 +483,10 @@ def test_failed_artifact_upload_registers_no_version(registry, model):
 
 @pytest.mark.parametrize("form", ["models:/{model}", "runs:/{run}/best", "runs:/{run}/best/model.onnx"])
 def test_a_checkpoint_has_its_own_files_and_metrics(registry, model, form):
-    """A logged model gets its own and the run's metrics, but not those of a later checkpoint."""
+    """A checkpoint logged to MLflow is read with its own files and metrics.
+
+    It also gets the general metrics of its training run, but not the metrics of a later checkpoint.
+    """
     client = registry._client()
     experiment = client.create_experiment(uuid4().hex)
     run = client.create_run(experiment).info.run_id

@@ -64,7 +64,10 @@ def test_child_process_returns_the_same_view_as_a_direct_read(child_registry, ur
 
 
 def test_failure_tag_is_written_through_the_child_process(child_registry, uri):
-    """`mark_failed` is the only write that a worker makes to the registry."""
+    """The child process can tag a model version as failed in the registry.
+
+    `mark_failed` is the only write that a worker makes to the registry.
+    """
     child_registry.mark_failed("1", "drifts")
     assert Registry(uri, "heimdall").view().records["1"].tags["heimdall.failed"] == "drifts"
 
@@ -117,7 +120,10 @@ def test_crashed_child_is_reported_and_replaced(stand_in):
 
 
 def test_hanging_registry_call_times_out(stand_in):
-    """MLflow's timeouts apply per read, so the whole call has its own limit, excluding child startup."""
+    """A registry call that hangs is ended by an overall timeout, which excludes the child process's startup.
+
+    MLflow's own timeouts are not enough, because they apply to each read separately.
+    """
     registry = stand_in("signal.pause()", look_s=0.001)
     with pytest.raises(Unavailable, match=r"did not answer within 0\.001 s"):
         registry.view()

@@ -195,7 +195,10 @@ async def test_all_three_roles_are_served_and_saved():
 
 
 async def test_an_unchanged_rollout_stays_the_same_object():
-    """Nothing is fetched, replaced or counted, so the state of the versions is kept."""
+    """If the registry is unchanged, a sync keeps the same rollout object, and so the state of its model versions.
+
+    Nothing is fetched, and no swap is counted.
+    """
     world = World(production=V1, canary=CANARY, shadow=CANARY)
     await world.swapper.sync()
     before, fetched = world.models.current, list(world.cache.fetched)
@@ -292,7 +295,10 @@ async def test_failed_swap_keeps_the_current_version(error):
 
 @pytest.mark.parametrize(("part", "serving"), [("canary", ("1", None, "3")), ("shadow", ("1", "2", None))])
 async def test_rejected_canary_or_shadow_is_marked_as_failed(part, serving):
-    """The other versions serve, and the registry and the operator get the reason."""
+    """A canary or shadow version that is rejected on loading is marked as failed in the registry.
+
+    The registry and the operator get the reason, and the other versions are served.
+    """
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     bad = {"canary": "2", "shadow": "3"}[part]
     world.refused[bad] = ModelRejected("golden[0] is off")
@@ -339,7 +345,7 @@ async def with_an_unmarked_canary():
     return world
 
 
-async def test_rejected_canary_stays_out_when_the_registry_is_read_only():
+async def test_rejected_canary_is_not_reloaded_when_the_registry_is_read_only():
     """The canary is not reloaded at each poll, and is marked as soon as the registry allows it."""
     world = await with_an_unmarked_canary()
     assert await world.swapper.sync() == "version 1 is already serving"
@@ -380,7 +386,10 @@ async def test_failure_to_save_the_rollout_is_reported():
 
 
 async def test_saving_the_rollout_is_retried_after_a_full_disk():
-    """Without a retry, a restart during a registry outage would serve the old rollout."""
+    """If a full disk prevents saving the rollout, the worker tries again later.
+
+    Without a retry, a restart during a registry outage would serve the old rollout.
+    """
     world = World(production=V1)
     await world.swapper.sync()
     world.cache.error = OSError("full")
@@ -394,7 +403,7 @@ async def test_saving_the_rollout_is_retried_after_a_full_disk():
 
 
 async def test_failed_canary_is_removed_from_the_saved_rollout():
-    """A restart must not bring a failed canary back."""
+    """A failed canary is removed from the rollout saved on disk, so that a restart does not bring it back."""
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.canary, "5 of 5")
@@ -543,7 +552,10 @@ async def test_startup_retries_until_a_valid_version_is_available(monkeypatch):
 
 
 async def test_startup_uses_the_saved_rollout_if_the_registry_is_down():
-    """A saved canary with corrupt files is skipped, but is not marked as failed in the registry."""
+    """A worker that starts during a registry outage serves the model versions that it saved on disk.
+
+    A saved canary with corrupt files is skipped, but is not marked as failed in the registry.
+    """
     world = World()
     world.registry.away = Unavailable("away")
     world.cache.known = Rollout(V1, CANARY, 10.0, SHADOW)
@@ -586,7 +598,10 @@ async def test_registry_outage_is_not_reported_as_a_version_mismatch():
 
 
 async def test_saved_rollout_is_not_used_if_the_registry_has_no_production_version(monkeypatch):
-    """A reachable registry is authoritative, since operators may want no model to be served."""
+    """The rollout saved on disk is not served if the registry is reachable but has no production version.
+
+    A reachable registry is authoritative, since operators may want no model to be served.
+    """
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World()
     world.cache.known = Rollout(V1)
@@ -597,7 +612,10 @@ async def test_saved_rollout_is_not_used_if_the_registry_has_no_production_versi
 
 
 async def test_polling_continues_after_failures():
-    """A worker that missed a command follows at the next poll."""
+    """The worker keeps polling the registry after a poll fails.
+
+    Polling lets a worker catch up if it missed an operator's command.
+    """
     world = World(production=V1)
     world.registry.away = Unavailable("away")
     polling = asyncio.create_task(world.swapper.poll(0.01))

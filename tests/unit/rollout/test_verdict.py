@@ -72,7 +72,10 @@ def test_production_version_is_not_rolled_back_after_one_large_bad_batch():
 
 
 def test_one_good_batch_resets_the_failure_streak():
-    """A batch is good if half of its items are located; an empty batch does not count."""
+    """One good batch resets the count of consecutive bad batches.
+
+    A batch is good if half of its items are located; an empty batch does not count.
+    """
     watch = ProductionWatch()
     for _ in range(FAULTY_BATCHES - 1):
         watch.observe(100, 100)
@@ -83,6 +86,9 @@ def test_one_good_batch_resets_the_failure_streak():
 
 @given(st.lists(st.integers(0, 50).flatmap(lambda n: st.tuples(st.just(n), st.integers(0, n // 2))), max_size=100))
 def test_production_version_is_never_rolled_back_if_it_locates_half_of_each_batch(batches):
-    """Bad inputs among good ones are not the model's fault."""
+    """The production model is not rolled back as long as it locates half of the items in each batch.
+
+    Bad inputs among good ones are not the model's fault.
+    """
     watch = ProductionWatch()
     assert all(watch.observe(items, failed) is None for items, failed in batches)

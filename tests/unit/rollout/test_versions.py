@@ -48,7 +48,7 @@ def test_an_unused_version_retires_when_it_is_replaced(models, retired):
 
 
 def test_replaced_version_is_retired_when_the_last_batch_releases_it(models, retired):
-    """A batch keeps its version during a swap."""
+    """A replaced model version stays loaded until the last batch that uses it has released it."""
     models.replace(Rollout(A))
     with models.lease() as outer:
         with models.lease():

@@ -69,7 +69,7 @@ def test_receiver_dropout_does_not_exceed_its_limit() -> None:
 
 
 @pytest.mark.parametrize("name", NETWORKS)
-def test_positions_survive_the_round_trip(name: str) -> None:
+def test_positions_round_trip_between_east_north_and_wgs84(name: str) -> None:
     """Converting east and north to WGS84 and back is accurate to a millimetre."""
     network = NETWORKS[name]
     truth_m = draw_scenes(network, 100, np.random.default_rng(4)).truth_m

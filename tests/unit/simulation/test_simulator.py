@@ -114,7 +114,7 @@ def test_the_same_seed_gives_the_same_scene() -> None:
     assert first.body != other.body
 
 
-def test_only_receivers_that_are_present_are_disturbed() -> None:
+def test_faults_are_injected_only_at_receivers_that_are_in_the_recording() -> None:
     """Faults are injected only at receivers that are present, so that they always show up in the recording."""
     rows = []
 

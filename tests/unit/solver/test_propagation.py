@@ -75,7 +75,10 @@ def test_line_of_sight_is_the_default_only_if_receiver_heights_differ_greatly(ra
     "job", [{"transmitter": SKY | {"height_m": 100e3}}, {"transmitter": {"height_m": 100e3}, "center_frequency": 1e6}]
 )
 def test_height_given_for_a_sky_wave_is_the_reflection_height(job):
-    """A night-time medium wave reflected by the E layer at 100 km is located from receivers all on one side."""
+    """For a sky wave, the specified height is used as the height of the ionospheric reflection.
+
+    A night-time medium wave reflected by the E layer at 100 km is located from receivers all on one side.
+    """
     layout = Layout.of([(340e3, 110e3), (500e3, -490e3), (730e3, -80e3), (660e3, -300e3)], (0, 0))
     fix = builtin().request(layout.arrivals(layout.sky_m(100e3), 1e4, **job))
     assert layout.error_m(fix) < 3e3
@@ -97,7 +100,7 @@ def test_contract_height_applies_only_to_the_matching_propagation_mode(job, cont
 
 
 @pytest.mark.parametrize("count", [3, 4, 6])
-def test_the_ellipse_allows_for_a_second_hop(count):
+def test_error_ellipse_accounts_for_a_two_hop_sky_wave_path(count):
     """A receiver 2,800 to 3,800 km away, reached in two hops, is either mentioned in a warning or excluded."""
     rng, covered = np.random.default_rng(5), []
     for _ in range(30):

@@ -73,7 +73,10 @@ def test_onnx_solver_matches_scipy_least_squares(
 
 
 def test_reported_covariance_matches_the_actual_errors():
-    """The mean squared Mahalanobis distance is 2, and few fixes are flagged."""
+    """The reported covariance matches the actual position errors, and few fixes are flagged.
+
+    With a correct covariance in two dimensions, the mean squared Mahalanobis distance of the errors is 2.
+    """
     rng, squares, flagged = np.random.default_rng(3), [], 0
     for _ in range(150):
         layout = Layout.random(rng, 7, 60e3)
@@ -108,7 +111,10 @@ def test_distant_transmitter_is_either_flagged_or_inside_the_ellipse(count):
 
 @pytest.mark.parametrize("altitude_m", [[300.0, 2300.0, 400.0, 1500.0, 800.0, 300.0], [0.0, *[2000.0] * 5]])
 def test_ground_transmitter_is_assumed_to_be_at_the_lowest_receiver_altitude(altitude_m):
-    """Paths to mountain receivers use the slant range, and a missing altitude is not taken as sea level."""
+    """A ground transmitter is assumed to be at the altitude of the lowest receiver.
+
+    Paths to mountain receivers use the slant range, and a missing altitude is not taken as sea level.
+    """
     layout = Layout.random(np.random.default_rng(6), 6, 10e3, altitude_m=altitude_m)
     lowest_m = min(filter(None, altitude_m))
     real = Layout(np.maximum(layout.places, [-90, -180, lowest_m]), layout.truth)

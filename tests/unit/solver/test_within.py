@@ -21,8 +21,12 @@ def codes(fix):
     return [warning.code for warning in fix.warnings]
 
 
-def test_within_circle_reduces_large_errors_and_keeps_ellipses_calibrated():
-    """With range errors of 1.6 m, the prior helps even though the tags are spread uniformly over the room."""
+def test_search_area_reduces_large_errors_and_keeps_ellipses_calibrated():
+    """A search area reduces large position errors, and the ellipses keep their coverage.
+
+    The simulated range errors are 1.6 m. The search area acts as a prior, which helps even though the transmitters are
+    spread uniformly over the room.
+    """
     rng = np.random.default_rng(0)
     layouts = [Layout.of(ROOM, rng.uniform((0, 0), (4, 13))) for _ in range(300)]
     jobs = [layout.arrivals(layout.ground_m(), 5.3, rng) for layout in layouts]
@@ -33,7 +37,7 @@ def test_within_circle_reduces_large_errors_and_keeps_ellipses_calibrated():
     assert not any("outside_within" in codes(fix) for fix in held)
 
 
-def test_fix_minimises_the_cost_including_the_prior():
+def test_fix_minimises_the_cost_function_including_the_search_area_prior():
     """The fix matches a grid search of the cost function, for a circle that is not centred on the receivers."""
     layout, centre_m, radius_m = Layout.of(ROOM, (1, 11)), (3, 2), 3
     job = layout.arrivals(layout.ground_m(), 5.3)
@@ -48,7 +52,7 @@ def test_fix_minimises_the_cost_including_the_prior():
 
 @pytest.mark.parametrize("north_m", [-20e3, 20e3])
 @pytest.mark.parametrize("is_iq", [False, True])
-def test_within_circle_resolves_an_ambiguous_position(north_m, is_iq):
+def test_search_area_resolves_an_ambiguous_position(north_m, is_iq):
     """The circle selects the correct one of the two mirror solutions that collinear receivers give."""
     layout = Layout.of([(0, 0), (20e3, 0), (40e3, 0), (60e3, 0)], (25e3, north_m))
     job = layout.capture(layout.ground_m()) if is_iq else layout.arrivals(layout.ground_m())
@@ -58,14 +62,14 @@ def test_within_circle_resolves_an_ambiguous_position(north_m, is_iq):
     assert (layout.error_m(fix) < 300, fix.second_position, fix.within.centre) == (True, None, centre)
 
 
-def test_precise_timestamps_override_the_circle_with_a_warning():
+def test_precise_timestamps_locate_a_transmitter_outside_the_search_area_with_a_warning():
     """A transmitter outside the circle is still located correctly, with an `outside_within` warning."""
     layout = Layout.of([*ROOM, (2, 6)], (12, 9))
     fix = builtin().request(layout.arrivals(layout.ground_m(), 0.1), within="700cm")
     assert (layout.error_m(fix) < 0.1, codes(fix)[-1], "inconsistent" in fix.flags) == (True, "outside_within", True)
 
 
-def test_default_centre_is_the_middle_of_all_receivers_in_the_table(tmp_path):
+def test_search_area_is_centred_on_all_listed_receivers_by_default(tmp_path):
     """The circle's centre does not depend on which receivers detected a particular transmission."""
     (tmp_path / "anchors.csv").write_text(room.ANCHORS)
     (tmp_path / "log.csv").write_text(room.table(row for row in room.blinks({"tag": (3, 1)}, 1) if row.anchor < "d"))
@@ -74,7 +78,7 @@ def test_default_centre_is_the_middle_of_all_receivers_in_the_table(tmp_path):
     assert found.frame.metres(centre.latitude, centre.longitude) == pytest.approx((2, 3))
 
 
-def test_older_solver_or_worker_ignores_the_circle_with_a_warning():
+def test_older_solver_or_worker_ignores_the_search_area_with_a_warning():
     """The client adds the `within_ignored` warning itself if the worker is too old to know the option."""
     layout = Layout.of(ROOM, (1, 11))
     job, older = layout.arrivals(layout.ground_m(), 5.3), Locator(RELEASED)
@@ -90,7 +94,7 @@ def test_older_solver_or_worker_ignores_the_circle_with_a_warning():
 
 
 @pytest.mark.parametrize("within", [0, -3, float("nan"), "7,5m", "wide", (45, 7), (95, 7, 100), "1e9"])
-def test_invalid_within_value_is_rejected(within):
+def test_invalid_search_area_is_rejected(within):
     """The error lists the accepted formats of `within`."""
     layout = Layout.of(ROOM, (1, 11))
     with pytest.raises(CaptureError, match=r"within .* must be RADIUS or LAT,LON,RADIUS"):

@@ -23,7 +23,10 @@ needs_redis = pytest.mark.skipif(shutil.which(store.program()) is None, reason="
 
 
 def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
-    """The password is reused on later starts, and only the owner can read it."""
+    """Each new data folder gets its own password.
+
+    The password is reused on later starts, and only the owner can read it.
+    """
     first, second = open_folder(tmp_path / "first"), open_folder(tmp_path / "second")
     assert len(first) == 32
     assert first == open_folder(tmp_path / "first") != second
@@ -68,7 +71,10 @@ def started(directory, version, *, opens=True):
 
 @pytest.mark.parametrize(("version", "told"), [("4.2.5", ""), ("4.2.9", ""), ("4.3.0", "has taken over the queues")])
 def test_same_or_newer_rabbitmq_reuses_the_existing_queues(tmp_path, version, told):
-    """An upgrade is announced once, and the next start finds the queues without a message."""
+    """The same or a newer RabbitMQ version reuses the existing queues.
+
+    The user is told about an upgrade only on the first start.
+    """
     first_format(tmp_path, "4.2.5")
     letter, said = started(tmp_path, version)
     assert (letter, bool(said), told in said) == (HASH, bool(told), True)
@@ -131,7 +137,7 @@ def test_corrupt_queue_data_gives_a_short_error_with_a_remedy(tmp_path):
 
 
 @needs_rabbitmq
-def test_an_installed_rabbitmq_does_not_displace_the_downloaded_one(tmp_path, monkeypatch):
+def test_previously_downloaded_rabbitmq_is_still_used_after_a_system_rabbitmq_is_installed(tmp_path, monkeypatch):
     """The conda-forge build is still chosen, even if the data folder does not record where it came from."""
     first_format(tmp_path, "4.2.5")
     monkeypatch.setattr(rabbit_node.Programs, "version", "3.10.8")
@@ -196,7 +202,10 @@ def test_only_empty_write_ahead_logs_are_removed(tmp_path, content, stays):
 @needs_rabbitmq
 @pytest.mark.slow
 def test_a_real_broker_starts_with_its_queues_after_a_power_cut(tmp_path):
-    """The simulated power cut leaves newly created, empty write-ahead logs for queues and metadata."""
+    """A real RabbitMQ starts and keeps its queues after a power cut.
+
+    The simulated power cut leaves newly created, empty write-ahead logs for queues and metadata.
+    """
     home = Home(tmp_path)
     with rabbitmq(home=home, source=Source.INSTALLED) as server:
         asyncio.run(letter_in(server.url, put=b"letter"))

@@ -82,13 +82,13 @@ def test_stop_kills_a_process_that_ignores_sigterm(tmp_path: Path) -> None:
 
 
 def test_stop_terminates_a_paused_process(sleeper: OwnedProcess) -> None:
-    """A test that fails while a server is paused leaves no process."""
+    """`stop` terminates even a paused process, so that a failing test leaves no paused server behind."""
     sleeper.pause()
     sleeper.stop(timeout=120)
     assert sleeper.returncode == -signal.SIGTERM
 
 
-def test_a_process_that_ends_early_shows_its_log(tmp_path: Path) -> None:
+def test_error_for_a_process_that_exits_early_includes_its_log(tmp_path: Path) -> None:
     """The error has the exit code and the log."""
     process = python(tmp_path, "print('no disk left'); raise SystemExit(3)")
     process.start()
@@ -121,7 +121,7 @@ def test_children_die_with_their_parent(tmp_path: Path) -> None:
     assert wait_until(lambda: not alive(pid) and not alive(grandchild))
 
 
-def test_a_missing_program_is_named(tmp_path: Path) -> None:
+def test_start_error_names_the_missing_executable(tmp_path: Path) -> None:
     """A missing executable raises `StartFailed`, which commands report without a traceback."""
     with pytest.raises(StartFailed, match=r"child cannot be started: .*no-such-program"):
         OwnedProcess("child", ["no-such-program"], {}, tmp_path / "child.log").start()

@@ -59,7 +59,7 @@ def test_a_test_gets_an_empty_database_of_its_own(redis_url: str, redis_server: 
 
 
 def test_a_killed_redis_comes_back_with_port_and_data(own_redis: RedisServer) -> None:
-    """Options are passed to the server; after a kill, start uses the same URL and directory."""
+    """A killed Redis restarts with the same URL and data directory. Its options are passed on to the server."""
     with redis_client.Redis.from_url(own_redis.url) as client:
         assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
         assert client.config_get("maxmemory") == {"maxmemory": str(64 * 1024 * 1024)}
@@ -83,7 +83,7 @@ def test_paused_redis_times_out_without_disconnecting(own_redis: RedisServer) ->
 
 
 @pytest.mark.slow
-async def test_the_deployed_definitions_make_the_topology(installed: None) -> None:
+async def test_deployed_rabbitmq_definitions_create_the_exchanges_queues_and_bindings(installed: None) -> None:
     """definitions.json creates the exchanges, queues and bindings at start."""
     definitions = json.loads((RABBITMQ / "definitions.json").read_text())
     with rabbitmq(config={"load_definitions": str(RABBITMQ / "definitions.json")}) as broker:

@@ -45,7 +45,10 @@ def test_installed_servers_are_preferred_to_containers_and_containers_to_conda(s
 
 @pytest.mark.parametrize(("forced", "message"), [("containers", "no Docker engine"), ("docker", "one of installed, ")])
 def test_no_fallback_is_used_if_the_requested_server_source_is_unavailable(source, forced: str, message: str) -> None:
-    """A CI job that is meant to test containers must fail if they are unavailable."""
+    """If the requested kind of server installation is unavailable, no other kind is used instead.
+
+    A CI job that is meant to test containers must fail if they are unavailable.
+    """
     with pytest.raises(LocalStackError, match=message):
         source(installed=True, forced=forced)
 
@@ -99,7 +102,10 @@ def test_an_interrupted_download_leaves_no_folder(downloading, tmp_path: Path) -
 
 
 def test_downloaded_scripts_work_in_a_folder_with_a_space(tmp_path: Path) -> None:
-    """RabbitMQ's shell scripts leave some paths unquoted, which the fake scripts here imitate."""
+    """Downloaded server scripts work in a folder whose name contains a space.
+
+    RabbitMQ's shell scripts leave some paths unquoted, which the fake scripts here imitate.
+    """
     scripts = tmp_path / "Ada Lovelace/lib/rabbitmq/sbin"
     scripts.mkdir(parents=True)
     (scripts / "rabbitmq-defaults").write_text(f"SYS_PREFIX={tmp_path}/Ada Lovelace\n")
@@ -122,7 +128,7 @@ def test_explicit_source_overrides_the_test_url_variables(monkeypatch, opened) -
         pass
 
 
-def test_previous_source_is_preferred_while_it_is_available(tmp_path: Path, monkeypatch) -> None:
+def test_previously_used_server_installation_is_preferred_while_it_is_available(tmp_path: Path, monkeypatch) -> None:
     """Switching sources can hide existing data, so a switch to or from containers is reported."""
     told = []
     home = Home(tmp_path, tell=told.append)
@@ -196,7 +202,7 @@ def test_tests_are_skipped_only_for_external_or_container_servers(monkeypatch: p
     ],
 )
 def test_unreachable_server_url_is_reported_without_its_password(monkeypatch, variable, url, opened) -> None:
-    """The error comes before the first test, and has only host and port."""
+    """An unreachable server URL is reported before the first test, showing only its host and port."""
     monkeypatch.setenv(variable, url)
     with pytest.raises(LocalStackError, match=r"127\.0\.0\.1:1") as caught, opened():
         pass
@@ -213,7 +219,7 @@ def test_external_server_cannot_be_configured(monkeypatch, opened) -> None:
 
 
 def test_rabbitmq_container_cannot_be_configured(monkeypatch) -> None:
-    """RabbitMQ's image reads no settings from the command line."""
+    """Configuring a RabbitMQ container is an error, because its image reads no settings from the command line."""
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
     monkeypatch.setattr(rabbit_node, "scripts", lambda: None)
     monkeypatch.setattr(containers, "engine_answers", lambda: True)

@@ -78,7 +78,7 @@ def test_explicit_urls_override_the_running_stack(running, arguments, environmen
     assert list(up_state.defaults(arguments, environment)) == expected
 
 
-def test_second_up_reports_the_running_instance(running):
+def test_second_up_command_reports_that_the_stack_is_already_running(running):
     """A second `heimdall up` exits with an error and leaves the first one's state unchanged."""
     ran = CliRunner().invoke(app, ["up"])
     assert ran.exit_code == 2
@@ -96,14 +96,20 @@ def test_invalid_model_is_rejected_before_any_server_starts(folder):
 
 
 def test_model_with_external_weights_is_rejected_with_a_hint(folder):
-    """`up` would register the graph without its weights, so it points to `heimdall model register`."""
+    """`heimdall up` rejects a model with external weights, and suggests `heimdall model register`.
+
+    `heimdall up` itself would register the graph without its weights.
+    """
     onnx.save_model(onnx.load(TORINO_MODEL), folder / "split.onnx", save_as_external_data=True)
     ran = CliRunner().invoke(app, ["up", "--model", str(folder / "split.onnx")], env={"COLUMNS": "300"})
     assert (ran.exit_code, "use `heimdall model register`" in ran.output) == (2, True), ran.output
 
 
 def test_missing_server_program_is_an_error_and_leaves_no_state(folder, monkeypatch):
-    """A failed start also removes the state file of the previous run."""
+    """`heimdall up` fails and leaves no state file if a server executable is missing.
+
+    A failed start also removes the state file of the previous run.
+    """
     monkeypatch.setitem(os.environ, "PATH", str(folder))
     monkeypatch.delitem(os.environ, "HEIMDALL_TEST_REDIS_URL", raising=False)
     ran = CliRunner().invoke(app, ["up", "--servers", "installed"])
@@ -142,7 +148,7 @@ def test_served_model_persists_and_the_builtin_model_is_upgraded(registry_file, 
 
 
 def test_unrelated_contract_file_next_to_a_model_is_ignored(tmp_path):
-    """A contract.json in the same folder may belong to a different model."""
+    """An unrelated contract.json in a model's folder is ignored, because it may belong to a different model."""
     contract = tmp_path / "contract.json"
     contract.write_text("{}")
     assert contract_file(shutil.copy(TORINO_MODEL, tmp_path / "own.onnx")) is None

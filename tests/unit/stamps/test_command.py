@@ -47,7 +47,7 @@ def test_indoor_network_is_calibrated_without_an_explicit_time_sigma(locate):
 
 
 def test_source_column_becomes_the_session_id(locate):
-    """The source is used as the session id, which event subscribers see, unless it is too long for one."""
+    """The table's `source` column becomes the session id in published events, unless the value is too long."""
     text = room.table(room.blinks({"cart": (1, 3), "x" * 129: (2, 2)}, 1))
     results, _ = locate(text, "--time-sigma 0.1ns", room.ANCHORS)
     assert {fix["source"]: fix["session_id"] for fix in results} == {"cart": "cart", "x" * 129: None}

@@ -152,7 +152,10 @@ def test_timestamps_too_coarse_to_locate_are_rejected(read, written, message):
 
 
 def test_oversized_table_is_rejected_without_being_read(tmp_path):
-    """The error gives the size limit and suggests piping the table instead."""
+    """A table of arrivals that is too large is rejected without being read.
+
+    The error gives the size limit and suggests piping the table instead.
+    """
     with (tmp_path / "long.csv").open("wb") as file:
         file.truncate(MAX_TABLE_BYTES + 1)
     with pytest.raises(CaptureError, match="at most 256 MiB; pipe a longer one into --arrivals -"):

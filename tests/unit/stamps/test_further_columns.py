@@ -94,7 +94,10 @@ def test_extra_columns_do_not_change_the_receivers(tmp_path):
 
 
 def test_anchor_position_columns_are_ignored_but_tag_height_is_used(read_rows, caplog):
-    """Each extra column is assessed separately, and a bad height cell affects only its own transmission's height."""
+    """In a table of arrivals, the anchors' position columns are ignored, but the tag's height column is used.
+
+    An invalid height cell leaves only its own transmission without a height.
+    """
     rows = [
         [heard.number, heard.anchor, heard.flight_ns, *room.PLACES[heard.anchor], 120 if heard.number else "?"]
         for heard in room.blinks({"tag": (1, 3)}, 10)

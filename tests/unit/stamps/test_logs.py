@@ -95,7 +95,7 @@ def test_inconsistent_source_in_one_row_does_not_split_a_transmission(written, c
     assert [(blink.source, len(blink.job.receivers)) for blink in found] == [("left", 6)] * count
 
 
-def test_reused_sequence_number_is_split_even_without_a_common_receiver():
+def test_transmissions_with_the_same_sequence_number_stay_separate_without_a_common_receiver():
     """Two uses of a sequence number stay separate when different anchors receive them, as when a tag changes room."""
     heard = [
         row
@@ -195,7 +195,10 @@ def test_stray_letter_in_a_decimal_timestamp_is_an_error():
 
 
 def test_counter_period_in_bits_is_rejected_for_a_column_in_seconds():
-    """A period of 2**40 seconds must be a mistake, because such a counter would never wrap."""
+    """A counter period given in bits is rejected if the timestamps are in seconds.
+
+    A period of 2**40 seconds must be a mistake, because such a counter would never wrap.
+    """
     with pytest.raises(CaptureError, match=r"--counter-period 40bit would be 2\^40 seconds"):
         read(room.table(room.blinks(TAGS, 2), header=room.HEADER.replace("_ns", "_s")), counter_period="40bit")
 
@@ -284,7 +287,11 @@ def test_pairwise_differences_give_the_same_fixes_as_timestamps(pairs, column, p
 
 
 def test_loop_closure_error_is_spread_evenly_and_unconnected_pairs_are_ignored():
-    """Three differences that sum to 3 ns instead of 0 are each corrected by 1 ns."""
+    """Inconsistent time differences around a loop of receivers are corrected by equal amounts.
+
+    For example, three differences that sum to 3 ns instead of 0 are each corrected by 1 ns. Receiver pairs that are not
+    connected to the rest are ignored.
+    """
     (only,) = read("transmission,receiver,other_receiver,difference_ns\nt,e,f,1\nt,b,a,5\nt,c,b,3\nt,a,c,-5\nt,d,a,\n")
     stamps = {arrival.id: arrival.arrival_ns for arrival in only.job.receivers}
     assert {name: stamp - stamps["a"] for name, stamp in stamps.items()} == {"a": 0, "b": 4, "c": 6}

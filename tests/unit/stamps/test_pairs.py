@@ -37,7 +37,10 @@ def test_pair_with_a_large_sigma_gets_little_weight(read_rows):
 
 
 def test_sigmas_do_not_depend_on_row_order(read_rows):
-    """The large sigma of a poor pair is assigned to the receiver that appears in no better pair."""
+    """The timing sigmas derived from pairwise time differences do not depend on the order of the rows.
+
+    The large sigma of a poor pair is assigned to the receiver that appears in no better pair.
+    """
     rows = rows_of(["ba", "ca", "da"], {}, {"ba": 10, "ca": 0.1, "da": 0.1})
     first, *others = (sigmas_of(*read_rows(HEADER, order)) for order in permutations(rows))
     assert first == pytest.approx({"a": 0.07, "b": 10, "c": 0.1, "d": 0.1}, rel=0.1)
@@ -52,7 +55,7 @@ def test_outlier_pairs_are_excluded_with_a_warning(read_rows, names, errors_ns):
     assert "from what the others imply, and was left out" in found.doubts["pairs_disagree"]
 
 
-def test_a_single_loop_that_does_not_close_widens_the_sigmas(read_rows):
+def test_three_inconsistent_pairwise_differences_increase_all_three_timing_sigmas(read_rows):
     """With only one loop the wrong pair cannot be identified, so all three sigmas are increased."""
     (found,) = read_rows(HEADER, rows_of(["ab", "bc", "ac"], {"ac": 15}))
     assert "add up to 15 ns instead of 0" in found.doubts["pairs_disagree"]

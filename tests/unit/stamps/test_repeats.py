@@ -64,7 +64,7 @@ def test_tags_that_share_no_anchor_are_split_by_source(read_rows, runs):
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
 
 
-def test_logger_names_in_the_source_column_do_not_split_matching_timestamps(read_rows, caplog):
+def test_rows_from_two_loggers_form_one_transmission_if_their_timestamps_match(read_rows, caplog):
     """Rows from two loggers stay in one transmission, although each logger has enough anchors for a fix."""
     heard = room.blinks(TAG, 40)
     rows = [[row.number % 16, row.anchor < "d", row.anchor, room.stamp_ns(row)] for row in heard]
@@ -74,7 +74,7 @@ def test_logger_names_in_the_source_column_do_not_split_matching_timestamps(read
 
 @pytest.mark.parametrize("logs", [("abc", "def"), ("abcd", "def")], ids=["disjoint", "overlapping"])
 @pytest.mark.parametrize("place", [(1, 3), (3.9, 0.2), (9, -4)])
-def test_logger_names_in_the_source_column_do_not_split_relative_timestamps(read_rows, logs, place):
+def test_rows_from_two_loggers_form_one_transmission_even_with_relative_timestamps(read_rows, logs, place):
     """Rows from two loggers stay in one transmission even if timestamps restart for each transmission.
 
     Only the geometry can then show whether two source names stand for two loggers or for two tags.
@@ -93,7 +93,7 @@ def test_duplicate_row_with_a_different_source_is_not_a_new_transmission(read_ro
     assert len(read_rows(room.HEADER, rows)) == count
 
 
-def test_tags_side_by_side_are_split_by_source(read_rows):
+def test_transmissions_of_adjacent_tags_are_separated_by_the_source_column(read_rows):
     """Two tags 1 cm apart are kept separate, although their timestamps agree to within the noise."""
     heard = room.blinks({"left": (1, 3), "right": (1.01, 3)}, 10, lost=0.2)
     rows = [[row.number, row.tag, row.anchor, row.flight_ns] for row in heard]
@@ -118,7 +118,10 @@ def test_date_column_resolves_counter_wraps_between_transmissions(read_rows, int
 
 @pytest.mark.parametrize(("interval_s", "unit_ns"), [(20.3, 10**9), (0.3, 10**6)])
 def test_numeric_time_column_resolves_counter_wraps_only_if_it_is_in_seconds(read_rows, caplog, interval_s, unit_ns):
-    """A `time` column in milliseconds is ignored with a warning."""
+    """A numeric `time` column is used to count the wraps of a timestamp counter only if it is in seconds.
+
+    A `time` column in milliseconds is ignored with a warning.
+    """
     found = read_counters(read_rows, interval_s, lambda ns: ns // unit_ns)
     assert np.diff([blink.time_s for blink in found]) == pytest.approx(interval_s, abs=0.002)
     assert ("the column time is ignored" in caplog.text) == (unit_ns != 10**9)

@@ -104,7 +104,10 @@ def test_lorawan_uplink_timestamps_are_read_exactly(server, start_ns):
 
 
 def test_unusable_chirpstack_receptions_are_ignored_and_reported():
-    """A short fine timestamp is parsed, while a second antenna and a gateway with no position are ignored."""
+    """ChirpStack receptions from a second antenna or from a gateway with no position are reported as ignored.
+
+    A fine timestamp with fewer than nine decimals is still parsed correctly.
+    """
     event = chirpstack(stamps() | {"g1": NOON_NS + 50_000})
     first, second, *_ = event["rxInfo"]
     event["rxInfo"].append(first | {"fineTimeSinceGpsEpoch": "0.000051s"})

@@ -138,7 +138,10 @@ def test_quoted_cells_may_span_lines_but_must_be_closed(read):
 
 
 def test_altitude_source_and_units_row_are_read(read):
-    """The source may be given in any row of a transmission, and an altitude in feet is rejected."""
+    """The altitude and source columns are read, as is a row that specifies the columns' units.
+
+    The source may be given in any row of a transmission. An altitude in feet is rejected.
+    """
     text = f"{HEADER},altitude,source\n,,[ns],[m],\nt,a,1,11000,\nt,b,2,11000,DLH4\n"
     (only,) = read(text)
     assert (only.job.transmitter.height_m, only.source, only.ignored) == (11_000, "DLH4", ())

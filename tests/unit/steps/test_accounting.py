@@ -83,14 +83,17 @@ def test_run_that_uses_all_files_gives_no_warnings():
 
 
 def test_receiver_that_stops_early_does_not_shorten_the_capture():
-    """A receiver with a very short file is ignored, and the short common span is reported as skipped."""
+    """A receiver with a very short file is ignored, so that the other files are not cut to its length.
+
+    The short time span that all the receivers cover is reported as a skipped capture.
+    """
     stub = rooftops.write("at0-fir", 0, rooftops.samples(0, "fir")[:300])
     (fix,), ran = locate(*record(0, NAMES[:4]), stub)
     assert (ids(fix, "receivers_ignored"), left_out(ran)) == ({"fir"}, {"captures": 1})
     assert fix["signal"]["duration_s"] > 0.05
 
 
-def test_single_fix_callers_get_the_capture_that_includes_all_receivers(caplog):
+def test_capture_with_all_receivers_is_chosen_when_only_one_fix_is_requested(caplog):
     """The capture with all receivers is used, and any other capture is reported as skipped.
 
     That capture also keeps the name and index under which existing journals know it.

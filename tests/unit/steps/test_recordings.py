@@ -59,7 +59,7 @@ def test_body_and_metadata_include_the_clock_corrections():
     assert capture.body() == capture.corrected().body() != capture.array().T.tobytes()
 
 
-def test_only_the_parts_outside_the_calibration_period_fail():
+def test_only_recording_windows_outside_the_clock_calibration_period_fail():
     """A window outside the calibration period gets an error. With `--all`, such emissions are skipped with a note."""
     TABLE.write_text(TABLE.read_text().replace("12:00:09Z", "12:00:00.45Z"))
     rows, ran = locate("--window-ms", 200, *FILES)

@@ -105,7 +105,10 @@ async def test_memory_figures_are_kept_during_an_outage(server, station):
 
 
 async def test_optional_call_returns_none_during_an_outage(server, station):
-    """`attempt` makes one try without raising, and none at all while Redis is known to be down."""
+    """During a Redis outage, `attempt` returns None instead of raising an error.
+
+    It tries the call once, or not at all if Redis is already known to be down.
+    """
     ping = partial(station.connection.commands.execute, "PING")
     assert await station.connection.attempt(ping)
     assert await station.connection.memory_bytes() > 0
@@ -270,7 +273,7 @@ async def test_connection_follows_a_failover_behind_the_same_address(start_redis
         ("+@all -incrby", "incrby"),
     ],
 )
-async def test_store_stays_down_if_a_required_command_is_denied(start_redis, grants, missing):
+async def test_redis_counts_as_down_if_its_acl_denies_a_required_command(start_redis, grants, missing):
     """The error names the missing permission and points to users.acl."""
     server = start_redis()
     with Redis.from_url(server.url) as admin:
@@ -296,8 +299,8 @@ async def test_missing_info_permission_is_not_a_failure(start_redis):
         assert work.station.failures == 0
 
 
-async def test_store_stays_down_if_redis_may_evict_keys(start_redis):
-    """Outcomes must not be evicted, so the worker waits until the policy is `noeviction`."""
+async def test_redis_counts_as_down_if_its_policy_allows_key_eviction(start_redis):
+    """Redis counts as down until its policy is `noeviction`, because stored job results must not be evicted."""
     server = start_redis(maxmemory_policy="volatile-lru")
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         async with Work(server.url) as work:
@@ -308,7 +311,10 @@ async def test_store_stays_down_if_redis_may_evict_keys(start_redis):
 
 
 async def test_redis_client_limit_is_reported(start_redis):
-    """Redis sends its reason and then disconnects, so the reason must be read before the connection is lost."""
+    """The worker reports when Redis has reached its maximum number of clients.
+
+    Redis sends its reason and then disconnects, so the reason must be read before the connection is lost.
+    """
     server = start_redis()
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.config_set("maxclients", 1)
@@ -322,7 +328,10 @@ async def test_redis_client_limit_is_reported(start_redis):
 
 
 async def test_error_suggests_the_cluster_url_scheme_if_a_plain_url_points_to_a_cluster(start_redis):
-    """A plain client cannot run the store script on a cluster, because its keys span several slots."""
+    """If a plain Redis URL points to a cluster, the error suggests the URL scheme for clusters.
+
+    A plain client cannot run the Lua script that stores results, because the script's keys span several hash slots.
+    """
     server = start_redis(cluster_enabled="yes", databases="1")
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)

@@ -37,13 +37,13 @@ async def test_first_stored_outcome_is_never_overwritten(outcomes):
     assert await outcomes.lookup(["a", "b", "c", "d"]) == {"a": b"first", "b": b"other", "c": b"new"}
 
 
-async def test_first_outcome_wins_within_one_save(outcomes):
+async def test_first_result_is_kept_if_one_save_call_repeats_a_job_id(outcomes):
     """If a job id occurs several times in one batch, all copies get the first outcome."""
     assert await outcomes.save([("a", b"1"), ("a", b"2"), ("a", b"3")]) == [b"1", b"1", b"1"]
     assert await outcomes.lookup(["a"]) == {"a": b"1"}
 
 
-async def test_concurrent_workers_agree_on_one_outcome(outcomes, connection):
+async def test_concurrent_saves_for_one_job_all_return_the_result_stored_first(outcomes, connection):
     """Every concurrent save returns the outcome that was stored first."""
     other = OutcomeStore(connection, 60)
     saves = await asyncio.gather(*(o.save([("a", bytes([i]))]) for i, o in enumerate([outcomes, other] * 10)))
@@ -80,7 +80,7 @@ async def test_empty_batches_are_accepted(outcomes):
     await outcomes.clear_suspects([])
 
 
-async def test_an_empty_outcome_is_found(outcomes):
+async def test_empty_stored_value_is_not_treated_as_missing(outcomes):
     """An empty value counts as a stored outcome, not as a missing one."""
     await outcomes.save([("a", b"")])
     assert await outcomes.lookup(["a"]) == {"a": b""}
@@ -100,6 +100,9 @@ async def test_attempts_of_suspected_poison_messages_are_counted(outcomes, conne
 
 
 async def test_attempt_count_created_by_a_decrement_also_expires(outcomes, connection, admin):
-    """A job can be requeued before its attempt is counted, which must not leave a permanent key."""
+    """A job's attempt counter expires even if its Redis key was created by a decrement.
+
+    A job can be requeued before its attempt is counted, which must not leave a permanent key.
+    """
     await outcomes.forgive_suspects(["a"])
     assert 0 < await admin.ttl("heimdall:suspect:a") <= 60

@@ -111,7 +111,10 @@ async def test_all_worker_operations_work_across_hash_slots(group):
 
 
 async def test_replay_can_delete_and_restore_a_stored_error(group):
-    """The worker, operator and client each use their own restricted Redis user."""
+    """A job's stored error can be deleted for a replay and restored, on a replicated Redis deployment.
+
+    The worker, operator and client each use their own restricted Redis user.
+    """
     error, letter = json.dumps({"code": "internal"}).encode(), Mock(job_id="failed")
     writer, replay = connect(group.url("worker"), 30), StoredOutcomes(group.url("operator"))
     await writer.set_new([("heimdall:result:failed", error, 60)])
@@ -124,16 +127,19 @@ async def test_replay_can_delete_and_restore_a_stored_error(group):
     await writer.close()
 
 
-async def test_the_doctor_complains_only_of_missing_replicas(sentinel, cluster):
-    """The shipped users and settings pass all other checks."""
+async def test_doctor_command_warns_only_about_missing_replicas_with_the_shipped_configuration(sentinel, cluster):
+    """With the shipped Redis users and settings, `heimdall doctor` reports only that replicas are missing."""
     assert await complaints(sentinel.url("worker")) == []
     (complaint,) = await complaints(cluster.url("worker"))
     assert "without a replica: 3 of 3" in complaint
 
 
 @pytest.mark.parametrize("permission", ["cluster|slots", "command", "asking"])
-async def test_the_doctor_names_a_missing_permission_for_a_cluster(cluster, permission):
-    """The ACLs of earlier releases lack the commands that a cluster client needs."""
+async def test_doctor_command_reports_a_missing_redis_cluster_permission(cluster, permission):
+    """`heimdall doctor` names a missing permission that is required on a Redis cluster.
+
+    The ACLs of earlier releases lack the commands that a cluster client needs.
+    """
     for node in cluster.nodes:
         node.admin.execute_command("ACL SETUSER", "limited", "on", ">limited", "~*", "+@all", f"-{permission}")
     assert re.search(
@@ -166,8 +172,11 @@ async def test_any_full_primary_makes_the_cluster_full(cluster):
         ("ssl_ca_certs", "client_name", "certificate verify failed"),
     ],
 )
-async def test_a_mistake_in_a_sentinel_url_is_named_without_the_password(sentinel, right, wrong, said):
-    """A dead Sentinel before the live one does not hide the cause."""
+async def test_error_for_a_wrong_sentinel_url_gives_the_cause_and_omits_the_password(sentinel, right, wrong, said):
+    """The error for a wrong Sentinel URL gives the cause and omits the password.
+
+    The cause is reported even if the URL lists an unreachable Sentinel before a working one.
+    """
     url = sentinel.url("client").replace(right, wrong).replace("@", f"@{NOBODY},")
     async with Outcomes(url) as outcomes:
         with pytest.raises(StoreUnreachable, match=said) as raised:
@@ -186,7 +195,10 @@ async def test_standalone_redis_behind_a_sentinel_or_cluster_url_is_reported(red
 
 
 async def test_no_cancellation_is_swallowed_on_a_cluster(cluster):
-    """In Python 3.11, redis-py may swallow a cancellation, which would leave a client polling."""
+    """Cancelling a call to a Redis cluster always takes effect.
+
+    In Python 3.11, redis-py may swallow a cancellation, which would leave a client polling.
+    """
     async with Outcomes(cluster.url("client")) as outcomes:
         await outcomes.stored("absent")
         for steps in range(40):

@@ -45,7 +45,7 @@ def stored(publisher, count, life_s=LIFE_S):
     return [Stored(f"job-{number}", publisher, 10_000 - OVERHEAD_BYTES, life_s) for number in range(count)]
 
 
-async def test_publisher_within_its_quota_gets_the_full_lifetime(shares):
+async def test_results_of_a_publisher_within_its_quota_get_the_full_ttl(shares):
     """A publisher that uses 99 % of its quota is not restricted."""
     await shares.fill(stored("alice", 99))
     assert shares.life_s("alice") == LIFE_S
@@ -92,7 +92,10 @@ async def test_publisher_over_its_quota_may_use_spare_redis_memory(
 
 
 async def test_shortened_and_restored_lifetimes_are_logged(shares, monkeypatch):
-    """A log line is written each time the lifetime halves, not for every job."""
+    """Changes to the lifetime of a publisher's stored results are logged.
+
+    A line is written each time the lifetime halves and when it is restored, not for every job.
+    """
     with capture_logs() as log:
         for life_s in (LIFE_S, 3000, 2000, 1400, 1300):
             await shares.fill(stored("eve", 2, life_s) + stored("alice", 1))
@@ -126,14 +129,20 @@ async def test_publishers_cannot_fill_redis_together(shares, memory, publishers)
 
 
 async def test_quota_is_reserved_before_an_outcome_is_stored(shares):
-    """Without this reservation, all jobs in progress could exceed the quota together."""
+    """Space in a publisher's Redis quota is reserved before a job's result is stored.
+
+    Without this reservation, all jobs in progress could exceed the quota together.
+    """
     admitted = sum(shares.admits("eve", 1_000_000) for _ in range(100))
     assert admitted == 1
     assert shares.life_s("eve") == SHORTEST_LIFE_S
 
 
 async def test_short_lived_outcomes_are_freed_and_no_longer_counted(shares, connection, monkeypatch, admin):
-    """Redis frees expired keys lazily, so the worker reads each one to free it promptly."""
+    """When results with a shortened lifetime expire, they are freed and no longer count against the quota.
+
+    Redis frees expired keys lazily, so the worker reads each one to free it promptly.
+    """
     others, count = 5000, 1
     brief = stored("eve", 150, life_s=1)
     async with admin.pipeline(transaction=False) as pipeline:

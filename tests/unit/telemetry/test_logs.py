@@ -120,7 +120,7 @@ def test_a_library_with_a_handler_of_its_own_writes_json_too(capsys):
 
 
 def test_python_warnings_are_logged_as_json(capsys):
-    """A warning about a forgotten coroutine has several lines of text, but is one object on one line."""
+    """A multi-line Python warning, here about a coroutine that was never awaited, is logged as one line of JSON."""
 
     async def forgotten():
         """A coroutine that is never awaited."""
@@ -160,8 +160,8 @@ def test_console_format_is_plain_text(capsys):
         json.loads(written.splitlines()[0])
 
 
-def test_configuring_twice_does_not_write_twice(capsys):
-    """There is one handler, on standard error."""
+def test_configuring_logging_twice_does_not_duplicate_log_lines(capsys):
+    """Configuring logging twice leaves a single handler, which writes to standard error."""
     configure("INFO", "json", "w")
     configure("INFO", "json", "w")
     structlog.get_logger().info("event")

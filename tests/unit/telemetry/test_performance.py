@@ -5,7 +5,7 @@ from worker.telemetry.performance import Performance, summarise
 
 
 def test_summary_gives_job_latency_percentiles():
-    """The summary has latency percentiles in milliseconds and the number of located samples."""
+    """The summary has latency percentiles in milliseconds and the number of located batch items."""
     performance = Performance()
     seconds = np.random.default_rng(1).uniform(0.001, 0.1, 500)
     for value in seconds:
@@ -58,7 +58,10 @@ def test_a_retired_version_is_forgotten():
 
 
 def test_ground_truth_scores_of_several_processes_are_merged():
-    """Samples without a fix lower the fix rate."""
+    """The summary merges the position errors that several processes measured against ground truth.
+
+    Batch items that got no fix lower the reported fix rate.
+    """
     first, second = Performance(), Performance()
     first.record_truths("1", [(10.0, True), (20.0, True)])
     second.record_truths("1", [(30.0, True), (40.0, False)], no_fixes=12)

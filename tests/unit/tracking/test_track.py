@@ -134,7 +134,10 @@ def test_out_of_order_and_duplicate_fixes_give_the_same_track():
 
 
 def test_one_very_late_fix_is_ignored_but_many_restart_the_track():
-    """A single replayed job must not reset the track, and a wrong timestamp must not freeze it."""
+    """A track ignores a single fix with a very old timestamp, but restarts after many such fixes.
+
+    A single replayed job must not reset the track, and a wrong timestamp must not freeze it.
+    """
     track = Track()
     latest = [track.update(5000 + time_s, 45, 7, C) for time_s in range(30)][-1]
     assert (track.update(0, 46, 8, C), track.late) == (latest, 1)
@@ -219,7 +222,10 @@ def test_tracks_are_keyed_by_publisher_and_session_and_limited_in_number():
 
 @pytest.mark.parametrize("north_deg", [0.0005, 0.02, 1])
 def test_second_track_point_equals_its_fix_and_has_no_speed(north_deg):
-    """Two fixes are not enough to distinguish motion from noise or from an outlier."""
+    """The second point of a track is at the position of the second fix, and has no speed.
+
+    Two fixes are not enough to distinguish motion from noise or from an outlier.
+    """
     track, covariance_m2 = Track(), [[400, 0], [0, 400]]
     track.update(0, 45, 7, covariance_m2)
     second = track.update(10, 45 + north_deg, 7, covariance_m2)

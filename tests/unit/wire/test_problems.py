@@ -25,7 +25,7 @@ def test_all_errors_except_expired_are_dead_lettered():
     assert answered == {ErrorCode.EXPIRED}
 
 
-def test_only_expired_and_claim_unavailable_errors_are_retriable():
+def test_only_expired_jobs_and_unavailable_claim_check_bodies_are_retriable():
     """A retry can succeed only if the job expired or its claim-check body could not be fetched."""
     retriable = {code for code, row in ERROR_TABLE.items() if row.retriable}
     assert retriable == {ErrorCode.EXPIRED, ErrorCode.CLAIM_UNAVAILABLE}

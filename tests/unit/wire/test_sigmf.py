@@ -93,7 +93,10 @@ def test_frequency_and_time_come_from_the_first_capture():
 
 
 def test_captures_at_different_frequencies_are_rejected():
-    """A result has a single frequency, so each frequency needs its own job."""
+    """A job whose capture segments have different frequencies is rejected.
+
+    A result has a single frequency, so each frequency needs its own job.
+    """
     captures = [{"core:frequency": 145.5e6}, {"core:sample_start": 9, "core:frequency": 433e6}]
     samples = [{"sample_start": 0, "sample_count": 9}]
     with pytest.raises(ValidationError, match="one job per frequency"):
@@ -123,7 +126,10 @@ def test_header_bytes_field_is_rejected():
 
 @pytest.mark.parametrize("field", ["core:metadata_only", "core:trailing_bytes", "core:offset"])
 def test_file_layout_fields_are_accepted_if_they_are_zero(field):
-    """Some recorders write `false` or 0 instead of omitting the field."""
+    """SigMF fields that describe a file's layout are accepted if their value is 0 or `false`.
+
+    Some recorders write `false` or 0 instead of omitting the field.
+    """
     SigmfMetadata.model_validate(metadata(captures=[{"core:header_bytes": 0}], **{field: 0}))
 
 
@@ -199,7 +205,10 @@ def test_invalid_receiver_coordinates_are_rejected(coordinates):
 
 
 def test_altitude_is_zero_where_not_given():
-    """The third coordinate is optional in RFC 7946."""
+    """A receiver whose coordinates include no altitude gets an altitude of 0.
+
+    The third coordinate is optional in RFC 7946.
+    """
     receivers = [
         {"id": "a", "geolocation": {"type": "Point", "coordinates": [7.6, 45.0]}},
         {"id": "b", "geolocation": {"type": "Point", "coordinates": [7.6, 45.0, 600.0]}},

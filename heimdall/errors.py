@@ -15,14 +15,14 @@ class HeimdallError(Exception):
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling, regardless of the subclass's constructor arguments.
 
-        To raise a stored error, raise a copy. Otherwise its traceback forms a reference cycle that keeps the job's
-        samples in memory.
+        Code that keeps an exception to raise it later should raise a copy. Raising the original would create a
+        reference cycle through its traceback, which would keep the job's IQ samples in memory.
         """
         return type(self).__new__, (type(self),), {**vars(self), "args": self.args}
 
 
 class CaptureError(HeimdallError, ValueError):
-    """A file, a sample array or an option is not valid. Nothing was published."""
+    """A file, a sample array or an option is not valid. No job was sent to the broker."""
 
     def __init__(self, *args: object) -> None:
         super().__init__(*(for_caller(text) if isinstance(text, str) else text for text in args))
@@ -81,7 +81,7 @@ class LocalizationTimeout(HeimdallError, TimeoutError):
 
 
 class LocalizationError(HeimdallError):
-    """The worker could not locate the job.
+    """The worker replied with an error instead of a position.
 
     Attributes:
         problem: the worker's reply.
@@ -113,7 +113,7 @@ class LocalizationError(HeimdallError):
 
 
 class BadReply(HeimdallError):
-    """The reply is neither a valid result nor a problem. Client and worker may be incompatible."""
+    """A worker's reply is neither a valid result nor a valid error. Client and worker may be incompatible."""
 
 
 class ModelRejected(HeimdallError):

@@ -1,4 +1,6 @@
-"""HTTP server code shared by the live map and the gateway. Both extras install uvicorn and Starlette for it.
+"""HTTP server code shared by the live map and the gateway.
+
+It needs uvicorn and Starlette, which are installed with the optional dependencies of either feature.
 
 `UvicornServer` relies on uvicorn's internals, since it overrides `capture_signals`. For that reason, pyproject.toml
 bounds uvicorn's version.

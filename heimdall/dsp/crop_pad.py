@@ -19,7 +19,8 @@ _NUMPY_MODE: Final[dict[PadMode, Literal["constant", "reflect", "edge"]]] = {
 def kept(available: int, length: int, place: Place) -> slice:
     """Return the slice that crops `available` elements to `length`, keeping either the start or the centre.
 
-    If the surplus is odd, the extra element is dropped at the end. Without a surplus, all are kept.
+    If a centred crop removes an odd number of elements, the end loses one more than the start. If `available` does not
+    exceed `length`, all elements are kept.
     """
     surplus = max(available - length, 0)
     first = surplus // 2 if place == "centre" else 0

@@ -187,7 +187,7 @@ def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -
 
 
 def _words(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
-    """View a dataset as (samples, channels), with one word per complex sample."""
+    """View raw IQ bytes as an array of shape (samples, channels), in which each element holds one I/Q pair."""
     octets = memoryview(body).nbytes
     sample_bytes = datatype.sample_bytes * channels
     if octets % sample_bytes:
@@ -199,7 +199,7 @@ def _words(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.N
 
 
 def _to_complex(words: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.complex64]:
-    """De-interleave and scale words (samples, channels) into a new array (channels, samples)."""
+    """Convert raw I/Q pairs of shape (samples, channels) to a new, scaled complex array (channels, samples)."""
     if np.dtype(datatype.numpy_name) == np.float32:
         return words.T.copy().view(np.complex64)
     out = np.empty(words.shape[::-1], np.complex64)
@@ -208,7 +208,7 @@ def _to_complex(words: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArr
 
 
 def _convert(words: npt.NDArray[np.generic], datatype: Datatype, out: npt.NDArray[np.complex64]) -> None:
-    """De-interleave and scale words (samples, channels) into `out` (channels, samples)."""
+    """Convert raw I/Q pairs of shape (samples, channels) to scaled complex values in `out` (channels, samples)."""
     component, bits = np.dtype(datatype.numpy_name), 8 * datatype.component_bytes
     centre = (2**bits - 1) / 2 if datatype.kind == "u" else 0.0
     full_scale = centre or 2.0 ** (bits - 1)

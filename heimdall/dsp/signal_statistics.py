@@ -47,7 +47,7 @@ OVER_RECEIVERS: Final = ("mean", "std", "worst")
 STATISTICS: Final = tuple(f"{figure}.{over}" for over, figure in product(OVER_RECEIVERS, FIGURES))
 """Names of the statistics, in the order of `job_statistics`."""
 CURRENT: Final = tuple(name for name in STATISTICS if not name.startswith(("entropy.", "correlation.")))
-"""Names of the statistics used by newly created out-of-distribution checks."""
+"""Names of the signal statistics to use when creating a new out-of-distribution check for a model."""
 
 SEGMENT: Final = 128
 _SEGMENTS: Final = 16

@@ -150,7 +150,7 @@ class StreamedSamples:
         return replace(self.shifted([start] * len(self)), length=max(0, stop - start))
 
     def shifted(self, samples: Sequence[float]) -> "StreamedSamples":
-        """Return a lazy view of the same length, with each receiver's start advanced by its entry in `samples`."""
+        """Return a lazy view of the same length, in which receiver i starts `samples[i]` samples later."""
         streams = (
             replace(stream, first=stream.first + count * (stream.rate_hz / self.rate_hz))
             for stream, count in zip(self.streams, samples, strict=True)
@@ -220,7 +220,10 @@ class Piece:
 
 
 def _groups(streams: Sequence[Stream]) -> Iterator[tuple[int, list[Stream]]]:
-    """Yield groups of consecutive streams that can be read from one file together, each with its first index."""
+    """Group consecutive receivers whose samples can be read from one file together.
+
+    Each group is yielded with the index of its first receiver.
+    """
     row = 0
     for _, group in groupby(
         streams, lambda stream: (id(stream.stored), stream.rate_hz, stream.first, stream.shift_hz, stream.late)
@@ -231,7 +234,7 @@ def _groups(streams: Sequence[Stream]) -> Iterator[tuple[int, list[Stream]]]:
 
 
 def _fill(out: NDArray[np.complex64], alike: Sequence[Stream], rate_hz: float) -> None:
-    """Decode streams that differ only in their channel into the rows of `out`, resampling if necessary."""
+    """Decode several channels of the same file into the rows of `out`, resampling if necessary."""
     stream, channels = alike[0], [member.channel for member in alike]
     stored, step = stream.stored, stream.rate_hz / rate_hz
     is_plain = step == 1 and not stream.shift_hz and not stream.at

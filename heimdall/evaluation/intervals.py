@@ -39,7 +39,7 @@ def wilson(successes: int, n: int) -> tuple[float, float]:
 
 
 def resampled_blocks(blocks: Sequence[Hashable]) -> list[Rows]:
-    """Draw bootstrap samples of whole blocks with replacement.
+    """Draw bootstrap samples with replacement, taking whole blocks of related test cases (scenes) at a time.
 
     Scenes of one block (a place, a drive) are similar, so drawing them one by one would overestimate the
     information in them (Efron and Tibshirani, An Introduction to the Bootstrap, 1993, section 8.6).

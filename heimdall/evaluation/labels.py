@@ -111,7 +111,7 @@ def _collection(path: Path, name: str, metas: Sequence[Path]) -> Labelled:
 
 
 def _recording(path: Path, name: str) -> Iterator[Labelled]:
-    """Yield the labelled scenes of a recording: one for a batch recording, otherwise one per annotated part."""
+    """Yield the labelled parts of a recording, one per annotated range. A batch recording is yielded whole."""
     document = read_as(_Meta, path)
     annotations = _with_truth(document)
     is_kept = _is_kept(path, document)
@@ -139,7 +139,10 @@ def _is_kept(path: Path, document: _Meta) -> bool:
 
 
 def _exactly(annotations: Sequence[Annotation], sample: SampleRange) -> list[Annotation]:
-    """Return the annotations that match a sample range exactly. Overlap is not enough, as batch ranges may overlap."""
+    """Return the annotations that cover exactly the given range of samples.
+
+    The items of a batch job may overlap, so an annotation that merely overlaps the range could belong to another item.
+    """
     span = sample.sample_start, sample.sample_count
     return [annotation for annotation in annotations if (annotation.sample_start, annotation.sample_count) == span]
 
@@ -149,7 +152,10 @@ def _with_truth(document: _Meta) -> list[Annotation]:
 
 
 def _selected(document: _Meta, annotation: Annotation) -> ReadOptions:
-    """Return the read options that select an annotation's samples within the SigMF capture where they begin."""
+    """Return the read options that select an annotated range of samples.
+
+    The options refer to the SigMF capture segment in which the range begins.
+    """
     rate = document.global_.sample_rate
     first, *later = [segment.sample_start for segment in document.captures] or [document.global_.offset]
     start = max(first, annotation.sample_start)

@@ -1,4 +1,4 @@
-"""Locate labelled recordings."""
+"""Submit recordings with known transmitter positions as jobs, and collect the fixes for evaluation."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ async def ask_all(
     concurrency: int,
     done: Callable[[Sequence[str]], None],
 ) -> list[Scene]:
-    """Locate every recording; a recording is in memory only while its job is in progress.
+    """Locate the transmitter in each recording. A recording is in memory only while its job is in progress.
 
     Args:
         client: a connected client, or another object that locates jobs.

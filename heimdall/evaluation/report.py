@@ -1,4 +1,7 @@
-"""The evaluation report, which holds metrics with confidence intervals, and every scene for later rescoring."""
+"""The evaluation report, which holds accuracy metrics with confidence intervals.
+
+It also stores every test case (scene), so that the metrics can be recomputed later.
+"""
 
 import math
 from collections import Counter
@@ -29,7 +32,7 @@ METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll
 
 @dataclass(frozen=True)
 class Evaluation:
-    """The scored scenes of an evaluation.
+    """The results of an evaluation: its test cases (scenes), their scores and the overall metrics.
 
     Attributes:
         located: scenes with a fix.
@@ -62,7 +65,7 @@ class Evaluation:
 
 
 def evaluate(scenes: Sequence[Scene]) -> Evaluation:
-    """Compute the accuracy and calibration metrics of the scenes."""
+    """Compute position accuracy and error-ellipse calibration over all test cases."""
     fixes = [scene for scene in scenes if isinstance(scene, LocatedScene)]
     missing = [scene for scene in scenes if isinstance(scene, FailedScene)]
     scores = scores_of(fixes)
@@ -105,10 +108,10 @@ def _bootstrapped(values: np.ndarray[Any, Any], samples: Sequence[Rows], quantil
 
 
 def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -> Estimate:
-    """Return the fraction of true positions inside their ellipses, with a confidence interval.
+    """Return the fraction of true positions inside their error ellipses, with a confidence interval.
 
-    The interval is at least as wide as the Wilson interval with one trial per block of related scenes. A bootstrap
-    alone would give zero width if every scene is covered.
+    A bootstrap interval has zero width if every position is inside. It is therefore widened to at least the Wilson
+    interval, in which each group of related test cases counts as one trial.
     """
     if not samples:
         return Estimate(float(inside.mean()))
@@ -166,7 +169,7 @@ class _Report(BaseModel):
 
 
 def read_report(path: Path) -> list[Scene]:
-    """Read the scenes of a report.
+    """Read the test cases (scenes) from a saved evaluation report.
 
     Raises:
         CaptureError: the file cannot be read, or is not a report.

@@ -1,4 +1,4 @@
-"""Labelled scenes with their fix or error."""
+"""The test cases of an evaluation, called scenes. Each is a labelled transmission with its fix or error."""
 
 from collections.abc import Sequence
 
@@ -21,7 +21,7 @@ class _Kept(BaseModel):
 
 
 class LocatedScene(_Kept):
-    """A scene with its fix, as stored in a report for later scoring.
+    """A test case that produced a fix, as stored in an evaluation report for later scoring.
 
     Attributes:
         sample: index in a batch recording; 0 otherwise.
@@ -43,7 +43,7 @@ class LocatedScene(_Kept):
 
 
 class FailedScene(_Kept):
-    """A scene without a fix, with the reason."""
+    """A test case that produced no fix, with the reason for the failure."""
 
     name: str
     sample: int
@@ -55,7 +55,7 @@ Scene = LocatedScene | FailedScene
 
 
 def located(name: str, sample: int, label: Label, fix: Fix, model: ModelReference) -> LocatedScene:
-    """Build a located scene from a fix."""
+    """Build the record of a test case that produced a fix."""
     return LocatedScene(
         name=name,
         sample=sample,
@@ -69,7 +69,7 @@ def located(name: str, sample: int, label: Label, fix: Fix, model: ModelReferenc
 
 
 def failed(name: str, sample: int, why: HeimdallError | Problem) -> FailedScene:
-    """Build a failed scene from an error."""
+    """Build the record of a test case that ended in an error."""
     if isinstance(why, LocalizationError):
         why = why.problem
     if isinstance(why, Problem):
@@ -78,7 +78,7 @@ def failed(name: str, sample: int, why: HeimdallError | Problem) -> FailedScene:
 
 
 def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
-    """Score located scenes, in order."""
+    """Score each test case's fix against its true position, keeping the order."""
     fixes = np.array([(scene.position.latitude, scene.position.longitude) for scene in scenes]).reshape(-1, 2)
     truths = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in scenes]).reshape(-1, 2)
     east_m, north_m = offset_m(fixes[:, 0], fixes[:, 1], truths[:, 0], truths[:, 1])
@@ -88,5 +88,8 @@ def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
 
 
 def blocks_of(scenes: Sequence[LocatedScene]) -> list[str]:
-    """Return each scene's block name for the block bootstrap. An independent scene gets a block of its own."""
+    """Return a group name for each test case, so that the bootstrap can resample related cases together.
+
+    An independent test case gets a group of its own.
+    """
     return [f"scene {index}" if scene.block is None else f"block {scene.block}" for index, scene in enumerate(scenes)]

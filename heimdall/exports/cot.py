@@ -54,7 +54,7 @@ def cot_event(fix: Located, *, stale_s: float, source: str | None = None, marks:
 
 
 def _track_event(found: Found, point: TrackPoint, stale_s: float) -> str:
-    """Format the state of a track after a fix as a Cursor on Target event."""
+    """Format a transmitter's track, as updated by a fix, as a Cursor on Target event."""
     fix = found.fix
     uid = f"heimdall-track.{fix.publisher or ''}/{found.track_name}"
     event = _event(uid, fix.timestamp, found.track_time, stale_s)

@@ -32,14 +32,14 @@ from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
-"""Known clock error above which a recording's start time is corrected before the recordings are aligned."""
+"""Threshold above which a receiver's known clock error is removed from its start time before alignment."""
 _ABSENT: Final = "it has no recording of this time and band"
 _LISTED: Final = 12
 _ZONE_S: Final = 900
 """Granularity of time-zone offsets from UTC: a quarter of an hour."""
 _FARTHEST_ZONE_S: Final = 14 * 3600
 _TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
-"""Names of time scales, keyed by the number of seconds that they have been ahead of UTC since 2017."""
+"""Maps an offset from UTC in seconds to the time scale that has it. The offsets are valid since 2017."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,7 +208,10 @@ def overlap(first: StoredCapture, other: StoredCapture) -> bool:
 
 
 def has_exact_time(recording: StoredCapture) -> bool:
-    """Return whether a start time appears to be precisely measured. Times from file names are whole milliseconds."""
+    """Return whether a recording's start time appears to be precisely measured.
+
+    A time in whole milliseconds may come from a file name, so it counts only if the clock's uncertainty is known.
+    """
     finer = (recording.start_ns or 0) % MILLISECOND_NS != 0
     return recording.clock_fault is None and (finer or recording.time_sigma_ns is not None)
 
@@ -348,7 +351,7 @@ def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
 
 
 def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | None) -> Transmitter | None:
-    """Merge the streams' information about the transmitter. The merged band covers all bands that they specify."""
+    """Merge the transmitter metadata of all receivers' recordings. The merged band covers all of their bands."""
     shifted = (retuned(stream.transmitter, (centre_hz or 0.0) - (stream.center_frequency or 0.0)) for stream in streams)
     stated = [transmitter for transmitter in shifted if transmitter is not None]
     bands = [transmitter.band_hz for transmitter in stated if transmitter.band_hz is not None]

@@ -62,7 +62,7 @@ def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
 
 
 def is_one_scene(paths: Sequence[Path], options: ReadOptions) -> bool:
-    """Return whether `open_as_scene` would combine the files. Its errors are passed on."""
+    """Return whether the files are simultaneous recordings by several receivers. Errors are as for `open_as_scene`."""
     return bool(open_as_scene(paths, options))
 
 
@@ -95,7 +95,10 @@ def combined(files: Sequence[_Captures], options: ReadOptions, *, named: bool) -
 
 
 def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captures]:
-    """Open each distinct file as a single channel. Return an empty list if any is not one receiver's recording."""
+    """Open each distinct file as a single-channel recording.
+
+    Return an empty list unless every file is the recording of a single receiver.
+    """
     alone = as_one_channel(options)
     opened: dict[Path, _Captures] = {}
     undated: dict[Path, UnknownWeek] = {}
@@ -136,9 +139,9 @@ def _may_be_a_stream(recording: StoredCapture, options: ReadOptions) -> bool:
 
 
 def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bool:
-    """Return whether each file holds one receiver, rather than a channel for every receiver.
+    """Return whether there is one file per receiver, as opposed to multichannel files with all receivers.
 
-    Raw IQ does not say, so this is inferred from the names and the number of the files.
+    Raw IQ files have no header with a channel count, so this is inferred from the names and the number of the files.
     """
     named = _named(files, options.receivers)
     surplus = len(files) - len(options.receivers)
@@ -167,9 +170,9 @@ def _count(named: Sequence[Receiver | None]) -> int:
 
 
 def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[Receiver]) -> bool:
-    """Return whether files that match no receiver may be skipped.
+    """Return whether files that have no entry in the user's receiver table may be skipped.
 
-    This is allowed if enough receivers are matched and the receiver table has clock calibration. Such a table may omit
+    This is allowed if enough other files have an entry and the table contains clock calibration. Such a table may omit
     the receivers that could not be calibrated.
     """
     return _count(named) >= ENOUGH_RECEIVERS and any(map(clock_of, receivers))
@@ -197,7 +200,7 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
 
 
 def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
-    """Combine files that contain their receivers' positions, unless they seem to come from moving receivers."""
+    """Combine files using the receiver positions in their metadata, unless the receivers seem to be moving."""
     if not all(captures[0].receivers for captures in files):
         return []
     positions = {captures[0].receivers[0].geolocation for captures in files}

@@ -209,7 +209,10 @@ class WatchedFolder:
         return found.recordings
 
     def _grown(self, channel: Path) -> list[Source]:
-        """Return all captures of a Digital RF channel if it has changed, omitting notes that were already reported."""
+        """Return all contiguous recordings of a watched Digital RF channel, if the channel has changed.
+
+        Messages that the user has already seen are removed from the recordings' notes.
+        """
         files = files_of(self._folder)
         try:
             state = f"{len(files)} {identity(files[-1:])}"

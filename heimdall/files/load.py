@@ -1,4 +1,4 @@
-"""Read files of any supported format as captures to locate."""
+"""Load IQ files of any supported format as `Capture` objects, ready to be submitted as jobs."""
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
@@ -127,9 +127,9 @@ def load_sources(sources: Sequence[Source], options: ReadOptions, limit_bytes: i
 
 
 def _each_alone(captures: Sequence[Source], window: Window) -> list[Sequence[Source]]:
-    """Split a recording into its captures, skipping any that are too short for the time window.
+    """Split a recording into its contiguous parts (captures), skipping those too short for the requested window.
 
-    Notes about the skipped captures are attached to the first one that is kept.
+    Messages that tell the user about skipped parts are attached to the first remaining part.
     """
     kept: list[Source] = []
     notes: list[str] = []
@@ -214,11 +214,13 @@ def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
 
 
 def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
-    """Choose which capture of a recording to read.
+    """Choose which contiguous part (capture) of a recording to read.
 
-    The capture given by `--capture` takes priority. Next comes the first capture, if it contains the user's time
-    window. Failing that, the captures at the same frequency as the first are compared. The one with the most receivers
-    is chosen, and ties go to the longest.
+    The first applicable rule decides:
+
+    1. Use the part selected with `--capture`.
+    2. Use the first part, if it contains the user's time window.
+    3. Among the parts at the initial frequency, use the one with the most receivers. Ties go to the longest.
     """
     first, window = min(sources, key=lambda source: source.index), options.window
     if options.capture is not None:

@@ -35,14 +35,14 @@ class LeftOut(str):
     omission: Omission
 
     def __new__(cls, text: str, kind: str = "captures", number: int = 1) -> Self:
-        """Create the note. Its text also serves as the example when skipped input is summarised."""
+        """Create the note. A summary of skipped input may later quote its text as an example."""
         note = super().__new__(cls, text)
         note.omission = Omission(kind, text, number)
         return note
 
 
 class NotChosen(LeftOut):
-    """A note that a recording has usable captures besides the one that was read."""
+    """A message that tells the user that only one of a recording's usable parts was read."""
 
     __slots__ = ()
 

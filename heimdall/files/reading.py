@@ -13,13 +13,16 @@ from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
 DEFAULT_BODY_BYTES: Final = 1024 * 1024
-"""Size limit of a window without an explicit length. It holds 18,000 cf32 samples of seven receivers."""
+"""Maximum number of bytes of IQ data to read if no window length is specified.
+
+This is enough for seven receivers with 18,000 cf32 samples each.
+"""
 MILLISECOND_NS: Final = NANOSECONDS // 1000
 
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """The part of a recording to locate.
+    """The time range of a recording that is used to locate the transmitter.
 
     Attributes:
         start_s: the start, in seconds from the beginning of the recording.
@@ -191,9 +194,10 @@ def check_header(title: str, datatype: str, rate: float, channels: int, options:
 
 
 def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: float) -> tuple[float, float] | None:
-    """Return the recorded part of a band in hertz from the centre, or None if none of it was recorded.
+    """Clip a frequency band to the recorded range, and return its edges in hertz from the centre frequency.
 
-    The edges are first interpreted as radio frequencies and, failing that, as offsets from the centre.
+    The given edges are first tried as absolute frequencies, and then as offsets from the centre. Return None if the
+    band lies outside the recording either way.
     """
     for origin_hz in (centre_hz or 0.0, 0.0):
         low, high = max(edges_hz[0] - origin_hz, -rate / 2), min(edges_hz[1] - origin_hz, rate / 2)

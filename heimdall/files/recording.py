@@ -180,7 +180,7 @@ class StoredCapture:
 
 
 def with_notes(recordings: Sequence[StoredCapture], notes: Iterable[str]) -> list[StoredCapture]:
-    """Add notes about a file to the first of its recordings, so that they are shown once."""
+    """Attach user messages about a file to only the first recording in it, so that they are shown once."""
     first, *others = recordings
     return [replace(first, notes=(*first.notes, *notes)), *others]
 
@@ -191,7 +191,7 @@ def is_same_instant(difference_ns: float, rate: float) -> bool:
 
 
 def joined(recordings: Sequence[StoredCapture]) -> list[StoredCapture]:
-    """Sort one receiver's recordings by start time, which all must have, and join those that are contiguous."""
+    """Sort one receiver's recordings by start time, and join contiguous ones. All start times must be known."""
     runs: list[list[StoredCapture]] = []
     for recording in sorted(recordings, key=lambda recording: recording.start_ns or 0):
         if runs and _continues(runs[-1][-1], recording):
@@ -240,7 +240,7 @@ def _as_one(run: Sequence[StoredCapture]) -> StoredCapture:
 
 
 def _whole(first: float, stretch: Stretch, rate: float, length: int) -> tuple[int, int]:
-    """Convert a time range to a whole first sample and a sample count, both within the recording."""
+    """Convert a time range to an integer start index and a sample count, both limited to the recording."""
     begin = round(first)
     if stretch.duration_s is None:
         return begin, length - begin

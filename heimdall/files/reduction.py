@@ -39,14 +39,20 @@ At this amplitude, the quantisation noise is 32 dB below the signal.
 _CLIPPED_SHARE: Final = 1e-3
 """Fraction of samples that may clip on conversion to 16 bits. Interpolation can push a few above full scale."""
 _NEARLY_ALL: Final = 0.9
-"""Minimum fraction of a recording that must fit into a job for the rest to be simply cut off."""
+"""Threshold for simply truncating a recording that exceeds a job's size limit.
+
+If at least this fraction of the recording fits, the rest is cut off without filtering.
+"""
 _MAX_DECIMATION: Final = 500
 _OFFSET_HZ: Final = 250.0
 """Margin on each side of the signal's band for the receivers' frequency errors."""
 _STATED_MARGIN: Final = 1.25
 _FOUND_MARGIN: Final = 2.0
 _SLOWEST_FOUND_HZ: Final = 48_000.0
-"""Minimum sample rate when filtering to an automatically detected band. Weak sidebands matter for timing."""
+"""Minimum sample rate after a recording is filtered to an automatically detected band.
+
+The limit preserves weak sidebands outside that band, which improve the timing accuracy.
+"""
 _PROBES: Final = 256
 _FEWEST_PROBES: Final = 8
 _MOST_SPECTRA: Final = 2048
@@ -175,7 +181,10 @@ class _Reduction:
         return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), start_s, changes
 
     def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, float, list[str]]:
-        """Choose and read the best band and time span, given the bytes per sample without and with filtering."""
+        """Choose and read the band and time span that make the best use of a job's size limit.
+
+        `plain_bytes` is the size of an unfiltered sample, and `filtered_bytes` is the size of a filtered one.
+        """
         rate, shift_hz, start_s, changes = self.options.resample or self.source.sample_rate, 0.0, self.start_s, []
         count, filtered = (
             max(1, self.limit_bytes // (size * self.source.channels)) for size in (plain_bytes, filtered_bytes)
@@ -240,7 +249,10 @@ def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tu
 
 
 def _survey(source: Source, start_s: float, duration_s: float) -> _Survey | None:
-    """Sample spectra across a part of a recording. Return None if it is too short or has non-finite samples."""
+    """Compute spectra at regular intervals in part of a recording.
+
+    Return None if that part is too short or has non-finite samples.
+    """
     rate = source.sample_rate
     probes = min(int(duration_s * rate) // _BINS, _PROBES, _MOST_SPECTRA // source.channels)
     if probes < _FEWEST_PROBES:

@@ -24,7 +24,7 @@ from heimdall.iq import complex_datatype, decode, sample_bytes
 from heimdall.wire.sigmf import Datatype
 
 _PACKED_BYTES: Final = 3
-"""Size of a 24-bit component. SigMF has no datatype for it."""
+"""Size in bytes of a 24-bit I or Q value. SigMF has no 24-bit datatype."""
 _READ_BYTES: Final = 1 << 22
 _HELD_BYTES: Final = 8 * 1024**2
 """Size up to which piped or decompressed data stays in memory. Data that fits into a job never goes to disk."""
@@ -99,7 +99,10 @@ class FileBytes(_Extents):
 
 
 def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int, int, int]]:
-    """Split a range across consecutive parts that begin at `starts`, yielding (part index, offset, length)."""
+    """Map a range onto data that is stored in consecutive parts, which begin at the offsets `starts`.
+
+    Yield (part index, offset, length) for each part that the range touches.
+    """
     for index in range(max(0, bisect_right(starts, first) - 1), len(starts) - 1):
         if starts[index] >= first + count:
             return
@@ -140,7 +143,7 @@ class Spool:
 
 @dataclass(frozen=True)
 class HeldBytes(_Extents):
-    """Parts of a spool, read as if they were contiguous."""
+    """Byte ranges in temporary storage (a `Spool`), read as if they were contiguous."""
 
     spool: Spool
 

@@ -1,4 +1,4 @@
-"""Group the common time spans of many files into separate recordings, each of which gives one fix."""
+"""Work out which of many receivers' files were recorded together. Each such recording gives one fix."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -14,7 +14,7 @@ _PAUSE_S: Final = 60.0
 """Minimum pause between files that starts a new recording session."""
 
 Recording = list[Aligned]
-"""The time spans of one recording, in chronological order. Only one of them is located."""
+"""The time spans in which a recording's receivers overlap, in order. Only one span is used for the fix."""
 
 
 def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> list[Recording]:
@@ -49,9 +49,10 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
 
 
 def _separate_recordings(session: Recording, window: Window) -> list[Recording]:
-    """Split a session into separate recordings if a receiver is missing from one of them.
+    """Split a recording session (files without a long pause between them) into separate recordings.
 
-    Otherwise return an empty list, meaning that the session is a single recording with interruptions.
+    The session is split only if a receiver missed one of the resulting recordings entirely. Otherwise the result is an
+    empty list, and the session counts as a single recording with interruptions.
     """
     recordings = _long_enough(_divided(session, _is_new_recording), window)
     return recordings if any(all(span.is_further for span in recording) for recording in recordings) else []
@@ -70,7 +71,10 @@ def _is_new_recording(last: Aligned, span: Aligned) -> bool:
 
 
 def _divided(spans: Sequence[Aligned], is_new: Callable[[Aligned, Aligned], bool]) -> list[Recording]:
-    """Split spans into groups. A new group starts where all files change and `is_new(previous, span)` is true."""
+    """Split a sequence of time spans into groups.
+
+    A span starts a new group if it shares no file with the current group and `is_new(previous, span)` is true.
+    """
     parts, files = [[spans[0]]], set(spans[0].files)
     for span in spans[1:]:
         if files.isdisjoint(span.files) and is_new(parts[-1][-1], span):
@@ -82,7 +86,7 @@ def _divided(spans: Sequence[Aligned], is_new: Callable[[Aligned, Aligned], bool
 
 
 def _long_enough(recordings: Sequence[Recording], window: Window) -> list[Recording]:
-    """Return the recordings that contain the window and are not much shorter than the median recording."""
+    """Return the recordings that cover the requested time window and are not far below the median duration."""
     longest = [max(recording, key=lambda span: span.duration_s) for recording in recordings]
     typical_s = sorted(span.duration_s for span in longest)[len(longest) // 2]
     return [

@@ -158,9 +158,10 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
 
 
 def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:
-    """Apply the user's transmitter options to each source.
+    """Apply the user's information about the transmitter, such as its band, to each recording.
 
-    An additional time span with only some of the receivers is skipped, with a note, if it lacks the requested band.
+    A recording that lacks the requested band is skipped with a message, provided that it is only an extra time span in
+    which some receivers are missing.
     """
     kept, notes = [], list[str]()
     for source in sources:

@@ -41,7 +41,10 @@ class Span:
 
 
 class Rest(NamedTuple):
-    """An interval of a capture, in Unix nanoseconds, that is not yet used together with other receivers."""
+    """A time interval of one receiver's recording that has not yet been matched with other receivers' recordings.
+
+    Times are in Unix nanoseconds.
+    """
 
     start_ns: int
     end_ns: int
@@ -49,7 +52,7 @@ class Rest(NamedTuple):
 
     @property
     def duration_ns(self) -> int:
-        """The length of the part."""
+        """The length of the interval, in nanoseconds."""
         return self.end_ns - self.start_ns
 
     def without(self, spans: Iterable[Span]) -> list["Rest"]:
@@ -79,7 +82,7 @@ def spans_of_all(streams: Sequence[Stream]) -> list[Span]:
 
 
 def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[Span]:
-    """Yield additional time spans, outside those in `taken`, in which at least three streams record a common band."""
+    """Yield the time spans in which at least three receivers record a common band, excluding the spans in `taken`."""
     queues = [deque(own) for own in rests_of(streams, taken)]
     while len(queues := [queue for queue in queues if queue]) >= ENOUGH_RECEIVERS:
         # The part that ends first can only overlap the first part of each other stream.
@@ -100,7 +103,7 @@ def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[
 
 
 def rests_of(streams: Sequence[Stream], spans: Sequence[Span]) -> list[list[Rest]]:
-    """Return the parts of each stream that the spans do not cover, in chronological order."""
+    """Return the intervals of each receiver's recordings that lie outside the given spans, in chronological order."""
     used: dict[int, list[Span]] = defaultdict(list)
     for span in spans:
         for capture in span.streams:

@@ -65,7 +65,9 @@ class Windows:
             yield Stretch(index, round(index * self._hop_s * NANOSECONDS), self.window_s)
 
     def on_the_clock(self, start_ns: int, duration_s: float) -> Iterator[Stretch]:
-        """Yield windows numbered from the Unix epoch, so that their numbers stay fixed as the recording changes.
+        """Yield the time windows of a recording, numbered from the Unix epoch rather than from its first sample.
+
+        A window thus keeps its number when a live recording grows or loses its oldest samples.
 
         Args:
             start_ns: Unix time of the recording's first sample.
@@ -90,7 +92,7 @@ class Windows:
 
 
 def covered_s(capture: Capture) -> float:
-    """Return the duration available for a capture's windows, including half a sample to allow for rounding."""
+    """Return a capture's duration for cutting it into windows. Half a sample is added to allow for rounding."""
     return (capture.length + 0.5) / capture.sample_rate
 
 

@@ -35,9 +35,9 @@ _JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
 _EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
 _PAGE: Final = (401, 403, 503)
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
-"""The `Host` values accepted when no tokens are configured.
+"""The values of the `Host` header that are accepted when authentication is disabled.
 
-The check protects against requests from web pages. Browsers always send a host name, so an empty one is allowed.
+Checking the header blocks requests from malicious web pages. An empty value is safe, because browsers never send one.
 """
 _REFUSALS: Final = {
     "host": "without tokens, the gateway must be addressed by a name of this machine, such as localhost",
@@ -58,7 +58,7 @@ Session = Annotated[SessionId | None, Query(description="Only events of this ses
 
 
 def make_app(gateway: Gateway) -> ASGIApp:
-    """Build the gateway's application; the gateway runs during its lifespan."""
+    """Build the FastAPI application, whose lifespan handler starts and stops the gateway."""
 
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:

@@ -23,7 +23,10 @@ from heimdall.gateway.problems import GatewayProblem
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
 _SECURE_S: Final = 1.0
-"""Seconds for which an idle connection is safe from eviction. A normal client sends its request sooner."""
+"""Seconds for which a connection may be idle before it can be closed to make room for a waiting client.
+
+A normal client sends its request within this time.
+"""
 _EVICT_EVERY_S: Final = 0.1
 _DISCARDED_BYTES: Final = 4 * 1024 * 1024
 """Maximum number of bytes to read and discard after rejecting a request.

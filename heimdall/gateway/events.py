@@ -22,7 +22,10 @@ logger = logging.getLogger(__name__)
 KEPT: Final = 1000
 """Number of recent events kept for listeners that reconnect."""
 _WAITING: Final = 2 * KEPT
-"""Maximum number of events queued for one listener. A slower one is disconnected, and may reconnect to catch up."""
+"""Maximum number of events queued for one listener.
+
+A listener that falls further behind is disconnected, and may reconnect to catch up.
+"""
 _BEAT_S: Final = 15.0
 _BEAT: Final = b": \n\n"
 _GAP: Final = b"event: gap\ndata: {}\n\n"

@@ -127,7 +127,7 @@ def answers(
 
 
 def outcome_answers(schema: dict[str, Any], *statuses: int) -> dict[int | str, Any]:
-    """Describe the responses of an outcome lookup, where status 200 carries either a result or the job's error."""
+    """Describe the responses of the endpoint that looks up a finished job. Status 200 carries its result or error."""
     responses = answers(schema, *statuses)
     responses[200]["content"][PROBLEM_CONTENT_TYPE] = {"schema": ref("Problem")}
     return responses

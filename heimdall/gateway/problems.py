@@ -37,10 +37,10 @@ STATUS: Final[dict[ErrorCode, int]] = {
 }
 """HTTP status of each worker error."""
 _QUOTA_RETRY_AFTER_S: Final = 15
-"""The `Retry-After` time, in seconds, for a publisher who has exceeded their storage quota.
+"""The `Retry-After` time, in seconds, for a user who has exceeded their quota for stored results.
 
-By then, the job's stored error has expired, so the job can be retried. The publisher's latest results have also been
-freed.
+After this time, the cached quota error has expired, so the same job can be submitted again. The storage used by the
+user's latest results has also been freed.
 """
 
 
@@ -73,11 +73,11 @@ TABLE: Final[dict[str, Row]] = {
 RETRY_AFTER_S: Final = 1
 _BEARER: Final = {"WWW-Authenticate": "Bearer"}
 CLIENT_CLOSED: Final = 499
-"""The status in the metrics if the client disconnected before it got a response."""
+"""The HTTP status code recorded in the metrics if the client disconnected before it got a response."""
 
 
 class GatewayProblem(Exception):
-    """An error of the gateway itself, answered as a problem document.
+    """An error raised by the gateway rather than a worker. The client receives it as RFC 9457 problem details.
 
     Args:
         code: a key of `TABLE`.

@@ -55,7 +55,7 @@ class Gateway:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Receive events while the block runs, then close all connections."""
+        """Run the broker event subscription for the duration of an `async with` block, then close all connections."""
         receiving = asyncio.create_task(self.hub.run())
         async with self._outcomes:
             try:
@@ -84,7 +84,7 @@ class Gateway:
         return caller
 
     async def predict(self, request: Request, *, batch: bool) -> Response:
-        """Publish a job and wait for its outcome.
+        """Publish a job, and wait for the worker's result or error.
 
         Raises:
             GatewayProblem: the caller may not submit jobs, or there is no reply from a worker.
@@ -103,7 +103,7 @@ class Gateway:
         return _answer(submission.completed(reply))
 
     async def result(self, caller: Caller, job_id: str) -> Response:
-        """Return the stored outcome of a job.
+        """Return a job's result or error (its outcome) from Redis.
 
         Raises:
             GatewayProblem: no outcome is stored, or it belongs to another user. Both cases give the same response.

@@ -82,7 +82,8 @@ class Submission:
     def completed(self, reply: RawReply) -> RawReply:
         """Amend a worker's reply with information that only the gateway has.
 
-        This adds a warning if the worker ignored `within`, and what was learnt while reading uploaded files.
+        A warning is added if the worker ignored the requested search area (`within`). For uploaded files, information
+        from reading them is added too.
         """
         reply = reply if self.query.within is None else noting_unused_within(reply)
         if self.upload is None or reply.content_type != JSON_CONTENT_TYPE:
@@ -211,9 +212,10 @@ class Submission:
         return parse_within(self.query.within, "query/within", self._frame()).model_dump_json(exclude_none=True)
 
     def _truth(self, content_type: str) -> dict[str, str]:
-        """Return the job's ground-truth headers, and prevent anonymous callers from supplying ground truth.
+        """Return the message headers that give the transmitter's true position (ground truth).
 
-        Anonymous jobs are published as the gateway's own user, whose ground truth the workers may trust.
+        Anonymous callers are not allowed to supply ground truth. Their jobs are published with the gateway's own broker
+        credentials, so the workers might trust it.
         """
         if not self.caller.anonymous:
             return truth_headers(self.query.truth, self._frame(), "query/truth")

@@ -22,11 +22,11 @@ class Role(IntEnum):
     """What a token may do; each role includes the ones before it."""
 
     READ = 1
-    """The role that may read its own user's results and events, and the `/model` endpoints."""
+    """The read-only role. It gives access to the caller's own results and events, and to the `/model` endpoints."""
     SUBMIT = 2
-    """The role that may also submit jobs."""
+    """The role that may submit jobs, in addition to everything that `READ` allows."""
     OPERATE = 3
-    """The role that may also reload the model, and read the results and events of all users."""
+    """The operator role. It extends `SUBMIT` with reloading the model and reading all users' results and events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Caller:
     anonymous: bool = False
 
     def owns(self, publisher: object) -> bool:
-        """Return whether the caller may see the outcomes of jobs published by the user `publisher`."""
+        """Return whether the caller may see the results and errors of jobs published by the broker user `publisher`."""
         return self.role is Role.OPERATE or (self.user is not None and publisher == self.user)
 
 
@@ -76,7 +76,7 @@ _TOKENS: Final = TypeAdapter(dict[str, _Token])
 
 
 class Tokens:
-    """All tokens. They are looked up by digest, so that timing reveals nothing about them."""
+    """The configured bearer tokens. They are looked up by hash to prevent timing attacks."""
 
     def __init__(self, by_digest: Mapping[bytes, Caller]) -> None:
         self._by_digest = by_digest
@@ -113,7 +113,10 @@ def read_tokens(text: str, url: str) -> Tokens:
 
 
 def everybody(url: str) -> Caller:
-    """Return the anonymous caller used without tokens. It has the gateway's credentials and all roles."""
+    """Return the anonymous caller for a gateway without authentication.
+
+    This caller has all roles, and uses the gateway's own broker credentials.
+    """
     return Caller("everybody", Role.OPERATE, url, user_of(check_url(url)), anonymous=True)
 
 

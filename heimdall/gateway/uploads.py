@@ -21,7 +21,10 @@ from heimdall.gateway.query import JobQuery
 
 MULTIPART: Final = "multipart/form-data"
 _PARTS: Final = 130
-"""Maximum number of form parts. This fits the largest SigMF collection: two files per receiver, plus its index."""
+"""Maximum number of parts in a multipart upload.
+
+This is enough for the largest SigMF collection, which has two files per receiver and one collection file.
+"""
 _LONGEST_NAME: Final = 200
 """Maximum length of an uploaded file's name, in bytes. File systems allow 255."""
 _RECEIVERS: Final = ".receivers"

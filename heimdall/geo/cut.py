@@ -17,16 +17,16 @@ _STRETCHED_DEG = 45.0
 
 
 def cut_at_antimeridian(ring: NDArray[np.float64], winding: int, decimals: int) -> dict[str, Any]:
-    """Cut a ring along ±180°. A ring around a pole is closed over the pole.
+    """Split a polygon ring at ±180° longitude. A ring that encircles a pole is extended to that pole.
 
-    The cut is planar, like the edges of RFC 7946, so it is not affected by stretching the map along its axes. The ring
-    is first stretched to tens of degrees, because the antimeridian library compares with fixed tolerances of up to 2
-    cm.
+    The `antimeridian` library has fixed tolerances of up to 2 cm, which are too coarse for tiny rings. The ring is
+    therefore enlarged to tens of degrees for the cut. This does not change the result, because GeoJSON edges are
+    straight lines in longitude and latitude (RFC 7946).
 
     Args:
         ring: (P, 2) longitude, latitude; closed, counter-clockwise seen from above.
-        winding: 1 if it contains the north pole, -1 for the south pole, 0 for neither.
-        decimals: decimals of a degree for the positions on the cut.
+        winding: 1 if the ring contains the north pole, -1 for the south pole, 0 for neither.
+        decimals: number of decimal places for the positions on the cut.
 
     Returns:
         A GeoJSON Polygon or MultiPolygon, exterior rings counter-clockwise.

@@ -20,11 +20,15 @@ _ORIGIN_DIGITS: Final = -4
 For coordinates within a building, the origin is then 0. For a national grid, it lies near the receivers.
 """
 _OPEN_SEA_DEG: Final = 3.0
-"""Distance from 0° N 0° E within which there is no land, so that positions there must be local coordinates."""
+"""Extent of the open sea on each side of 0° N 0° E, in degrees.
+
+Local coordinates, such as those of a floor plan, are mapped to this area. It has no land, so any position in it is
+taken to represent local coordinates.
+"""
 
 
 def is_local(latitude_deg: float, longitude_deg: float) -> bool:
-    """Return whether a position is so close to 0° N 0° E that it must represent local coordinates."""
+    """Return whether a position represents local x/y coordinates, which are mapped to the sea around 0° N 0° E."""
     return max(abs(latitude_deg), abs(longitude_deg)) < _OPEN_SEA_DEG
 
 

@@ -1,7 +1,7 @@
 """Outlines of error ellipses for maps: the GeoJSON geometry of each ellipse, and its bounding box.
 
-Positions are (longitude, latitude) in degrees. Rings stay arrays, because lists of their 130 numbers would take longer
-to build than to serialise.
+Positions are (longitude, latitude) in degrees. An outline's 65 points are kept in a numpy array, because converting
+them to lists would take longer than serialising them.
 """
 
 from collections.abc import Sequence

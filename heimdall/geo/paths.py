@@ -35,12 +35,12 @@ SCALE_HEIGHT_M: Final = 7350.0
 LOWEST_AIR_M: Final = -1000.0
 """Lowest height at which refractivity is evaluated, so that a wrong altitude cannot cause an overflow."""
 CLIMB_SHARE: Final = 0.2
-"""Fraction of the way from a path's lower end to its upper end at which the refractive index is evaluated.
+"""Sets the height at which a path's refractive index is evaluated: 0 is its lower end, and 1 its upper end.
 
-It is below one half because the Earth's curvature keeps a long path low. For path differences to airliners, ray tracing
-through the reference atmosphere gives about a third. The value of a fifth was fitted to real timestamps from the
-LocaRDS data set, and adds 3 to 6 m per 100 km compared with ray tracing. `python -m bench.accuracy.aircraft` measures
-the resulting errors.
+The value is below 0.5 because the Earth's curvature keeps most of a long path low. For signals from airliners, ray
+tracing through the reference atmosphere suggests about 0.33. The value 0.2 was instead fitted to real timestamps from
+the LocaRDS data set. It adds 3 to 6 m per 100 km compared with ray tracing. `python -m bench.accuracy.aircraft`
+measures the resulting errors.
 """
 SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
 """The speed of radio waves in air at sea level."""

@@ -119,8 +119,8 @@ def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
 def _figures(ring: Ring) -> tuple[float, ...]:
     """Return the parameters for drawing an ellipse, with its axes limited to drawable sizes.
 
-    They are the latitude, the longitude, the rounding factor, the east components of both semi-axes, and their north
-    components.
+    In order, they are the centre's latitude and longitude, the factor used to round coordinates, the east components of
+    the two semi-axes, and the north components of the two semi-axes.
     """
     latitude_deg, longitude_deg, major_m, minor_m, azimuth_deg, decimals, _ = ring
     if not MIN_SEMI_AXIS_M <= minor_m <= major_m <= MAX_SEMI_AXIS_M:

@@ -1,4 +1,4 @@
-"""Compute the distances between receivers and their centroid, and find co-located receivers.
+"""Compute the receivers' pairwise distances and their centroid, and find co-located receivers.
 
 These run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
 """
@@ -21,12 +21,14 @@ _SITE_SHARE: Final = 1e-3
 Such a pair constrains the position a thousand times less than the other pairs do.
 """
 _SITE_SIGMAS: Final = 1 / 3
-"""Signal travel time below which two receivers count as co-located, as a fraction of their clock sigma."""
-_LARGEST_SITE_M: Final = 30.0
-"""Upper limit on the distance at which two receivers count as co-located because of their imprecise clocks.
+"""Threshold for treating two receivers as co-located because their clocks cannot resolve their separation.
 
-The limit is about the size of a roof. Receivers further apart count as separate sites, and their clock errors simply
-enlarge the error ellipse.
+The signal's travel time between them must be below this fraction of their clock uncertainty (one sigma).
+"""
+_LARGEST_SITE_M: Final = 30.0
+"""Distance beyond which imprecise clocks are no reason to treat two receivers as one site.
+
+The limit is about the size of a roof. For receivers further apart, clock errors simply enlarge the error ellipse.
 """
 
 

@@ -63,7 +63,7 @@ def destination(latitude_deg: float, longitude_deg: float, east_m: float, north_
 def enu_to_wgs84(
     latitude_deg: ArrayLike, longitude_deg: ArrayLike, east_m: ArrayLike, north_m: ArrayLike
 ) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Move origins by horizontal offsets, along the geodesic (direct problem).
+    """Return the positions at the given east and north offsets from origins (the direct geodesic problem).
 
     Args:
         east_m: metres east; all four broadcast against each other.
@@ -186,7 +186,9 @@ def plane_to_wgs84(
     north_m: float,
     metres_per_degree_lat_lon: tuple[float, float],
 ) -> tuple[float, float]:
-    """Move an origin on a flat plane with constant metres per degree, for models trained on such a plane.
+    """Convert east and north offsets from an origin to latitude and longitude, assuming a flat Earth.
+
+    The length of a degree is constant. This is for models that were trained with the same approximation.
 
     Args:
         metres_per_degree_lat_lon: length of a degree of latitude and of longitude on that plane.

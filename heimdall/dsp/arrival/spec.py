@@ -16,7 +16,10 @@ Making this probability ten times smaller would reduce the sensitivity by only 0
 MIN_SEGMENT: Final = 32
 """Minimum number of samples per time segment in the frequency-offset search. Fewer cannot resolve a band."""
 _CYCLES: Final = 0.45
-"""Phase advance per time segment at the maximum frequency offset, in cycles. Aliasing would start at 0.5."""
+"""Largest phase change that a frequency offset may cause from one time segment to the next, in cycles.
+
+This sets the segment length of the frequency-offset search. Aliasing would start at 0.5.
+"""
 _MIN_SPREADS: Final = 4
 """Minimum duration of a recording, as a multiple of (maximum lag + 1/bandwidth).
 

@@ -1,7 +1,8 @@
 """Log-mel spectrograms of IQ recordings, as specified by a model.
 
-The steps have a fixed order: power, power scale, mel, floor, log, peak, normalise, crop or pad the frames.
-Statistics of a sample or receiver therefore cover all its frames, including those that are cropped.
+The steps have a fixed order: compute the power spectrum, scale it, apply the mel filters and the power floor, take the
+logarithm, scale relative to the peak, normalise, and crop or pad the frames. Because cropping comes last, the
+statistics used for normalisation include the cropped frames.
 """
 
 import math
@@ -25,11 +26,16 @@ _DB_PER_NEPER: Final = 10.0 / math.log(10.0)
 _AXES_OF_RECEIVER: Final = 2
 _AXES_OF_SAMPLE: Final = 3
 _LOW: Final = 1e3
-"""Ratio of peak power to the floor above which ln(power + floor) is accurate enough without `log1p`."""
-_FINE: Final = 0.1
-"""Standard deviation for fixed normalisation, in natural-log units, below which extra precision is needed.
+"""Threshold for computing ln(power + floor) with the more accurate `log1p`.
 
-A float32 logarithm has a rounding error of about 1e-6. Dividing by a smaller value would amplify that error too much.
+The floor is a small constant that keeps the logarithm finite. `log1p` is needed only if the peak power is below this
+multiple of the floor.
+"""
+_FINE: Final = 0.1
+"""Threshold on `std` below which the fixed normalisation (x - mean) / std needs a more precise logarithm.
+
+The unit is that of the natural logarithm. A float32 logarithm has a rounding error of about 1e-6, and dividing by a
+smaller `std` would amplify that error too much.
 """
 
 
@@ -95,9 +101,10 @@ class LogMel:
         return out
 
     def _log_mel(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.float32]:
-        """Compute log-mel values, up to and including fixed normalisation, with shape (…, receivers, frames, n_mels).
+        """Compute log-mel values of shape (…, receivers, frames, n_mels).
 
-        This axis order makes the filterbank product fastest.
+        Normalisation is included only if it uses a fixed mean and standard deviation. This axis order makes the
+        filterbank product fastest.
         """
         spec = self.spec
         frames = self._frames(iq.reshape(-1, iq.shape[-1]))
@@ -117,7 +124,10 @@ class LogMel:
         return values
 
     def _refer_to_peak(self, values: npt.NDArray[np.float32], peak: PeakSpec) -> None:
-        """Limit the dynamic range and subtract the peak in place, as `peak` specifies, after fixed normalisation."""
+        """Limit a spectrogram's dynamic range and subtract its peak in place, according to the `peak` settings.
+
+        Any normalisation with a fixed mean and standard deviation has already been applied to the input.
+        """
         of_group = _AXES_OF_SAMPLE if peak.of == "sample" else _AXES_OF_RECEIVER
         largest = values.max(axis=tuple(range(-of_group, 0)), keepdims=True)
         if peak.top_db is not None:
@@ -139,9 +149,10 @@ class LogMel:
                 self._take_usual_logarithm(group)
 
     def _far_below_the_floor(self, power: npt.NDArray[np.float32]) -> npt.NDArray[np.bool_] | None:
-        """Return, for each jointly normalised group, whether its power is low enough to need `log1p`.
+        """Return which spectrograms are so weak that their logarithm must be computed with `log1p`.
 
-        Return None if the specification never needs it.
+        There is one flag per receiver, or one per batch item if its receivers are normalised together. Return None if
+        the settings never require `log1p`.
         """
         spec = self.spec
         statistics = spec.normalise in ("per_sample", "per_receiver")
@@ -170,7 +181,7 @@ class LogMel:
         power += self._low_offset
 
     def _frames(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[Any]:
-        """Split the signal into frames. Frames that will be cropped are skipped, unless statistics need them."""
+        """Split the signal into frames. Frames that will be cropped are skipped, unless normalisation needs them."""
         spec = self.spec
         signal = np.abs(iq) if spec.signal == "envelope" else iq.real if spec.signal == "real" else iq
         if spec.boundary != "none" and signal.shape[-1] >= spec.n_fft:
@@ -200,11 +211,17 @@ def scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
 
 
 def empty_filters(spec: LogMelSpec) -> list[int]:
-    """Return the indices of the mel filters that cover no DFT bin. As in librosa, they always output the floor."""
+    """Return the indices of the mel filters that cover no DFT bin.
+
+    As in librosa, such filters receive no power, so their bands stay at the spectrogram's floor value.
+    """
     return [int(number) for number in np.flatnonzero(~scaled_filters(spec).any(axis=1))]
 
 
 def _standardise(values: npt.NDArray[np.float32]) -> None:
-    """Normalise to zero mean and unit standard deviation in place. With float64 statistics, a constant becomes zero."""
+    """Normalise to zero mean and unit standard deviation in place.
+
+    The mean and standard deviation are computed in float64, so that a constant input becomes exactly zero.
+    """
     values -= np.float32(values.mean(dtype=np.float64))
     values /= np.float32(max(math.sqrt(np.square(values).mean(dtype=np.float64)), _STD_FLOOR))

@@ -36,7 +36,10 @@ _DEFLATE, _SHUFFLE, _CHECKSUM = 1, 2, 3
 """The HDF5 identifiers of the supported chunk filters."""
 _CHECKSUM_BYTES: Final = 4
 _SHORTEST_GAP: Final = 8
-"""Minimum number of consecutive fill values that count as a gap. A shorter run may be clipped samples."""
+"""Minimum number of consecutive fill values, which mark unwritten samples, that count as a gap.
+
+Clipped samples can equal the fill value, so a shorter sequence is treated as data.
+"""
 _SCANNED_BYTES: Final = 64 * 1024**2
 """Largest channel size for which every sample is checked for gaps. The scan takes a fraction of a second."""
 _PROBED_EVERY: Final = 1 << 14
@@ -121,7 +124,7 @@ class _Block:
 
 @dataclass(frozen=True, slots=True)
 class _Tuning:
-    """The centre frequency of each subchannel. They apply from sample `since` on, counted from 1970."""
+    """The centre frequencies of all subchannels, valid from the sample index `since` (counted from the Unix epoch)."""
 
     since: int
     frequencies_hz: tuple[float, ...]
@@ -129,7 +132,10 @@ class _Tuning:
 
 _Content = list[_Block] | list[_Tuning] | CaptureError
 _known: dict[tuple[Path, int], dict[Path, tuple[tuple[int, int], _Content]]] = {}
-"""Cache of each channel's parsed files, with their sizes and modification times. It speeds up watching."""
+"""Cache of each channel's parsed files, with their sizes and modification times.
+
+It avoids parsing unchanged files again whenever a watched folder is polled.
+"""
 _KNOWN_CHANNELS: Final = 64
 
 
@@ -261,7 +267,7 @@ def _contents(channel: Path, paths: Sequence[Path], options: ReadOptions) -> lis
 
 
 def _content(path: Path, description: Mapping[str, Any], *, scan: bool) -> _Content:
-    """Convert the reader subprocess's description of a file into sample blocks or tuning records."""
+    """Convert a file's description, as returned by the HDF5 subprocess, into `_Block` or `_Tuning` objects."""
     if "error" in description:
         raise CaptureError(f"{path}: not a readable HDF5 file: {description['error']}")
     if "tunings" in description:
@@ -318,7 +324,10 @@ def _is_fill(components: NDArray[Any]) -> NDArray[np.bool_]:
 
 
 def _gaps(filled: NDArray[np.bool_], *, at_ends: bool = False) -> list[list[int]]:
-    """Return the start and end of each long run of fill values. `at_ends` also includes short runs at either end."""
+    """Return the start and end of each gap, which is a long sequence of fill values (unwritten samples).
+
+    If `at_ends` is true, short sequences at the start or end of the data count too.
+    """
     if not filled.any():
         return []
     edges = np.flatnonzero(np.diff(filled, prepend=False, append=False)).reshape(-1, 2)

@@ -48,7 +48,10 @@ _DEFAULT_SEGMENT_ITEMS: Final = 1_000_000
 _LONGEST_DELAY_ITEMS: Final = 4096
 """Largest assumed delay of a stream tag, in samples. A filter delays tags by half its number of taps."""
 _CALENDAR_NS: Final = 10 * 365 * 86_400 * NANOSECONDS
-"""Threshold above which `rx_time` is a Unix time. Smaller values count from the start of the receiver or sink."""
+"""Threshold above which a header's `rx_time` is taken as Unix time.
+
+A smaller value is the time since the receiver or GNU Radio's file sink was started.
+"""
 _LARGEST_DECIMATION: Final = 1000
 _SAME_RATE: Final = 1e-6
 _MAX_SEGMENTS: Final = 1_000_000
@@ -151,10 +154,10 @@ def _with_late_tags(segments: list[_Segment]) -> list[_Segment]:
 
 
 def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[list[_Segment], str]:
-    """Correct the sample rate if the segments' timestamps imply another. Return the segments and a note.
+    """Correct the header's sample rate if the timestamps contradict it. Return the segments and a user message.
 
-    The sink always applies `relative_rate` to the timestamps, but applies it to the header's rate only if a stream tag
-    specifies the rate.
+    GNU Radio's File Meta Sink always applies its `relative_rate` setting when it computes timestamps. It applies the
+    setting to the header's sample rate only if that rate came from a stream tag, so the two can disagree.
     """
     stated, full = segments[0].rate, max(segment.items for segment in segments)
     note = f"GNU Radio's header states {stated:.12g} S/s"
@@ -187,7 +190,11 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
 
 
 def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
-    """Return the number of channels. For vector items, the options must confirm that the elements are channels."""
+    """Return the number of channels in a recording.
+
+    GNU Radio can store a vector of samples per item. Its elements are accepted as channels only if the user specified
+    that many channels or receivers.
+    """
     width, rest = divmod(segment.item_bytes, sample_bytes(segment.datatype))
     if rest or width != (options.channels or (len(options.receivers) if width > 1 else 1)):
         raise CaptureError(
@@ -238,9 +245,10 @@ def _segment(fields: dict[str, Any], first: int, file_bytes: int) -> _Segment:
 
 
 def _runs(segments: Sequence[_Segment]) -> list[list[_Segment]]:
-    """Group the segments into contiguous runs.
+    """Group a file's segments into sequences without gaps.
 
-    A segment that was started by a stream tag repeats the previous segment's timestamp, so later timestamps lag too.
+    When a stream tag starts a new segment, GNU Radio repeats the previous segment's timestamp. That timestamp and later
+    ones are then too early, which must not be mistaken for a gap.
     """
     runs: list[list[_Segment]] = []
     lag_ns = 0.0

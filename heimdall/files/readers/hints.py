@@ -44,7 +44,10 @@ class Hints:
     datatype: str | None = None
 
     def note(self, title: str, options: ReadOptions) -> str | None:
-        """Return a note that lists the inferred values that the user has not overridden, or None if there are none."""
+        """Return a message that tells the user which recording parameters were inferred, or None if none were.
+
+        Parameters that the user has overridden are omitted.
+        """
         rate, frequency = self.sample_rate, self.center_frequency
         parts = [
             f"{rate:.12g} S/s" if rate is not None and options.sample_rate is None else "",

@@ -40,10 +40,13 @@ _LEAP_SECONDS: Final = (
 )
 """Leap-second table. Each entry has the Unix time at which it took effect, and GPS time minus UTC in seconds."""
 _TOLERANCE: Final = 1e-3
-"""Relative tolerance for the interval between timestamps. It covers crystal error and the header's rounded rate."""
+"""Relative tolerance for the interval between consecutive timestamps.
+
+It allows for the crystal's frequency error, and for rounding of the sample rate in the WAV header.
+"""
 _FEWEST_BLOCKS: Final = 2
 _STALE_BLOCKS: Final = 3
-"""Number of blocks at the start of a file that may have stale timestamps without this counting as a fault.
+"""Number of sample blocks at the start of a file in which outdated timestamps are tolerated.
 
 Recordings from three real receivers each began with one or two such blocks.
 """
@@ -54,10 +57,10 @@ The age counter saturates at this value, or at 254 on old servers. 255 means no 
 """
 NO_FIX: Final = "the receiver had no GNSS fix, so its time is unknown"
 _FIX_SIGMA_NS: Final = 60.0
-"""Timing sigma of a single GNSS fix, as measured with three receivers.
+"""Standard deviation of the time given by one GNSS fix, as measured with three KiwiSDRs.
 
-It is a lower limit for the clock's sigma. Timestamps between fixes are extrapolated, so their scatter in a short
-recording does not reveal this error.
+A recording's clock uncertainty is never set below this value. Timestamps that are extrapolated from the same fix share
+its error, so their scatter in a short recording would underestimate the uncertainty.
 """
 _DRIFT_NS_PER_S: Final = 10.0
 """Growth of the timing error per second since the last GNSS fix, as measured with three receivers."""
@@ -134,7 +137,7 @@ def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: st
 def recordings(
     template: StoredCapture, blocks: Blocks, options: ReadOptions, notes: Sequence[str]
 ) -> list[StoredCapture]:
-    """Make a recording of each run of consecutive blocks.
+    """Split a KiwiSDR file at gaps in its timestamps, and return one recording per contiguous part.
 
     Raises:
         CaptureError: both the name and `options` give a time.

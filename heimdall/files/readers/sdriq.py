@@ -29,7 +29,10 @@ _HEADER: Final = struct.Struct("<IQQIII")
 _TYPES: Final = {16: ("ci16_le", 0), 24: ("ci32_le", 8)}
 """Maps the header's bit depth to the stored datatype and the left shift that brings it to full scale."""
 _SECONDS_BEFORE: Final = 100_000_000_000
-"""Threshold below which a header's time is in seconds. As milliseconds, such times would be before 1973."""
+"""Threshold for telling whether a header's Unix timestamp is in seconds or in milliseconds.
+
+Smaller values are taken as seconds, because as milliseconds they would mean 1973 or earlier.
+"""
 
 
 def is_sdriq(path: Path) -> bool:

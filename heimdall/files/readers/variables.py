@@ -35,7 +35,10 @@ _NUMBERS: Final = "iuf"
 _PARTS: Final = ({"real", "imag"}, {"r", "i"})
 """Field names that identify a compound dtype as a complex number."""
 RF_DATA: Final = "rf_data"
-"""Name of the dataset that identifies a Digital RF file. For such files, the HDF5 reader reports only this name."""
+"""Name of the HDF5 dataset that holds the samples of a Digital RF file.
+
+If the generic HDF5 reader finds this dataset, it reports just the name, so that the caller can recognise the format.
+"""
 
 
 def arrays_of(named: Mapping[str, Any]) -> list[str]:

@@ -60,7 +60,7 @@ def stream_path(collection: Path, stream: Stream) -> Path:
 
 
 def _with_own_receiver(captures: Sequence[StoredCapture]) -> list[StoredCapture]:
-    """Name a stream's receiver after the stream."""
+    """Set the receiver id of one recording in a collection, deriving the id from the recording's file name."""
     first = captures[0]
     if not first.receivers:
         raise CaptureError(f"{first.title}: core:geolocation is missing: give every receiver's position with --rx")

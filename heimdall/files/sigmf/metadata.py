@@ -1,4 +1,4 @@
-"""SigMF metadata in files, validated less strictly than on the wire.
+"""Models of SigMF metadata files, which are validated less strictly than the metadata in job messages.
 
 Source: the SigMF specification 1.2, "Global Object", "Captures Array" and "SigMF Collection Format". Also accepts
 SigMF 0.0.x and 1.0, where extensions are an object and streams are pairs.
@@ -75,7 +75,7 @@ class GlobalOnDisk(_OnDisk):
 
     @property
     def description(self) -> dict[str, JsonValue]:
-        """The fields to publish with the samples."""
+        """The global metadata fields that are sent to the worker together with the IQ samples."""
         declared: dict[str, JsonValue] = {} if self.extensions is None else {"core:extensions": self.extensions}
         return {**(self.model_extra or {}), **declared}
 
@@ -120,7 +120,7 @@ class Stream(_OnDisk):
 
 
 class StreamsOnDisk(_OnDisk):
-    """The collection object."""
+    """The `collection` object of a `.sigmf-collection` file, which lists its recordings."""
 
     streams: list[Annotated[Stream, BeforeValidator(_stream)]] = Field(alias="core:streams", min_length=1)
 

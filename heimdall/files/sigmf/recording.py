@@ -156,7 +156,10 @@ class _Part:
 
 
 def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[str]]:
-    """Divide the dataset among the captures. Also return notes about empty captures and unused bytes."""
+    """Find the byte range of each SigMF capture segment in the data file.
+
+    Messages for the user about empty segments and unused bytes are returned too.
+    """
     info, captures = found.document.global_, found.document.captures or [CaptureOnDisk.model_validate({})]
     frame = whole.frame_bytes
     usable = whole.data.size - sum(capture.header_bytes for capture in captures) - info.trailing_bytes
@@ -210,7 +213,7 @@ def _timed(parts: Sequence[_Part], options: ReadOptions, rate: float, where: str
 
 
 def _runs(parts: Sequence[_Part], rate: float, chosen: int | None) -> list[list[_Part]]:
-    """Group captures into contiguous runs. The capture numbered `chosen` always starts a new run."""
+    """Group SigMF capture segments into sequences without gaps. Segment number `chosen` always starts a new group."""
     runs: list[list[_Part]] = []
     for part in parts:
         if runs and part.index != chosen and _continues(runs[-1][0], runs[-1][-1], part, rate):

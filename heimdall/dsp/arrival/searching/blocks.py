@@ -30,12 +30,14 @@ _TAPER: Final = 0.5
 _HOP: Final = 1 - _TAPER / 2
 """Hop size as a fraction of the block length. Blocks overlap by one taper, so their windows add up to 1."""
 _HOP_SLACK: Final = 0.1
-"""Longest remainder of a time span that does not get a block of its own, as a fraction of the hop size.
+"""Tolerance for dividing a signal into overlapping blocks, as a fraction of the hop size.
 
-Such a remainder is covered by spacing the other blocks slightly further apart.
+If no more than this is left after the last block, the blocks are spread slightly further apart instead of adding one.
 """
 MANY_BLOCKS: Final = 4
-"""Number of time blocks from which faster methods are used: a simplified phase fit, and the fastest FFT sizes.
+"""Threshold for faster processing, as a number of time blocks.
+
+A signal with at least this many blocks can use a simplified phase fit and the fastest FFT sizes.
 
 With fewer blocks, the block length must fit the time span closely. It may then also have the prime factors 7 and 11,
 for which the FFT is slower.
@@ -46,7 +48,10 @@ _GROUPS: Final = (3, 16)
 Three groups are needed to test whether phase is linear in frequency. More than 16 bring little improvement.
 """
 _GROUP_BINS: Final = 14
-"""Minimum number of bins per frequency group, so that a tone up to five bins wide does not move the median."""
+"""Minimum number of bins per frequency group.
+
+Tones are detected by comparison with the group's median power, so a tone of up to five bins must not move that median.
+"""
 _GROUP_SCORE: Final = 15.0
 """Integrated SNR that a frequency group needs for its phase error to be small and nearly Gaussian."""
 CACHED_SAMPLES: Final = 1 << 17
@@ -88,7 +93,7 @@ class Blocks:
 
     @property
     def independent(self) -> float:
-        """The number of independent values per frequency bin, allowing for the overlap between blocks."""
+        """The effective number of independent time blocks, allowing for their overlap."""
         return self.hop * (self.count - 1) / self.size + _HOP
 
     @property

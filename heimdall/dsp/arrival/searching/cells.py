@@ -32,14 +32,21 @@ The duty cycle is estimated as (mean amplitude)² / (mean power). Continuous noi
 of that.
 """
 _EVEN: Final = 2.0
-"""Mean square of a bin's power divided by its squared mean, for a noise-like signal in a single time block.
+"""Correction factor for estimating how many frequency bins carry power.
 
-This factor corrects the estimate of how many bins carry power, so that all bins of a flat spectrum count.
+The plain estimate from the bin powers P is (ΣP)²/ΣP². For a noise-like signal in one time block, P fluctuates so that
+mean(P²) = 2·mean(P)². Without this factor, only half of the bins of a flat spectrum would therefore count.
 """
 _PRESENT: Final = 0.25
-"""Minimum squared coherence of a block that contains the signal, as a fraction of the best block's."""
+"""Threshold for deciding that a time block contains the signal.
+
+The block's squared coherence must reach this fraction of the highest squared coherence of any block.
+"""
 _CRASH: Final = 2
-"""Threshold for downweighting a time block with impulsive noise, as a multiple of the median incoherent power."""
+"""Threshold for detecting impulsive noise in a time block.
+
+A block is downweighted if its noise (incoherent) power exceeds this multiple of the median over the blocks.
+"""
 _LOUD: Final = 0.5
 """Fraction of the mean power below which a time block counts as a pause in the signal.
 
@@ -191,9 +198,10 @@ def _block_weights(coherence: Reals, power: Reals) -> Reals:
 
 
 def _sweep(spectra: Samples) -> float:
-    """Measure how much a signal resembles a chirp, given spectra of shape (blocks, groups, bins).
+    """Measure how much a signal resembles a chirp, given spectra of shape (blocks, frequency groups, bins).
 
-    The result is the RMS of sin(2π·t) over the groups, where t is the time within a block at which a group has power.
+    A chirp reaches each frequency group at a different time t, measured as a fraction of the block length. The result
+    is the RMS of sin(2π·t) over the groups.
     """
     # The phase from one bin to the next is the time at which their power comes.
     sines = np.vecdot(spectra[..., :-1], spectra[..., 1:]).imag.sum(axis=0)

@@ -15,12 +15,18 @@ from heimdall.dsp.kernels import kernel
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
-"""Constant in the closure test's χ² threshold of 2J + 20, for J frequency groups.
+"""Safety margin of the χ² test that detects a second transmitter from closure phases.
+
+For a band that is divided into J frequency groups, the test's threshold is 2J plus this margin.
 
 With noise alone, χ² has J degrees of freedom, and exceeds the threshold in fewer than 2 of 10⁵ tests.
 """
 _FITTED_VALUES: Final = 2
-"""Number subtracted from the sample count, to correct the low bias of the coherence matrix's determinant."""
+"""Bias correction for the noise variance in the closure-phase test.
+
+That variance is proportional to the determinant of the coherence matrix, divided by the number of independent samples.
+The measured determinant is too low on average, so this constant is subtracted from the number of samples.
+"""
 _MIN_CLOSURE_RAD: Final = 0.03
 """Smallest significant closure phase, which is the sum of the phase differences around three receivers.
 
@@ -34,18 +40,18 @@ A second transmitter that is 17 dB weaker than the first causes this much.
 _CHANCE_MISFIT: Final = 3
 """Largest reduced χ² that noise is assumed to cause when a line is fitted to phase against frequency."""
 _APART: Final = 0.4
-"""Threshold for concluding that two receivers have different signals, although both match the reference.
+"""Threshold for concluding that two receivers, b and c, receive different transmitters.
 
-With a single transmitter, their squared coherence is at least the product of their squared coherences with the
-reference receiver. They have different signals if it is below this fraction of that product.
+Let C be the coherence, and a the reference receiver. A single transmitter gives |C_bc|² ≥ |C_ab|²·|C_ac|². A second
+transmitter is reported if the left side is below this fraction of the right side.
 """
 _SCORE_PER_GROUP: Final = 4
 _SCORE_MARGIN: Final = 30
-"""Constant term of the minimum score needed to test whether two receivers have the same signal.
+"""Safety margin that excludes weak receiver pairs from the test for a second transmitter.
 
-A pair's score is its squared coherence times the number of independent values, summed over J frequency groups. The pair
-is tested only if a single transmitter would give a score above 4J + 30. Noise then causes a false alarm in fewer than 1
-of 1,000 tests.
+A pair's score is its squared coherence times the number of independent samples, summed over J frequency groups. The
+pair is tested only if the score expected from a single transmitter exceeds 4J plus this margin. Noise then causes a
+false alarm in fewer than 1 of 1,000 tests.
 """
 
 

@@ -31,9 +31,10 @@ _LAGS_IN_PIECE: Final = 6
 Even at the maximum lag, 5/6 of the section then contains the same part of the signal at both receivers.
 """
 _WHOLE_PART: Final = 1.5
-"""Largest factor by which the section to correlate is lengthened if it then covers all available samples.
+"""Threshold for correlating all available samples instead of a short section of them.
 
-This saves a second detection test on only slightly more samples.
+All samples are used if they number less than this multiple of the planned section length. This saves a second detection
+test on only slightly more samples.
 """
 _TESTS: Final = 45
 """Maximum number of detection tests: five for each of nine candidate signals.
@@ -49,21 +50,24 @@ It pays for 64 detection tests of the maximum size. A job with one time window n
 windows, they share the budget.
 """
 _MIN_TESTS: Final = 4
-"""Number of detection tests that each time window must be able to afford. Tests are shrunk to allow this.
+"""Minimum number of detection tests per time window. Tests are shortened to fit this many into the budget.
 
-Four tests cover one candidate: one on a short section, and three with different reference receivers.
+One candidate signal needs four tests: one on a short section, and three with different reference receivers.
 """
 _MEASUREMENT_CELLS: Final = 1 << 13
-"""Cost per receiver of one short delay measurement, in the DFT points of the computation budget."""
+"""Amount charged to a job's computation budget for one short delay measurement, in DFT points per receiver."""
 _ZOOM: Final = 3.0
-"""Minimum factor by which narrowing a band must reduce its width to justify another measurement.
+"""Threshold for measuring delays again in only the part of the band where the receivers are coherent.
 
-The band is narrowed to the part in which the receivers are coherent.
+The whole band must be at least this many times as wide as that part.
 """
 _ZOOMS: Final = 2
 """Maximum number of times to narrow a band to its coherent part. Each step narrows it up to 16-fold."""
 _ZOOM_MARGIN: Final = 1 / 32
-"""Margin on each side of a band's coherent part, as a fraction of the band. It equals half a frequency group."""
+"""Margin kept on each side when a band is narrowed to the part where the receivers are coherent.
+
+It is a fraction of the original bandwidth, and equals half of one of the band's 16 frequency groups.
+"""
 _STILL_HEARD: Final = 0.8
 """Threshold for reusing known lags in another time span, as a fraction of the original coherence.
 
@@ -73,9 +77,9 @@ any side lobe of the correlation.
 _SAME_PEAK: Final = 0.25
 """Largest difference between two lags on the same correlation peak, in units of 1/bandwidth."""
 _MIRROR_GAIN: Final = 1.5
-"""Factor by which conjugating a recording must raise its coherence to indicate swapped I and Q.
+"""Threshold for detecting swapped I and Q: the factor by which swapping them back must raise the coherence.
 
-It is well above 1, because AM at the centre frequency is equally coherent either way.
+The factor is well above 1, because an AM signal at the centre frequency is equally coherent with and without a swap.
 """
 _FARTHEST_CLOCK_S: Final = 0.05
 """Largest clock offset to search for. Errors from network time and driver buffering stay within it."""
@@ -87,7 +91,10 @@ At that lag, two receivers' sections still overlap by two thirds.
 _FAR_SAMPLES: Final = 1 << 17
 """Maximum number of samples in the clock-offset search. At 2.4 MS/s, this finds offsets of up to 18 ms."""
 _BESIDE_BINS: Final = 1 << 13
-"""Time-bandwidth product measured on each side of a suspected step in delay. It is kept small to save time."""
+"""Time-bandwidth product of the two sections that are compared to confirm a sudden change in delay.
+
+One section lies before the suspected change and one after it. They are kept short to save time.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

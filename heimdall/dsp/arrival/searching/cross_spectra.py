@@ -27,7 +27,10 @@ from heimdall.dsp.arrival.searching.steadiness import steadiness
 from heimdall.dsp.arrival.spec import Band
 
 _MIN_BINS: Final = 24
-"""Minimum time-bandwidth product of a measurement: eight values for each of three frequency groups."""
+"""Minimum time-bandwidth product for measuring a delay.
+
+The band is divided into at least three frequency groups, and each needs eight independent samples.
+"""
 _CLEAR: Final = 0.5
 """Minimum squared coherence for estimating the phase of each time block independently.
 
@@ -44,7 +47,7 @@ is used, which tracks the phase from block to block.
 
 
 class BlockLags(NamedTuple):
-    """The residual lag of each time block, in weighted form.
+    """The lag that remains in each time block after the recordings have been aligned, with its weight.
 
     Attributes:
         time_s: the centre time of each block.

@@ -17,10 +17,11 @@ from heimdall.dsp.arrival.searching.pair_fit import fit_pairs
 from heimdall.dsp.arrival.spec import Band
 
 _LINEAR_CYCLES: Final = 0.05
-"""Largest remaining phase rotation across a time-frequency cell, in cycles.
+"""Convergence threshold for refining lags and frequency offsets, in cycles of phase.
 
-Errors in the rough lags and frequency offsets cause this rotation. At the limit, it lowers the squared coherence by 1
-%. Above the limit, the cross-spectra are computed again with the refined estimates.
+Errors in these estimates make the phase rotate within each time-frequency cell. If it rotates by more than this
+threshold, the cross-spectra are computed again with the refined estimates. At the threshold, the rotation costs 1 % of
+the squared coherence.
 """
 _PASSES: Final = 3
 """Maximum number of passes that refine the lags and frequency offsets.

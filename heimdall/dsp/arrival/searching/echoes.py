@@ -1,4 +1,8 @@
-"""Estimate the delay error caused by multipath from spectral tilts. See "Multipath" in docs/methods.md."""
+"""Estimate the delay error caused by multipath.
+
+The estimate uses each receiver's spectral tilt, which is the slope of its log amplitude against frequency. See
+"Multipath" in docs/methods.md.
+"""
 
 import math
 from typing import Final
@@ -16,7 +20,10 @@ _FREEDOM: Final = 0.6
 The value is below 1 because the strongest reflections dominate the estimate.
 """
 _OUTSIDE: Final = 0.05
-"""Probability that the true position lies outside a 95 % ellipse. Multipath variances are inflated to meet it."""
+"""Target probability that the true position lies outside the 95 % error ellipse.
+
+The delay variances due to multipath are inflated to meet this target.
+"""
 _CHI2_OUTSIDE: Final = 6
 """The 95 % quantile of χ² with two degrees of freedom: -2·ln 0.05."""
 _MAX_WIDENING: Final = 3.5
@@ -31,13 +38,23 @@ That variance is a weighted mean of two estimates: the variance of the spectral 
 square of the receiver's own tilt. The first gets more weight, because a single tilt says little about a delay error.
 """
 _OWN: Final = 0.3
-"""Weight of a receiver's own spectral tilt in its multipath variance."""
+"""Weight of a receiver's own spectrum in the estimate of its multipath error.
+
+The remaining weight goes to an estimate that is pooled over all receivers.
+"""
 _NOISE_MARGIN: Final = 2
-"""Multiple of the noise variance that is subtracted from a receiver's squared spectral tilt."""
+"""Safety factor that keeps noise from being mistaken for multipath.
+
+A receiver's multipath error is estimated from the squared slope of its amplitude spectrum. Noise also causes a slope,
+so this multiple of the slope's noise variance is subtracted first.
+"""
 
 
 def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
-    """Convert spectral-tilt variances relative to the best receiver, `hub`, into a variance per receiver."""
+    """Return each receiver's own contribution to the variance of its spectral tilt (amplitude slope).
+
+    Tilts are measured against the best receiver, `hub`, so the input variances include that receiver's noise too.
+    """
     own: Floats = np.maximum(relative - noise_s2[hub], noise_s2)
     own[hub] = noise_s2[hub]
     return own

@@ -39,7 +39,10 @@ _CELL_VALUES: Final = 16
 _MOST_RECEIVERS: Final = _CELL_VALUES // 2
 """Maximum number of receivers to compare in a time-frequency cell. More would overfit the noise."""
 _CELL_CUTS: Final = (1, 4, 16, 64)
-"""Numbers of time slices to try per section: few suit ionospheric fading, and many suit a moving car."""
+"""Numbers of time slices into which a section of the signal is cut when testing for fading.
+
+Each number is tried. A few long slices suit ionospheric fading, and many short ones suit a moving car.
+"""
 _SECOND_SHARE: Final = 0.11
 """Threshold for suspecting a second transmitter, as a fraction of the main signal's power.
 
@@ -98,9 +101,10 @@ def _pieces(recordings: AlignedRecordings, span: Span, delays: Delays) -> Sample
 
 
 def _fading_db(pieces: Samples) -> float:
-    """Measure fading as the standard deviation of the receivers' power ratios along their second principal axis.
+    """Return the depth of fading in dB, from how the power ratios between receivers vary over time.
 
-    Only times at which the signal is strong are used.
+    Two alternating transmitters move these ratios along one axis only. The result is therefore their standard deviation
+    along the second principal axis. Only times at which the signal is strong are used.
     """
     levels = np.square(np.abs(pieces)).reshape(len(pieces), -1, _LEVEL_VALUES).mean(axis=-1) + TINY
     levels_db = 10 * np.log10(levels / levels.mean(axis=-1, keepdims=True))

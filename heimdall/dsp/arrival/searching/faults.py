@@ -17,13 +17,15 @@ _CLIPPED_SHARE: Final = 0.05
 With less clipping, the distortion stays below -20 dB.
 """
 _SHOULDER: Final = 0.75
-"""Start of the amplitude range that the clipping test uses for comparison, as a fraction of the maximum.
+"""Fraction of the maximum amplitude above which a sample counts as near the maximum in the clipping test.
 
-A clipped signal has more values at its maximum amplitude than between 75 % and the maximum. An unclipped signal has
-fewer, even if it is a sine wave.
+A clipped signal has more samples at its maximum than near it. An unclipped signal has fewer, even if it is a sine wave.
 """
 _MIN_LEVELS: Final = 3
-"""Minimum number of distinct sample values for equal recordings to count as duplicates. This excludes silence."""
+"""Minimum number of distinct sample values that a recording needs to be checked for duplicates.
+
+Without this minimum, two silent recordings would be reported as copies of each other.
+"""
 _PULSE_SAMPLES: Final = 1 << 16
 _PULSE_LEVEL: Final = 40.0
 """Minimum power of a clean pulse, relative to the median power. Noise reaches it once in 10¹² samples."""

@@ -26,17 +26,20 @@ _MISFIT_ALLOWANCE: Final = 0.5
 This allows for chance: with 16 frequency groups, the reduced χ² has a standard deviation of 0.4.
 """
 _STEP_ERROR: Final = 0.02
-"""Relative error assumed for the final lag correction, which is not iterated."""
+"""Uncertainty of the last correction to a lag, as a fraction of that correction.
+
+No further iteration checks this correction, so the uncertainty is included in the lag's variance.
+"""
 _MIN_HUB_SHARE: Final = 0.1
 _MAX_HUB_SHARE: Final = 0.6
-"""Largest fraction of the most precise pair's lag variance that is assigned to the better of its two receivers.
+"""Upper limit used when the lag variance of the two best receivers is split between them.
 
-In theory, the better receiver contributes at most half of the variance.
+The better receiver is assigned at most this fraction. In theory, it contributes at most half.
 """
 _MIN_OWN_SHARE: Final = 0.3
-"""Smallest fraction of a pair's lag variance that is assigned to a receiver when paired with the best receiver.
+"""Lower limit used when a lag's variance is split between the best receiver and another receiver.
 
-In theory, the worse receiver of a pair contributes at least half of the variance.
+The other receiver is assigned at least this fraction. In theory, it contributes at least half.
 """
 _RIDGE: Final = 1e-12
 """Regularisation that keeps the normal equations solvable if a receiver has zero weight."""
@@ -117,7 +120,7 @@ def _weights(coherence: Floats, values: Floats) -> Floats:
 
 
 def _least_squares(difference: Floats, precision: Floats) -> Floats:
-    """Return one value per receiver such that their differences best fit the measured ones. They sum to 0."""
+    """Solve for one value per receiver from measured pairwise differences, by least squares. The values sum to 0."""
     weight = precision / precision.max()
     laplacian = np.diag(weight.sum(axis=-1) + _RIDGE) - weight
     return np.asarray(np.linalg.solve(laplacian + 1.0, (weight * difference).sum(axis=-1)), np.float64)
@@ -138,7 +141,10 @@ def _own_variances(variance: Floats, best: list[int]) -> Floats:
 
 
 def _widened(variance: Floats, coupling: Floats, scatter_s2: Floats) -> Floats:
-    """Inflate the pairs' lag variances, because their fit assumed known block phases and stationary noise."""
+    """Inflate the lag variance of each receiver pair to cover errors that the line fit ignores.
+
+    That fit assumes that the phase of each time block is known, and that the noise is stationary.
+    """
     widening = np.maximum(coupling, scatter_s2 / variance[0])
     widening[0] = widening[1:].min()  # Error common to all pairs may come from the reference.
     widened: Floats = variance * np.maximum.outer(widening, widening)

@@ -49,7 +49,10 @@ If the phase changes with variance v per time block, it changes with variance v/
 half, in radians per block, has the variance (v/2) / (1/2)² = 2v.
 """
 _STILL: Final = 1e-3
-"""Minimum variance of the phase random walk, relative to a block's noise. It keeps the system well conditioned."""
+"""Lower limit on the step variance of the random walk that models an oscillator's phase.
+
+The limit is relative to the phase variance due to noise. It keeps the smoothing equations well conditioned.
+"""
 
 
 class PhaseTrack(NamedTuple):
@@ -93,8 +96,9 @@ class _Slopes(NamedTuple):
     def solve(self, between: Floats) -> tuple[Floats, Floats]:
         """Solve for each receiver's lag and frequency offset, and return them with the variance of the lag.
 
-        `between` adds the information between blocks. It holds each receiver's 3 x 3 weighted cross-products of the two
-        regressors and the phase.
+        This object's equations describe phase changes within each time block. `between` adds the changes from block to
+        block. It holds a 3 x 3 matrix per receiver: the weighted cross-products of the two regressors and the measured
+        phase.
         """
         (lag, both), (_, offset) = (self.normal.sum(axis=1) + between[:, :2, :2]).transpose(1, 2, 0)
         by_lag, by_offset = (self.right.sum(axis=1) + between[:, :2, 2]).T

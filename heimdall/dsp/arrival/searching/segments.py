@@ -20,10 +20,10 @@ _AGREE_SIGMAS: Final = 6
 _AGREE_LOBE: Final = 0.05
 """Extra tolerance for fading when lags are compared, in units of 1/bandwidth."""
 _JUMP_SAMPLES: Final = 0.5
-"""Smallest step in a lag that indicates lost samples. It is given in samples, and excludes the noise margin.
+"""Smallest jump in a lag, in samples, that indicates that a receiver has lost samples.
 
-If the recording has been resampled, a loss may cause a smaller step. The tolerance `_AGREE_LOBE` is therefore used
-instead if it amounts to a shorter time.
+A margin for noise comes on top. In a resampled recording, a loss may cause a smaller jump, so the general tolerance for
+comparing lags (`_AGREE_LOBE`) is used instead if it is tighter.
 """
 _SCATTER_MARGIN: Final = 2
 """Tolerated variance between the lags of a signal's parts, as a multiple of the variance due to noise.
@@ -90,7 +90,10 @@ def _others_stay(first: Delays, other: Delays, index: int) -> bool:
 
 
 def combined(parts: Sequence[Delays]) -> Delays:
-    """Return the weighted mean of delay measurements. Averaging reduces noise, but not bias or excess scatter."""
+    """Return the weighted mean of several delay measurements.
+
+    Averaging reduces only the variance due to noise. Bias, and scatter that noise cannot explain, are not reduced.
+    """
     if len(parts) == 1:
         return parts[0]
     weight = 1 / np.array([part.noise_s2.sum() for part in parts])

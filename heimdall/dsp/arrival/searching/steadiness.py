@@ -11,9 +11,9 @@ from heimdall.dsp.kernels import kernel
 _MIN_BLOCKS: Final = 4
 """Minimum number of time blocks for detecting a step in lag: two to fit the step, and two to estimate the noise."""
 _SCATTER_SIGMAS: Final = 1
-"""Number of standard errors by which the measured scatter of the lags is reduced before it is used.
+"""Allowance for chance in the measured scatter of a lag between time blocks, in standard errors.
 
-Scatter that is high only by chance then rarely increases a lag's uncertainty.
+This allowance is subtracted from the scatter, so that chance alone rarely increases the lag's uncertainty.
 """
 _DRIFT_CHI2: Final = 15
 """χ² above which a change in lag during a signal counts as drift rather than noise.
@@ -35,7 +35,10 @@ Noise alone exceeds this value in fewer than one case of 10,000.
 _COHERENCE_SIGMA: Final = 0.1
 """Minimum sigma assumed for a block's squared coherence. A drop of 0.5 is then significant in a single block."""
 _ROUNDING: Final = 1e-9
-"""Minimum fraction of the total weight on either side of a step, which guards against rounding errors."""
+"""Small term that keeps the denominator of the step-detection χ² positive despite rounding errors.
+
+It is a fraction of the total weight of all time blocks.
+"""
 
 
 class Steadiness(NamedTuple):

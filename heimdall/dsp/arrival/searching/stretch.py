@@ -62,9 +62,9 @@ class Slopes(NamedTuple):
         return share, math.sqrt(max(self.misfit(share * expected) / (len(expected) - 2), 1.0) / information)
 
     def chance(self, stretched: Floats, steady: Floats | float) -> float:
-        """Return the probability that the true drift rates are the values in `stretched`, not those in `steady`.
+        """Return the probability that the delays drift at the rates `stretched` rather than at the rates `steady`.
 
-        If neither hypothesis fits, as with fading, the evidence is discounted.
+        If the measured rates fit neither hypothesis, as happens with fading, they are given less weight.
         """
         misfits = self.misfit(stretched), self.misfit(steady)
         odds = (misfits[1] - misfits[0]) / (2 * max(min(misfits) / (len(stretched) - 1), 1.0)) + math.log(_PRIOR_ODDS)

@@ -74,15 +74,24 @@ _DYNAMIC_RANGE: Final = 1e3
 Further below the peak, the spectrum is shaped by the receivers' filters.
 """
 _VALLEY: Final = 10.0
-"""Factor by which the spectrum must rise again, moving away from a peak, to indicate another signal."""
+"""Threshold for separating two adjacent signals in a spectrum.
+
+A dip beside a peak marks the start of another signal if the power beyond the dip rises by this factor.
+"""
 _CORE: Final = 0.1
 """Power, relative to a band's peak, that defines the edges of the band's strongest part (its core)."""
 _CORE_NARROWER: Final = 3
-"""Factor by which the strongest part of a band must be narrower than the whole to be tested separately."""
+"""Threshold for testing the strongest part of a band as a separate candidate signal.
+
+The whole band must be at least this many times as wide as that part.
+"""
 _CARRIER_LEVEL: Final = 2
 """Minimum power ratio of a carrier to the peak of its sideband."""
 _CARRIER_REACH: Final = 3
-"""Ratio of a sideband's width to the distance beyond its edges within which its carrier is searched for."""
+"""Divisor that sets how far from a sideband its carrier is searched for.
+
+The search extends beyond each edge of the sideband by a third of the sideband's width.
+"""
 _SIDEBAND_RATIO: Final = 3
 """Largest power ratio between a signal's two sidebands, which allows for selective fading."""
 
@@ -101,7 +110,10 @@ It applies to the difference in log power between the strongest and the quiet sp
 difference is about five standard deviations.
 """
 _ACTIVE_LEVEL: Final = 4
-"""Power, relative to the noise, above which a spectrogram row is active even if it is far below the peak."""
+"""Multiple of the noise power above which a spectrogram row (time step) always counts as containing signal.
+
+This applies even if the row is much weaker than the strongest row.
+"""
 _PAUSE_COST: Final = 0.25
 """Penalty for each idle spectrogram row within a burst.
 
@@ -114,12 +126,16 @@ _SHORT_BURST: Final = 0.5
 In the mean spectrum of the whole recording, such a burst would be at least 3 dB weaker.
 """
 _STRONG: Final = 0.5
-"""Fraction of a burst's peak power above which a spectrogram row counts as strong.
+"""Fraction of a burst's peak power above which a spectrogram row (time step) counts as strong.
 
-Detection is centred on the middle strong row, because the peak itself may lie at the burst's edge.
+The section to correlate is centred among the strong rows. The peak itself is unsuitable, as it may lie at the burst's
+edge.
 """
 _MAX_BURSTS: Final = 32
-"""Maximum number of additional bursts to measure, longest first. Each costs as much as a short job."""
+"""Maximum number of a signal's bursts to measure in addition to its main burst.
+
+The longest bursts are chosen. Measuring one takes as long as processing a short job.
+"""
 _HOP_RANGE: Final = 30.0
 """Largest power ratio between a transmitter's frequency hops. It allows for fading but excludes splatter."""
 _HOP_PAUSE: Final = 0.25
@@ -128,7 +144,10 @@ _HOP_PAUSE: Final = 0.25
 The idle power distinguishes frequency hops from continuous signals.
 """
 _WIDER: Final = 1.1
-"""Factor by which additional frequency hops must widen a band to justify measuring it again."""
+"""Threshold for measuring a frequency-hopping signal again after more of its hops have been found.
+
+The new hops must increase the total bandwidth by at least this factor.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,9 +248,10 @@ class SignalSurvey:
         return np.asarray(self._mean[:, slice(*self._bins(proposal.edges_hz))].mean(axis=-1))
 
     def with_hops(self, proposal: Proposal, reach_hz: float) -> Proposal | None:
-        """Extend a candidate to the intermittently active channels within `reach_hz`, or return None if none exist.
+        """Widen a candidate signal to include its possible frequency hops. Return None if there are none.
 
-        Continuous signals between those channels are excluded.
+        Any intermittently active channel within `reach_hz` counts as a hop. Continuous signals between the hops are
+        excluded.
         """
         level = common(_cells(self._power) * self._gain[:, None], NEEDED)
         low, high = self._bins(proposal.edges_hz)
@@ -408,7 +428,10 @@ class _Spectrum:
 
 
 def _reach(slope: Levels, least: float) -> int:
-    """Return the number of bins from a peak until the spectrum falls below `least` or dips before another signal."""
+    """Return the number of bins from a signal's spectral peak to the edge of its band.
+
+    The edge is where the power falls below `least`, or where a dip separates the signal from its neighbour.
+    """
     lowest, valley = math.inf, 0
     for distance, level in enumerate(slope.tolist()):
         if level < least:

@@ -15,9 +15,10 @@ from heimdall.dsp.arrival.searching.ambiguity import vertex
 from heimdall.dsp.spectra import padded_fft
 
 _FRAME: Final = (64, 8192)
-"""Minimum and maximum frame length, in samples.
+"""Minimum and maximum FFT frame length for the coarse search for frequency offsets, in samples.
 
-A frame must be much longer than the delays, and must resolve offsets to within the range of the fine search.
+A frame must be much longer than the delays between receivers. Its bins must also be narrow enough that the later fine
+search can find the remaining offset.
 """
 _FRAMES: Final = 4
 _ENVELOPE_BINS: Final = 65

@@ -41,7 +41,10 @@ class JobError(HeimdallError):
 
     @classmethod
     def explaining(cls, error: ValidationError, within: str = "") -> Self:
-        """Build the error from a pydantic validation error. `within` is prefixed to each fault's JSON path."""
+        """Build a job error from a pydantic validation error.
+
+        The argument `within` is a prefix for the JSON path of each invalid field.
+        """
         errors = [
             ProblemError(detail=wrong[:_MAX_TEXT], pointer=f"{within}{place}"[:_MAX_TEXT] or None)
             for place, wrong in faults(error, _MAX_FAULTS)
@@ -51,7 +54,7 @@ class JobError(HeimdallError):
         )
 
     def detach_traceback(self) -> Self:
-        """Drop the traceback, so that a job can store the error. Returns the error.
+        """Remove this error's traceback so that the error is safe to keep with its job, and return the error.
 
         The traceback's frames refer to the job and its whole micro-batch. Such a reference cycle would keep all message
         bodies in memory until the garbage collector runs.
@@ -61,7 +64,7 @@ class JobError(HeimdallError):
 
     @property
     def row(self) -> ErrorRow:
-        """The error's row in the error table: title, disposition, retriable, remedy."""
+        """The error table's entry for this error code, with its title, disposition, retriability and remedy."""
         return REASON_TABLE[self.reason] if self.reason else ERROR_TABLE[self.code]
 
     def problem(self, job_id: str | None) -> dict[str, Any]:
@@ -142,7 +145,7 @@ class SampleRateMismatch(JobError):
 
 
 class ReceiverMismatch(JobError):
-    """The model does not accept these receivers."""
+    """The model does not accept the job's receivers."""
 
     code = ErrorCode.RECEIVER_MISMATCH
 
@@ -154,7 +157,7 @@ class NoCommonSignal(ReceiverMismatch):
 
 
 class NeedsIq(ReceiverMismatch):
-    """The job has times of arrival, and the model needs IQ."""
+    """The job supplies only times of arrival, but the model needs IQ samples."""
 
     reason = Reason.NEEDS_IQ
 
@@ -202,7 +205,7 @@ class CrashesWorker(JobError):
 
 
 class InferenceFailed(JobError):
-    """The model failed on this item, or its output is not a valid position."""
+    """The model failed on a job or batch item, or produced an invalid position."""
 
     code = ErrorCode.INFERENCE_FAILED
 

@@ -46,9 +46,9 @@ class Journal:
 
     def __init__(self, path: Path | None, *, remembered: float = math.inf) -> None:
         self.run = uuid.uuid4().hex
-        """The run id, which stays the same when a run is resumed from this journal."""
+        """The id of the publishing run, from which job ids are derived. An interrupted run keeps it when resumed."""
         self.written_ns = 0
-        """Unix time, in nanoseconds, at which an earlier run last wrote to the journal."""
+        """Unix time, in nanoseconds, at which an earlier publishing process last wrote to the journal."""
         self._path = path
         self._done: dict[str, set[int]] = {}
         self._added: deque[str] = deque()
@@ -83,15 +83,18 @@ class Journal:
         self._close()
 
     def holds(self, key: str, index: int) -> bool:
-        """Return whether a window was confirmed, in this run or an earlier one."""
+        """Return whether the journal records that the broker has confirmed this window of a recording."""
         return index in self._done.get(key, ())
 
     def number_of(self, key: str) -> int | None:
-        """Return the number recorded for a single-valued key, or None if the key is unknown."""
+        """Return the number that the journal stores under a key, or None if the key is unknown.
+
+        Use this only for keys that have a single journal entry.
+        """
         return min(self._done.get(key, ()), default=None)
 
     def add(self, key: str, index: int) -> None:
-        """Record a confirmed window.
+        """Record that the broker has confirmed the job for one window of a recording.
 
         Args:
             key: identifies the recording and its windowing. It must not contain spaces.
@@ -111,7 +114,10 @@ class Journal:
         return json.dumps({"format": _FORMATS[-1], "run": self.run})
 
     def _bring_up_to_date(self, path: Path) -> None:
-        """Upgrade the file's header, and remove a truncated last line, which could be misread as another window."""
+        """Upgrade the journal's header to the current format, and remove the last line if it is truncated.
+
+        A truncated window index could be misread as the index of a different window.
+        """
         text = path.read_bytes()
         lines = text[text.find(b"\n") + 1 : text.rfind(b"\n") + 1]
         if (whole := f"{self._head}\n".encode() + lines) != text:

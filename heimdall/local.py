@@ -1,4 +1,4 @@
-"""Locate in this process: no broker, no worker, no limit on the size of a recording."""
+"""Locate transmitters in the calling process, without a broker or worker. Recordings may be of any size."""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-"""Count the input that a run skips, so that the run can end with a summary of it.
+"""Count the input that a command skips, so that the command can print a summary when it ends.
 
 Every file, capture, row and uplink is either used, or reported here with its reason.
 """
@@ -57,7 +57,10 @@ class Omissions:
             del self._counts[kind], self._first[kind]
 
     def announce(self, kind: str, example: str, count: int = 1) -> None:
-        """Count skipped input, and log the first of each kind at once, since a live stream never reaches a summary."""
+        """Count skipped input, and immediately log the first occurrence of each kind.
+
+        A live stream does not end, so its user would never see the final summary.
+        """
         if kind not in self._counts:
             logger.warning("%s; %s are left out", printable(example), kind)
         self.add(kind, example, count)

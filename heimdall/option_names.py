@@ -41,7 +41,10 @@ _PHRASES: Final = {
     "heimdall locate --all": "heimdall.locate_all",
     "into --arrivals -": "into heimdall locate --arrivals -",
 }
-"""Python equivalents of whole phrases, for advice in which replacing each flag would not be enough."""
+"""Maps phrases about command-line flags in messages to their wording for users of the Python API.
+
+These phrases cannot be translated one flag at a time.
+"""
 _EXPONENTS: Final = {"k": "e3", "M": "e6", "G": "e9"}
 _FLAG: Final = re.compile(
     r"""

@@ -84,7 +84,9 @@ class Outcomes:
         return await self._get(RESULT_KEY_PREFIX + check_job_id(job_id))
 
     async def model_pages(self, routing_key: str = ROUTING_KEY) -> bytes | None:
-        """Return a worker's stored `/model` responses as JSON keyed by path, or None if none is recent.
+        """Return the `/model` HTTP responses that a worker has stored in Redis, as JSON keyed by URL path.
+
+        Return None if no worker has stored them recently.
 
         Args:
             routing_key: selects the workers, if several models share this Redis.
@@ -112,7 +114,7 @@ class Outcomes:
 
 
 def read_outcome(job_id: str, body: bytes) -> Outcome:
-    """Parse a stored outcome.
+    """Parse a job's result or error, as stored in Redis.
 
     Raises:
         BadReply: it is not valid, or belongs to another job.

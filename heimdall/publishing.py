@@ -34,7 +34,10 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 LARGEST_TRIAL_BYTES: Final = 1024 * 1024
-"""Maximum size of the trial job that discovers the model's sample rate. A larger first window is truncated."""
+"""Maximum size of the trial job that is sent to discover the model's sample rate.
+
+The trial job holds a recording's first window, truncated to this size if necessary.
+"""
 ASK_AGAIN_S: Final = 60.0
 """Seconds to wait after a timeout before asking the workers for the model's sample rate again.
 
@@ -121,7 +124,7 @@ class Publishing:
         """Maps a recording's sample rate to the rate that the workers require."""
         self._next_query_at = 0.0
         self._under_way: set[tuple[str, int]] = set()
-        """Windows that are submitted, but not yet confirmed."""
+        """The recording windows that have been submitted for publishing, but not yet confirmed by the broker."""
 
     def todo(self, source: Source) -> list[Stretch]:
         """Return the windows of a recording that have not been published yet."""

@@ -13,7 +13,10 @@ from heimdall.wire.transmitter import Within
 
 _LENGTH: Final = struct.Struct(">Q")
 _LATER_FIELDS: Final = ("session_id", "capture_time", "center_frequency")
-"""Fields of an arrival-times job that clients before 0.5.0 did not send, and that therefore change its digest."""
+"""Fields of an arrival-times job that clients have sent only since release 0.5.0.
+
+Because of these fields, the same job has different input digests when sent by older and newer clients.
+"""
 
 
 def input_digest(publisher: str | None, content_type: str | None, sigmf: str | bytes | None, body_digest: bytes) -> str:
@@ -32,7 +35,7 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
 
 
 def digest_with(digest: str, within: Within | None) -> str:
-    """Extend an input digest with the job's `within` area, if it has one, since the area affects the fix."""
+    """Extend a job's input digest with its search area, if it has one, since that area affects the fix."""
     return digest if within is None else f"blake3:{blake3((digest + within.model_dump_json()).encode()).hexdigest()}"
 
 

@@ -30,7 +30,10 @@ from heimdall.wire.sigmf import (
 from heimdall.wire.time import parse_datetime_ns
 
 MAX_KNOWN_BYTES: Final = 16 * 1024
-"""Maximum size of a SigMF header or global object whose parsed form is cached. It fits over 100 receivers."""
+"""Maximum size of a SigMF header or global object for which the result of parsing is cached.
+
+This size is enough to describe over 100 receivers.
+"""
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
@@ -156,10 +159,10 @@ def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
 
 
 def delays_ns(stamps_ns: Sequence[float]) -> tuple[float, ...]:
-    """Convert absolute timestamps to relative floats without losing precision.
+    """Convert absolute timestamps to floating-point offsets from a reference timestamp, without losing precision.
 
-    The origin is the first timestamp. If the timestamps are hours apart, the origin is taken from the largest cluster,
-    because the first one may be faulty.
+    The reference is normally the first timestamp. If the timestamps are hours apart, the first may be faulty, so the
+    reference is taken from the largest cluster of timestamps.
     """
     origin = stamps_ns[0]
     if max(stamps_ns) - min(stamps_ns) > _EXACT_DELAY_NS:
@@ -193,9 +196,10 @@ def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:
 
 
 def _only_time(header: str | bytes) -> re.Match[str] | None:
-    """Find the `datetime` value in a SigMF header by regular expression, or return None if that would be unsafe.
+    """Find the `datetime` value in a SigMF header by regular expression, without parsing the JSON.
 
-    The header must be short, mention `datetime` exactly once, and contain no escapes that could hide a second one.
+    Return None unless the header is short, mentions `datetime` exactly once, and has no escape sequences. An escape
+    sequence could hide a second `datetime` key.
     """
     if not isinstance(header, str) or len(header) > MAX_KNOWN_BYTES or "\\" in header or header.count("datetime") != 1:
         return None
@@ -286,7 +290,8 @@ def _complex_array(iq: Any, pointer: str) -> NDArray[np.complex64]:
 def _scalars(nested: list[Any]) -> set[type]:
     """Return the types of the innermost elements of nested lists, including `list` if the nesting is uneven.
 
-    This check runs before conversion: given one long string, numpy would allocate that length for every element.
+    The types must be checked before the lists are converted to an array. If one element were a long string, numpy would
+    allocate that string's length for every element.
     """
     level: list[Any] = nested
     while (kinds := set(map(type, level))) == {list}:

@@ -95,7 +95,7 @@ class JobDataset(NamedTuple):
 
     @property
     def is_streamed(self) -> bool:
-        """Whether the samples are still in their files."""
+        """Whether the IQ samples are read from files on demand, rather than held in memory."""
         return not isinstance(self.body, bytes) and isinstance(self.body[0], StreamedSamples)
 
     def describe(self) -> bytes:

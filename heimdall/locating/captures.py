@@ -76,6 +76,9 @@ def _spooled(samples: StreamedSamples) -> StreamedSamples:
 
 
 def _without_body(header: str, capture: Capture) -> JobDataset:
-    """Parse and validate the metadata against the size of the capture's body, without building that body."""
+    """Parse a capture's SigMF metadata, and validate it against the size that its message body would have.
+
+    The body itself is not built.
+    """
     size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
     return read_sigmf(header, range(size))  # type: ignore[arg-type]  # Only its length is read.

@@ -1,7 +1,8 @@
-"""Identify the faulty clock when measured time differences are physically impossible.
+"""Identify the faulty receiver clock when measured time differences are physically impossible.
 
-The lag search covers the longest baseline plus a sky-wave detour. It can therefore find a lag caused by a wrong clock,
-even though that lag is impossible for a shorter baseline or for the assumed propagation mode.
+Correlation peaks are searched for up to the delay of the longest baseline plus a sky-wave detour. That range is wider
+than necessary for closer receivers and for other propagation modes. A peak that a clock error has moved to an
+impossible delay can therefore still be found.
 """
 
 import math
@@ -23,9 +24,9 @@ from heimdall.wire.geo import Receiver
 CLOCK_WARNING_FLAGS: Final = {"clock_offset": "inconsistent"}
 """Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _PEAK_SHARE: Final = 0.5
-"""Upper bound on the shift of a correlation peak by noise, as a fraction of the peak's width (1/bandwidth).
+"""Largest shift of a correlation peak that noise can cause, as a fraction of the peak's width (1/bandwidth).
 
-It substitutes for the measured standard deviations, which the cache does not store.
+A fixed bound is used because the measured timing uncertainties are not stored with cached model outputs.
 """
 _NS_PER_S: Final = 1e9
 _NS_PER_MS: Final = 1e6
@@ -75,7 +76,11 @@ def _conflicts(row: Row, receivers: Mapping[int, Receiver], timing: Timing, deto
 
 
 def _describe(conflicts: Sequence[_Conflict]) -> str:
-    """Describe a clock error, blaming the receiver common to all conflicts, or else the worst pair."""
+    """Return a message that says which receiver's clock seems to be wrong.
+
+    A conflict is a pair of receivers with an impossible time difference. If one receiver is part of every conflict, the
+    message names that receiver. Otherwise it names the pair with the worst conflict.
+    """
     worst = max(conflicts)
     offset = f"at least {worst.excess_ns / _NS_PER_MS:.3g} ms"
     share_late = all(conflict.late == worst.late for conflict in conflicts)

@@ -1,4 +1,4 @@
-"""Answer jobs in the calling thread, with the steps that the worker applies to a micro-batch."""
+"""Run jobs through an ONNX model file in the calling thread, with the same processing steps as a worker."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -124,7 +124,10 @@ class FileModel:
         return located
 
     def _runs(self, samples: Sequence[Sample]) -> Iterator[Sequence[Sample]]:
-        """Group items into ONNX runs of equal feature shape and bounded size, sorted by number of receivers."""
+        """Group the items to locate into inference batches, sorted by number of receivers.
+
+        Each batch is limited in size, and its items all have the same feature shape.
+        """
         plan, most = self.model.plan, self.model.contract.limited(_RUN_SIZE)
         kinds: dict[tuple[bool, tuple[int, ...]], list[Sample]] = {}
         for sample in sorted(samples, key=lambda sample: sample.job.recording.channels):

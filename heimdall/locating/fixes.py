@@ -77,7 +77,10 @@ class RawOutput:
 
 @record
 class LocatedSample:
-    """An item that was located successfully. The `stale` flag is added later, when the result is written."""
+    """The fix for one successfully located recording or batch item.
+
+    The `stale` flag, which marks old captures, is added later, when the result is written.
+    """
 
     output: RawOutput
     estimate: Estimate

@@ -66,7 +66,10 @@ _QUANTITIES: Final = {
     "gap_deg": "gap in degrees",
     "axis_ratio": "axis ratio",
 }
-"""Display names of the quantities that checks compare with their limits, keyed by a check's `value` or flag."""
+"""The names that messages use for the quantities tested by quality checks.
+
+Each key is either a check's `value` field or the flag that the check sets.
+"""
 
 
 class Assessment(NamedTuple):
@@ -331,7 +334,10 @@ class _Evidence:
             yield from clock_warnings(self._row, used, timing, self._prior, job.center_frequency_hz)
 
     def _all_residuals_ns(self, fix: Estimate, delays_ns: list[float], known_ns: list[float]) -> list[float]:
-        """Return all timing residuals, computing those of the timestamps that were excluded before solving."""
+        """Return every receiver's timing residual in nanoseconds.
+
+        If a timestamp was excluded before the solver ran, its residual is computed here.
+        """
         height_m = self._row[self._height].item(0) if self._height else self._prior.height_m
         places = [
             (point.latitude, point.longitude, point.altitude_m) for point in (r.geolocation for r in self._receivers)
@@ -360,7 +366,10 @@ class _Evidence:
             )
 
     def _other_intersection(self, fix: Estimate) -> Estimate | None:
-        """Compute the ambiguous second solution for a ground wave, for models that do not output one."""
+        """Compute the second position that fits the same ground-wave times of arrival as the fix.
+
+        This is needed for models that do not output an alternative position themselves.
+        """
         places = np.array(self._places)
         other = second_position(*fix[:3], places)
         covariance = None if other is None else covariance_at(other, *fix[:3], places)

@@ -26,9 +26,9 @@ STALE_AFTER_S: Final = 10.0
 _TIMINGS: Final = (*STEPS, "total")
 _NS_PER_MS: Final = 1_000_000
 _WHOLE_RINGS: Final = 200
-"""Maximum number of ellipses per job that are drawn at full resolution.
+"""Maximum number of error ellipses in a job for which the GeoJSON outlines keep all their vertices.
 
-With more, every second vertex is kept. With more than twice as many, every fourth is kept.
+Above this number, each outline keeps only every second vertex. Above twice this number, it keeps every fourth.
 """
 _NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
 

@@ -15,9 +15,9 @@ from heimdall.model.model import Model
 from heimdall.model.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
 
 TIMED_TOGETHER_IQ: Final = 1 << 19
-"""Maximum number of IQ samples processed together for models that measure times of arrival.
+"""Maximum number of IQ samples whose features are computed in one call, if the model uses times of arrival.
 
-It replaces `TOGETHER_IQ`, because that measurement has a larger overhead per call.
+Measuring times of arrival has a high overhead per call, so this limit is larger than the general one, `TOGETHER_IQ`.
 """
 
 Decoded = tuple[ReceiverRows, bool]
@@ -36,7 +36,7 @@ class StepTimes:
 
     @property
     def seconds(self) -> tuple[float, ...]:
-        """The values in the order of `heimdall.locating.results.STEPS`."""
+        """The duration of each processing step in seconds, in the order of `heimdall.locating.results.STEPS`."""
         return self.queue, self.decode, self.features, self.inference, self.geometry
 
 
@@ -94,7 +94,7 @@ class Run:
 
     @classmethod
     def allocate(cls, model: Model, samples: Sequence[Sample]) -> Self:
-        """Create a run with allocated but unfilled input tensors."""
+        """Create an inference batch whose input tensors are allocated but not yet filled."""
         return cls(model, samples, model.plan.allocate(len(samples), samples[0].length))
 
     def fill(self, rows: range) -> None:
@@ -111,7 +111,7 @@ class Run:
                     self._fill([(row, item) for row, item in alike if item is not None])
 
     def compute(self) -> list[RawOutput]:
-        """Run the graph. All rows must be filled.
+        """Run the ONNX graph on this batch. The features of all its items must already have been computed.
 
         Raises:
             RuntimeError: the graph failed.
@@ -123,7 +123,7 @@ class Run:
         ]
 
     def part(self, rows: Iterable[int]) -> "Run":
-        """Return a run that contains only the given rows, which must already be filled."""
+        """Return an inference batch with only the given rows, whose features must already have been computed."""
         kept = list(rows)
         if len(kept) == len(self.samples):
             return self
@@ -131,12 +131,15 @@ class Run:
         return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
 
     def without_errors(self) -> "Run":
-        """Return a run that contains only the items whose features were computed successfully."""
+        """Return an inference batch with only the items whose features were computed successfully."""
         return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
 
     @classmethod
     def combined(cls, runs: Sequence[Self]) -> Self:
-        """Concatenate filled runs into one. To save memory, their tensors become views of the combined tensors."""
+        """Concatenate inference batches whose features have been computed.
+
+        To save memory, the tensors of the original batches become views of the combined tensors.
+        """
         samples: list[Sample] = []
         decoded: dict[Sample, Decoded] = {}
         tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in runs[0].tensors}
@@ -158,7 +161,10 @@ class Run:
         return item
 
     def _fill(self, items: Sequence[tuple[int, Item]]) -> None:
-        """Compute the features of items with the same layout into adjacent rows."""
+        """Compute the features of several batch items, and write them to adjacent rows of the input tensors.
+
+        The items must have the same sample shape and the same assignment of receivers to rows.
+        """
         started = time.perf_counter()
         try:
             self.model.plan.fill(self.tensors, items[0][0], *[item for _, item in items])

@@ -1,4 +1,4 @@
-"""Check a fix against the job's `within` circle, in which the transmitter is expected to be."""
+"""Check a fix against the job's search area (`within`), a circle in which the transmitter is expected."""
 
 import math
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ UNUSED: Final = (
     "model does"
 )
 _OUTSIDE_SIGMAS: Final = 2.33
-"""Number of standard deviations by which a fix must lie outside the circle to cause a warning.
+"""Number of standard deviations by which a fix must lie outside the job's search area to cause a warning.
 
 This gives 1 % false alarms for a transmitter exactly on the edge.
 """
@@ -34,7 +34,7 @@ class Circle(NamedTuple):
 
     @classmethod
     def of(cls, job: JobDataset) -> Self | None:
-        """Return the job's `within` circle, or None if it has none. The job must name its receivers."""
+        """Return the job's circular search area, or None if it has none. The job must list its receivers."""
         return None if job.within is None else cls(*centre_of(job.within, job.receivers), job.within.radius_m)
 
     def member(self) -> Members:

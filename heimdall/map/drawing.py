@@ -39,7 +39,7 @@ class Drawn:
     _fields: dict[str, Any]
 
     def text(self, number: int, session: str) -> bytes:
-        """Serialise the fix as JSON, adding its update sequence number and its session's id."""
+        """Serialise the fix as JSON for the browser, adding the map's update number and the id of the job's session."""
         return orjson.dumps({"number": number, "session": session, **self._fields})
 
 

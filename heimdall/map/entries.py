@@ -19,7 +19,7 @@ class KeptFix:
 
 
 class Published(Protocol):
-    """An entry with its publisher and the time of its last update."""
+    """An entry in one of the live map's tables, with the user who published its job and its last update time."""
 
     owner: str | None
     seen_s: float
@@ -52,7 +52,7 @@ class Session:
 
 @dataclass(slots=True)
 class Failure:
-    """An error for a job or sample."""
+    """The error of a failed job or batch item, as listed on the live map."""
 
     number: int
     seen_s: float
@@ -80,7 +80,10 @@ class PlacedReceiver:
 
 
 def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
-    """Mark an entry as the most recent. If the table is full, the publisher with most entries loses its oldest."""
+    """Mark an entry as the most recently updated in its table.
+
+    If the table is full, evict the oldest entry of the publisher that has the most entries.
+    """
     table.move_to_end(key)
     if len(table) > limit:
         [(most, _)] = Counter(entry.owner for entry in table.values()).most_common(1)

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 _RETRY_S: Final = 2.0
 _RETRY_TIMEOUT_S: Final = 5.0
-"""How long to try connecting before the page shows the error."""
+"""Seconds to keep trying to connect to the broker before the map page shows a connection error."""
 _FORGET_EVERY_S: Final = 1.0
 _PROBE_EVERY_S: Final = 2.0
 _PROBE_S: Final = 4.0

@@ -24,7 +24,7 @@ from heimdall.wire.result import ModelReference
 from heimdall.wire.text import printable
 
 COLOURS: Final = 10
-"""Number of colours for sessions; after that they repeat."""
+"""Number of colours that distinguish the sources of fixes (sessions) on the map. Further sources reuse them."""
 _RATE_S: Final = 10
 """Whole seconds over which the rate of results is averaged."""
 _FIXES_PER_UPDATE: Final = 500
@@ -73,7 +73,7 @@ class LiveState:
         self._per_second: deque[tuple[int, int]] = deque(maxlen=_RATE_S + 1)
 
     def add(self, event: CompleteEvent | FailedEvent, now_s: float) -> None:
-        """Add an event; a duplicate fix is ignored."""
+        """Update the map's state with a worker's result or error event. Duplicate fixes are ignored."""
         self.heard_s = now_s
         if isinstance(event, FailedEvent):
             self.failed += 1

@@ -56,7 +56,7 @@ class Workers:
             self.seen.popitem(last=False)
 
     def forget(self, before_s: float) -> None:
-        """Drop the workers whose last reply was before a time."""
+        """Remove the workers that have not replied since the given time."""
         for instance in [name for name, worker in self.seen.items() if worker.heard_s < before_s]:
             del self.seen[instance]
 

@@ -1,4 +1,4 @@
-"""Check from its metadata whether a model accepts a job, and whether a fix lies in the model's valid area."""
+"""Check that a job's metadata suits a model, and that a fix lies in the area where the model is valid."""
 
 from collections.abc import Sequence
 from functools import lru_cache

@@ -33,9 +33,9 @@ _NS: Final = 1e9
 _SPHERE_ERROR: Final = 1.005
 """Largest ratio of a distance on the WGS84 ellipsoid to its spherical approximation."""
 _CLOCK_SIGMAS: Final = 4.0
-"""Margin of the lag search for clock errors, in standard deviations.
+"""Margin added to the correlation's lag search range for receiver clock errors, in standard deviations.
 
-The difference between the two worst clocks exceeds it in 1 of 16,000 jobs.
+The offset between the two least accurate clocks exceeds this margin in 1 of 16,000 jobs.
 """
 _ECHO_S: Final = 30e-6
 """Margin of the lag search for multipath and for the receivers' heights."""
@@ -169,9 +169,11 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
-    """Return the bands to measure (None to search for them) and their source: "contract", "stated" or "found".
+    """Return the frequency bands in which to measure times of arrival, and a label for their source.
 
-    Bands fixed in the contract override the job's band, because the model was made for them.
+    The label is "contract" for bands fixed by the model contract, and "stated" for a band given by the job. The
+    contract takes precedence, because the model was made for its bands. If neither gives a band, return None and
+    "found": the signal must then be searched for.
     """
     if timing.bands != "auto":
         return tuple(timing.bands), "contract"

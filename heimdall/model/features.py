@@ -65,7 +65,10 @@ class FeaturePlan:
         self.item_bytes = lru_cache(maxsize=64)(self._item_bytes)
         """Returns the bytes that one item takes in the input tensors, given its number of samples per receiver."""
         self.shape_key = lru_cache(maxsize=64)(self._shape_key)
-        """Returns a key for a number of samples per receiver. Only items with equal keys can share an ONNX run."""
+        """A cached function that maps a recording's length in samples to a key for the shape of its features.
+
+        Only recordings with equal keys can share an inference batch.
+        """
 
     @property
     def measures(self) -> tuple[str, ...]:
@@ -91,7 +94,7 @@ class FeaturePlan:
         return tuple(log_mel.spec.frames_in(n_samples) for log_mel in self._log_mels.values())
 
     def allocate(self, n_items: int, n_samples: int) -> Tensors:
-        """Allocate the tensors of a run in canonical axis order, filled as if all receivers were absent."""
+        """Allocate an inference batch's tensors in canonical axis order, filled as if all receivers were absent."""
         layout = self._layout(n_samples)
         tensors = {name: np.full((n_items, *shape), value, dtype) for name, shape, value, dtype in layout}
         return tensors | self._measures.allocate(n_items)

@@ -27,14 +27,16 @@ VERSION_KEY: Final = "heimdall:features_version"
 It is not a contract field, because older workers reject contracts with unknown fields.
 """
 MAX_SHIFT_SIGMAS: Final = 1.0
-"""Largest allowed shift of a golden vector's fix between feature versions, in standard deviations.
+"""Largest allowed distance between a golden test vector's expected and computed fix, in standard deviations.
 
-Two good estimators share most of their error on one recording. Past releases differ by up to 0.9 sigma.
+The limit applies if the vector was made with another version of the feature computation. Two good estimators see the
+same noise in a recording, so their fixes should be close. The fixes of past releases differ by up to 0.9 sigma.
 """
 MAX_SIGMA_RATIO: Final = math.sqrt(2)
-"""Largest factor by which a golden vector's uncertainty may change between feature versions.
+"""Largest allowed ratio between the expected and computed position sigmas of a golden test vector.
 
-It allows twice or half the variance. The sigmas of past releases differ by a factor of up to 1.25.
+The limit applies if the vector was made with another version of the feature computation. It lets the variance double or
+halve. The sigmas of past releases differ by a factor of up to 1.25.
 """
 ROUNDING_SHIFT_SIGMAS: Final = 0.01
 ROUNDING_SIGMA_RATIO: Final = 1.01

@@ -19,10 +19,10 @@ from heimdall.model.propagation import MAX_PRIOR_M, SKY_SIGMA_M, PathPrior
 from heimdall.wire.geo import Receiver
 
 _LOWEST_ELEVATION: Final = math.radians(10)
-"""Lowest take-off angle at which a single hop is assumed.
+"""Lowest take-off angle at which a sky wave is assumed to arrive in a single hop.
 
-Few antennas radiate well below this angle, so a path with more, steeper hops may be stronger. The value trusts one hop
-up to 2,000 km via the F layer, and 950 km via the E layer.
+Most antennas radiate poorly at lower angles, so a path with several steeper hops may be stronger. This angle
+corresponds to a hop of 2,000 km via the F layer, or 950 km via the E layer.
 """
 _CHANCE: Final = 0.5
 """Probability that a sky wave took several hops, if its path is too long for a single hop to be certain.
@@ -44,7 +44,10 @@ much longer.
 _E_LAYER: Final = 0.05
 """Probability that a sky wave is reflected by the E layer."""
 _NOTICED: Final = 9.0
-"""The residual χ² (three sigmas) at which an unmodelled propagation mode is detected half of the time."""
+"""The χ² of the timing residuals at which an unexpected propagation mode has a 50 % chance of being detected.
+
+The value corresponds to a residual of three standard deviations.
+"""
 _E_LAYER_M: Final = 110e3
 _STEP_M: Final = 1e3
 """Finite-difference step for the derivatives of the path lengths. It is small compared with the paths."""
@@ -80,9 +83,11 @@ def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Recei
         return np.asarray((path_length_m((*fix[:2], height_m), places, "sky", count) - one_hop_m) ** 2)
 
     def unnoticed_m2(chance: NDArray[np.float64] | float, square_m2: NDArray[np.float64]) -> NDArray[np.float64]:
-        """Return the variance that a propagation mode adds, discounted by the chance that it was detected.
+        """Return the path-length variance to add for a propagation mode that the solver may have missed.
 
-        If a mode shows in the residuals, the solver has usually widened the covariance or excluded the receiver.
+        The mode has the probability `chance`, and causes the squared path error `square_m2`. Their product is reduced
+        if that error would show in the residuals. In that case, the solver has usually already widened the covariance
+        or excluded the receiver.
         """
         return np.asarray(chance * square_m2 / (1 + in_residual * square_m2 / (_NOTICED * of_height_m2)))
 

@@ -40,7 +40,10 @@ Row 0 holds each receiver's `Fault` flags. If its lag jumps, row 1 holds the siz
 time in seconds. With `Fault.CLOCK_OFFSET`, row 2 holds the offset instead. Unused entries are 0.
 """
 SHRINKAGE: Final = 0.02
-"""Fraction by which correlations are shrunk towards 0, because estimates from few jobs are noisy."""
+"""Shrinkage of the covariance matrix that the out-of-distribution check uses.
+
+The correlations between signal statistics are reduced by this fraction, because estimates from few jobs are noisy.
+"""
 _DIGITS: Final = 6
 
 Floats = NDArray[np.float64]

@@ -42,7 +42,7 @@ class Model:
 
     @classmethod
     def of(cls, contract: ModelContract, session: OnnxSession) -> Self:
-        """Combine a contract and a session.
+        """Create a model from its contract and its ONNX Runtime session.
 
         Raises:
             ModelRejected: the contract's area or features are not valid.

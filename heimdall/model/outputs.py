@@ -51,17 +51,17 @@ class Estimates:
 
     @property
     def latitude_deg(self) -> NDArray[np.float64]:
-        """All latitudes, (B,)."""
+        """The estimated latitude of each batch item, in degrees."""
         return np.array([fix.latitude_deg for fix in self.items])
 
     @property
     def longitude_deg(self) -> NDArray[np.float64]:
-        """All longitudes, (B,)."""
+        """The estimated longitude of each batch item, in degrees."""
         return np.array([fix.longitude_deg for fix in self.items])
 
     @property
     def covariance_m2(self) -> NDArray[np.float64]:
-        """All covariances, (B, 2, 2)."""
+        """The position covariance of each batch item in square metres, with shape (batch, 2, 2)."""
         return np.array([fix.covariance_m2 for fix in self.items])
 
 

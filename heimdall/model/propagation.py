@@ -19,8 +19,8 @@ REFLECTION_SIGMA_M: Final = 60e3
 SKY_SIGMA_M: Final = 17e3
 """Standard deviation of the length of a sky-wave path.
 
-Reflection heights are assumed to vary by 10 km. That lengthens each of the two legs by 10 km times the sine of the
-elevation, taken as 60°.
+The reflection height is assumed to vary by 10 km. At an elevation angle of 60°, this changes both the upward and the
+downward leg by 10 km · sin 60°, or about 17 km in total.
 """
 PRIOR_RADII: Final = 10.0
 """Standard deviation of the position prior around the receivers' centroid, in network radii.
@@ -28,7 +28,7 @@ PRIOR_RADII: Final = 10.0
 The prior is too wide to move a well-determined fix, but it selects the nearer of two ambiguous solutions.
 """
 WITHIN_DEGREES: Final = 4.0
-"""Degrees of freedom of the Student's t prior for a job's `within` circle. Four is common in robust fits."""
+"""Degrees of freedom of the Student's t position prior for a job's search area. Four is common in robust fits."""
 MAX_PRIOR_M: Final = 3000e3
 """Cap on the standard deviation of the position prior. It is about the longest single sky-wave hop."""
 _STATED_REFLECTION_SHARE: Final = 0.1
@@ -56,9 +56,15 @@ Ignoring a height difference h shortens a path of length d by about h²/(2d). If
 the error is 0.5 % of the baseline. In a room of 10 m, that is 5 cm, about the resolution of ultra-wideband ranging.
 """
 _CEILING_M: Final = (3.0, 10.0)
-"""Range of assumed ceiling heights, from a room to a hall. The floor may be this far below the receivers."""
+"""Minimum and maximum ceiling height assumed for an indoor receiver network, from a room to a hall.
+
+Receivers may be mounted on the ceiling, so the transmitter may be this far below them.
+"""
 _CEILING_SHARE: Final = 0.1
-"""Assumed ceiling height as a fraction of the longest baseline, before it is clipped to `_CEILING_M`."""
+"""Assumed ceiling height of an indoor network, as a fraction of the longest distance between its receivers.
+
+The resulting height is clipped to the range `_CEILING_M`.
+"""
 
 
 class PathPrior(NamedTuple):
@@ -173,7 +179,8 @@ def _lowest_m(receivers: Sequence[Receiver]) -> float:
 def _has_altitude(receiver: Receiver) -> bool:
     """Return whether a receiver's altitude is known.
 
-    With geographic coordinates, files use 0 for "unknown". With local coordinates, 0 is the floor.
+    With geographic coordinates, an altitude of 0 means "unknown". With local coordinates, 0 is a valid height: floor
+    level.
     """
     longitude, latitude, *stated = receiver.geolocation.coordinates
     return any(stated) or (bool(stated) and is_local(latitude, longitude))

@@ -148,7 +148,7 @@ class ReceiverColumns:
 
 
 def _within_columns(items: Sequence[Item]) -> Columns:
-    """Return the (batch, 1) columns that describe each job's `within` circle. They are zero for jobs without one."""
+    """Return the (batch, 1) feature columns that describe each job's search area, with zeros if it has none."""
     values = np.zeros((3, len(items), 1))
     for index, item in enumerate(items):
         if (within := item.capture.within) and (origin := item.rows.origin):

@@ -67,7 +67,10 @@ class RowAssigner:
         self._needs_signals = contract.needs_signals
         self._rows = slot_rows(contract)
         self._assign_all = lru_cache(maxsize=256)(partial(self._assign, powers=_never_needed, silent=None))
-        """Cached assignment for jobs in which every receiver gets a row. Jobs from a fixed network share one entry."""
+        """Cached assignment of receivers to tensor rows, for jobs in which no receiver has to be dropped.
+
+        All jobs from a fixed receiver network share one cache entry.
+        """
 
     def assign(
         self,
@@ -156,7 +159,7 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
 
 
 def centre_of(within: Within, receivers: Sequence[Receiver]) -> tuple[float, float]:
-    """Return the (latitude, longitude) of a `within` circle's centre, which defaults to the receivers' centroid."""
+    """Return the (latitude, longitude) of a search area's centre, which defaults to the receivers' centroid."""
     centre = within.centre
     return (centre.latitude, centre.longitude) if centre else centroid([receiver.geolocation for receiver in receivers])
 

@@ -98,7 +98,7 @@ class OnnxSession:
             self._session.disable_fallback()  # Otherwise a failed run on the device would move the session to the CPU.
             self._refuse_missing()
         self.full_batch_s = float("inf")
-        """Duration of a run of the largest batch, measured in the warm-up."""
+        """Seconds that inference takes at the maximum batch size, as measured during the model's warm-up."""
         self.metadata: dict[str, str] = dict(self._session.get_modelmeta().custom_metadata_map)
 
     def _refuse_missing(self) -> None:
@@ -162,7 +162,7 @@ def _available(options: SessionOptions) -> list[str]:
 
 
 def _tensor(node: ort.NodeArg) -> Tensor:
-    """Describe an input or output; dynamic axes have a name or None as size."""
+    """Describe an input or output of the ONNX graph. The size of a dynamic axis is given as its name or None."""
     return Tensor(node.name, _DTYPES.get(node.type, node.type), tuple(node.shape))
 
 

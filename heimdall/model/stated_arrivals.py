@@ -19,13 +19,17 @@ from heimdall.model.receiver_rows import Item
 
 _NAMES: Final = ("arrival_ns", "arrival_sigma_ns", "time_sigma_ns", "arrival_heard")
 STATED_DELAY: Final = "stated_delay_ns"
-"""Name of an extra column with each receiver's delay as reported in the result, even if it was excluded."""
+"""Name of an extra column with the relative times of arrival to report in the result.
+
+The column also covers receivers that were excluded from the fix.
+"""
 
 _NS_PER_M: Final = 1e9 / SPEED_IN_AIR_M_S
 _STAMP_SIGMAS: Final = 6.0
-"""Margin, in standard deviations, before the difference of two timestamps counts as impossible.
+"""Noise margin for deciding that two timestamps are impossibly far apart, in standard deviations.
 
-Gaussian noise exceeds it in 2 of 10⁹ pairs. Smaller errors are left to the solver, which tests all timestamps jointly.
+Gaussian noise exceeds this margin in 2 of 10⁹ pairs. Smaller errors are left to the solver, which tests all timestamps
+jointly.
 """
 ECHO_NS: Final = 30e3
 """Largest multipath delay to allow for, which is a detour of 9 km. The lag search in IQ uses the same value."""

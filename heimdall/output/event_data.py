@@ -27,7 +27,7 @@ from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, Localizat
 from heimdall.wire.time import format_datetime_ns
 
 Located = LocalizationResult | SampleResult
-"""A fix of a job, or of one sample of a batch job."""
+"""The fix of a single job, or of one item of a batch job."""
 Receivers = dict[tuple[str, Position], bool]
 """Maps each receiver's (id, position) to whether it detected the signal."""
 _RESTING_M_S: Final = 0.2

@@ -20,7 +20,10 @@ Position = tuple[float, float]
 _TOWN_ERROR_M: Final = 1500.0
 """Distance within which a position is described as in a town. Town coordinates are rounded to 0.01°."""
 _COAST_ERROR_M: Final = 6000.0
-"""Distance from a coastline within which land and sea are uncertain. It is twice the coastlines' tolerance."""
+"""Distance from a coastline within which a position cannot be reliably classified as land or sea.
+
+The value is twice the error of the simplified coastline data.
+"""
 _COMPASS: Final = ("N", "NE", "E", "SE", "S", "SW", "W", "NW")
 
 
@@ -84,7 +87,10 @@ def surface(at: Position) -> Literal["land", "sea", "coast"]:
 
 
 def swap_hint(fix: Fix) -> str | None:
-    """Return a hint if at least half the receivers are at sea, but none would be with their coordinates swapped."""
+    """Return a hint if the receivers' latitudes and longitudes seem to have been swapped.
+
+    A swap is suspected if at least half the receivers are at sea, and none would be after swapping.
+    """
     places = [
         (receiver.geolocation.latitude, receiver.geolocation.longitude)
         for receiver in fix.receivers_used

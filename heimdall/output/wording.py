@@ -225,9 +225,10 @@ def _dms(degrees: float, positive: str, negative: str) -> str:
 
 
 def _is_default_confidence(fix: Fix, confidence: float) -> bool:
-    """Return whether `confidence` is just the default: the probability that the error is below 1 km.
+    """Return whether a fix's `confidence` is the default measure: the probability that its error is below 1 km.
 
-    That value adds nothing to the ellipse, and makes good long-wave fixes look poor, so it is not shown.
+    The default is not displayed, because it follows from the error ellipse. It would also make good long-wave fixes
+    look poor, since their errors normally exceed 1 km.
     """
     return is_positive_definite(fix.covariance_m2) and math.isclose(
         confidence, default_confidence(*principal_axes(fix.covariance_m2)[:2]), abs_tol=1e-4

@@ -102,13 +102,16 @@ class Clock:
         return stated
 
     def stopped(self, stamp_ns: float) -> Self:
-        """Return this clock with its error frozen at a timestamp, for samples already compensated for drift."""
+        """Return a copy of this clock model whose error stays constant at its value at the given timestamp.
+
+        Use the copy for samples that have already been compensated for clock drift.
+        """
         curve = self.curve and replace(self.curve, wander_ns=(0.0,) * len(self.curve.times_s))
         return replace(self, offset_ns=self.error_ns(stamp_ns), drift_ppm=0.0, curve=curve)
 
 
 UNCALIBRATED: Final = Clock(offset_ns=0.0, drift_ppm=0.0, epoch_ns=0, from_ns=NANOSECONDS, until_ns=0)
-"""A placeholder calibration that is never valid.
+"""A placeholder clock calibration for an uncalibrated receiver. It is not valid at any time.
 
-It lets an uncalibrated receiver keep its row in a table whose rows correspond to a file's channels.
+Such a receiver must stay in the receiver table, because the table's rows may correspond to the channels of a recording.
 """

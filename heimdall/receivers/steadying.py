@@ -15,7 +15,7 @@ from heimdall.wire.time import NANOSECONDS
 _NEGLIGIBLE_SIGMAS: Final = 0.3
 """Largest clock drift within a recording that is left uncompensated, as a fraction of the timing sigma.
 
-It adds at most 9 % to the variance of a burst at either end of the recording.
+The worst case is a burst at either end of the recording, whose timing variance then grows by 0.3² = 9 %.
 """
 _NEGLIGIBLE_SAMPLES: Final = 0.125
 """Largest clock drift, in samples, that is left uncompensated. More would smear the correlation peak."""

@@ -157,7 +157,10 @@ def _feature(feature: Any, where: str) -> Receiver:
 
 
 def _with_unique_serials(rows: list[TableRow]) -> list[TableRow]:
-    """Drop ambiguous serial numbers from rows that have another name. Cheap dongles often share one serial."""
+    """Stop using a serial number as a receiver's alias if several table rows share it, as cheap dongles often do.
+
+    A row keeps its serial number if it has no other name.
+    """
     owners = Counter(name for row in rows for name in set(map(words_of, _names(row))))
     kept = []
     for row in rows:

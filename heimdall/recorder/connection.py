@@ -21,9 +21,10 @@ from heimdall.recorder.protocol import KEEPALIVE, REFERRAL, Block, Dialogue, Rec
 from heimdall.wire.text import printable
 
 PATIENCE_S: Final = 10.0
-"""Timeout for each reply from a receiver.
+"""Timeout for each reply from a KiwiSDR, in seconds.
 
-It outlasts a brief stall of a home connection, without occupying the other receivers' channels for long.
+The timeout is long enough to survive a brief stall of a home internet connection. It is kept short because the recorder
+occupies a channel on every other KiwiSDR while it waits.
 """
 _PORT: Final = 8073
 _AGENT: Final = "Heimdall"

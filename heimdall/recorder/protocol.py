@@ -34,7 +34,10 @@ _OVERLOAD: Final = 0x02
 _IQ: Final = 0x08
 _LITTLE_ENDIAN: Final = 0x80
 _NO_FIX_S: Final = 252
-"""Age of the last GNSS fix at which a timestamp is invalid. The counter saturates here, and 255 means no fix."""
+"""Age of a KiwiSDR's last GNSS fix from which its timestamps are treated as invalid.
+
+The age that a KiwiSDR reports stops increasing at this value. The special value 255 means that it has no fix.
+"""
 _BLOCK_SAMPLES: Final = range(64, 4097)
 """Accepted numbers of samples per block: from an eighth to eight times the usual 512."""
 _RATES_HZ: Final = (10_000, 50_000)

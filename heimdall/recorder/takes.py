@@ -12,7 +12,10 @@ MOST_APART_S: Final = 60.0
 The recorder never waits this long for a receiver, so a larger difference means that a clock is wrong.
 """
 _SETTLING_S: Final = 3.0
-"""Seconds of samples within which valid timestamps must begin. In practice, only the first 0.1 s are stale."""
+"""Maximum duration of the samples that a KiwiSDR may send before its first valid timestamp, in seconds.
+
+In practice, only the first 0.1 s of a connection has stale timestamps.
+"""
 _STEP_TOLERANCE: Final = 1e-3
 """Tolerance for the interval between consecutive timestamps, as a fraction of a sample block's duration.
 

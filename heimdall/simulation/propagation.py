@@ -97,9 +97,10 @@ def draw_positions_m(network: Network, count: int, rng: np.random.Generator) -> 
 def draw_present(
     shape: tuple[int, int], max_missing: int, rng: np.random.Generator, complete: float = 0.5
 ) -> npt.NDArray[np.bool_]:
-    """Draw a mask of the receivers that take part in each scene.
+    """Draw a random mask of the receivers that take part in each simulated scene.
 
-    All are present in the fraction `complete` of the scenes. In the rest, 1 to `max_missing` receivers are absent.
+    The argument `complete` is the fraction of scenes that have all receivers. Each other scene lacks between 1 and
+    `max_missing` receivers.
     """
     count, receivers = shape
     missing = np.where(rng.random(count) < complete, 0, rng.integers(1, max_missing + 1, count))

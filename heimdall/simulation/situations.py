@@ -168,7 +168,10 @@ def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture
 
 
 def _sites_m(count: int, spacing_m: tuple[float, float], rng: np.random.Generator) -> Array:
-    """Draw (east, north) receiver positions around the origin, each within `spacing_m` of two earlier ones."""
+    """Draw random (east, north) receiver positions around the origin.
+
+    Receivers are placed one at a time, each within `spacing_m` of two that have already been placed.
+    """
     sites = np.zeros((1, 2))
     while len(sites) < count:
         site = sites[rng.integers(len(sites))] + rng.uniform(*spacing_m) * _direction(rng)
@@ -244,7 +247,10 @@ def _faded(
 
 
 def _stretched(heard: Samples, time_s: Array, shares: Array, frequency_hz: float) -> Samples:
-    """Apply a sample-clock offset or Doppler: delay each row and its carrier by `shares` times the elapsed time."""
+    """Simulate a sample-clock offset or Doppler effect by applying a delay that grows linearly with time.
+
+    `shares` holds each receiver's rate of growth, in seconds per second. The delay also shifts the carrier's phase.
+    """
     steps = np.arange(len(time_s) * _OVERSAMPLING) / _OVERSAMPLING
     fine_s, half = time_s[0] + (time_s[1] - time_s[0]) * steps, len(time_s) // 2
     rows = []

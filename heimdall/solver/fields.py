@@ -91,7 +91,7 @@ class Candidate(Record):
     normal = Field(3)
     height = Field()
     cost = Field()
-    """The total cost: `chi_square` plus the terms of the position priors."""
+    """The candidate position's total cost: its χ² plus the penalties from the position priors."""
     chi_square = Field()
     covariance = Field(3)
     """The east-north covariance, as (ee, en, nn)."""
@@ -104,7 +104,7 @@ class Step(Record):
     normal = Field(3)
     height = Field()
     sigmas = Field()
-    """The step's length, in standard deviations of the candidate."""
+    """The length of the Gauss-Newton step, in standard deviations of the current position estimate."""
 
 
 class Summary(Record):

@@ -166,9 +166,10 @@ class Symbol:
         return self.op("ReduceSum", self.integers([axis]))
 
     def dot(self, other: "Operand") -> "Symbol":
-        """Return the dot product of column vectors.
+        """Return the dot product of column vectors of shape (…, n, 1).
 
-        The sum covers both matrix axes, although the last has length 1. That is ten times faster than `sum(-2)`.
+        The products are summed over the last two axes. This gives the same result as `sum(-2)`, but is ten times
+        faster.
         """
         return (self * other).op("ReduceSum", self.integers([-2, -1]))
 

@@ -66,7 +66,10 @@ NOT_TESTED: Final = -1.0
 If no position fits their times of arrival at all, the low p-value is reported instead.
 """
 _UNLIKELY: Final = -2 * float(np.log(0.05))
-"""The χ² at which a position is 1/20 as likely as the fix. This is also the boundary of the 95 % ellipse."""
+"""The increase in χ² over the best fit at which a position is 1/20 as likely as the fix.
+
+The same increase defines the boundary of the 95 % error ellipse.
+"""
 FAULT_SIGMAS: Final = 4.5
 """Outlier threshold: a receiver is excluded only if that lowers χ² by the square of this value.
 
@@ -95,7 +98,10 @@ The fit converges quickly if that receiver really is the outlier.
 _CONVERGED_SIGMAS: Final = 0.01
 """Step length, in sigmas, at which the solver has converged. Shorter steps lower the cost by under 0.0001."""
 _RETRY_SHARE: Final = 0.25
-"""Factor by which a step is shortened if it raises the cost. Halving would take twice as many iterations."""
+"""Factor by which a Gauss-Newton step is scaled for another attempt if it has raised the cost.
+
+A factor of 0.5 would need twice as many attempts to reach the same step length.
+"""
 _STEP_SHARE: Final = 0.5
 """Growth of the maximum Gauss-Newton step with the distance from the network's centre.
 
@@ -397,7 +403,7 @@ def _leave_out(
     heard = _heard(inputs)
 
     def fall(number: Symbol | float) -> Symbol:
-        """Return the reduction in χ² that is required to accept the exclusions of round `number`."""
+        """Return how much χ² must fall to justify excluding `number` + 1 receivers as outliers."""
         return (heard.of(number) + 1.0) * FAULT_SIGMAS**2
 
     def pending(summary: Summary, number: Symbol | float) -> Symbol:

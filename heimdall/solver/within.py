@@ -54,6 +54,6 @@ class WithinPrior:
         return self.strength * (spread2 / self.width2).op("Log"), self.strength / spread2, inwards
 
     def extent(self, point: Symbol) -> Symbol:
-        """Return the distance from a point to the far side of the circle."""
+        """Return the distance from a point to the farthest edge of the job's circular search area."""
         away = self.centre - point
         return away.dot(away).sqrt() + self.radius

@@ -42,9 +42,10 @@ _COLUMNS: Final = {
 _LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
 _PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
 _STRAY_SHARE: Final = 0.2
-"""Fraction of transmissions with invalid values above which a position or height column is ignored.
+"""Largest tolerated fraction of transmissions with invalid values in a position or height column.
 
-Typing errors are much rarer than this, so such a column probably does not describe the transmitter.
+Typing errors are much rarer than this. A column with more invalid values probably does not describe the transmitter,
+and is ignored.
 """
 _KNOWN_HEIGHTS: Final = 2048
 """Size of the cache of transmitter heights. It covers aircraft altitudes in steps of 25 ft up to 50,000 ft."""

@@ -53,7 +53,10 @@ class Grouping:
         self._typical_ns = max(self._typical_ns, median_low(sizes_ns or [0.0]))
 
     def begin(self, rows: Sequence[Row]) -> None:
-        """Record each receiver's first timestamp. Call this first unless `split` will see the table from its start."""
+        """Record each receiver's first timestamp, given the first rows of the table.
+
+        Call this before the `split` method, unless that method will receive the table's rows from the beginning.
+        """
         self._heard(rows)
 
     def choose(self, names: Iterable[Sequence[Row]]) -> None:
@@ -82,7 +85,7 @@ class Grouping:
         return (has_repeats or self._has_several_sources(rows)) and self._repeats().is_mixed(self._heard(rows))
 
     def is_late(self, rows: Sequence[Row], answered: Sequence[Row]) -> bool:
-        """Return whether `rows` are late arrivals of the already processed transmission in `answered`."""
+        """Return whether `rows` belong to an already processed transmission, whose earlier rows are in `answered`."""
         heard = self._heard(rows)
         return not heard or self._repeats().is_late(heard, self._heard(answered))
 

@@ -20,7 +20,7 @@ _READ_BYTES: Final = 1 << 16
 _READ_AHEAD: Final = 4
 """Number of chunks that are read ahead. When they are all pending, the pipe's writer blocks."""
 _TICK_S: Final = 0.1
-"""Seconds between the pause events of an idle pipe."""
+"""Interval, in seconds, at which the reader yields a `Pause` event while no input arrives on the pipe."""
 
 
 class Piece(NamedTuple):

@@ -134,10 +134,10 @@ class _Fit(NamedTuple):
         return int(self.scores.argmax()) if worst > max(_OUTLIER_SIGMAS, second * (1 + _ROUNDING)) else None
 
     def sigmas(self, variances: Floats) -> Floats:
-        """Propagate the pairs' variances to an independent standard deviation for each timestamp.
+        """Return a standard deviation for each fitted timestamp, derived from the variances of the pairwise TDOAs.
 
-        A receiver's noise is common to all its pairs and does not average out. Its variance is therefore at least half
-        the variance of its best pair.
+        The timestamps are treated as independent. A receiver's noise is common to all its pairs, so it does not average
+        out. Each timestamp therefore gets at least half the variance of that receiver's most precise pair.
         """
         scale = variances.max()
         propagated = scale * own_variances(self.gain * (variances / scale) @ self.gain.T)

@@ -46,12 +46,16 @@ A "repeat" is a row whose receiver has already occurred under the same name.
 The correct rule meets these limits even if each of four receivers detects only 40 % of the packets.
 """
 _LAST_RESORT: Final = 1.5
-"""Divisor that lowers the score of grouping rows by the time since each receiver's first timestamp.
+"""Penalty for the rule that groups table rows by the time elapsed since each receiver's first timestamp.
 
-Such a grouping is a last resort, because it is wrong if a receiver missed the first packet.
+When grouping rules are compared, this rule's score is divided by the penalty. The rule is a last resort, because it
+fails if a receiver missed the first packet.
 """
 _MOST: Final = 0.8
-"""Fraction of cases in which a property must hold to be typical of a table. It allows for lost and faulty rows."""
+"""Fraction of cases that counts as "nearly all" in the heuristics that group table rows into transmissions.
+
+The value is below 1 to allow for lost and faulty rows.
+"""
 _FITTED: Final = 9
 """Number of row groups that are sampled to test whether their timestamps fit a single transmitter position.
 
@@ -167,10 +171,11 @@ class Repeats:
         return len(_receivers(rows)) >= self.fewest
 
     def _without_doubles(self, names: Sequence[Group]) -> Sequence[Group]:
-        """Drop rows that duplicate a reception, for example from a second antenna.
+        """Drop table rows that duplicate a reception, for example from a receiver's second antenna.
 
-        Duplicates are generally dropped all or not at all. Dropping only those whose source and time happen to agree
-        would make those columns look useful for grouping.
+        In general, either all suspected duplicates are dropped or none is. If only those with matching `source` and
+        `time` cells were dropped, the remaining ones would all differ in these columns. The columns would then wrongly
+        appear to distinguish transmissions.
         """
         doubles = [pair for rows in names for pair in self._doubles(rows)]
         alike = [(first, row) for first, row in doubles if (first.source, first.time_ns) == (row.source, row.time_ns)]
@@ -305,7 +310,7 @@ class _Separation(NamedTuple):
 
 
 def _separation(before: Sequence[Group], after: Sequence[Group]) -> _Separation:
-    """Score a split with a binomial test.
+    """Score a proposed division of table rows into transmissions, using a binomial test.
 
     Under the null hypothesis, two rows from the same receiver stay together as often as two from different receivers.
     """

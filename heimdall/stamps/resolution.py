@@ -110,11 +110,11 @@ class Rounding:
 
     @property
     def matters(self) -> bool:
-        """Whether significant rounding has been detected, so that jobs must go through `widened`."""
+        """Whether the timestamps are rounded so coarsely that each job's sigmas must be increased with `widened()`."""
         return isinstance(self._resolution, CaptureError) or bool(self._resolution.sigma_ns)
 
     def survey(self, jobs: Iterable[Arrivals]) -> None:
-        """Add jobs to the sample, and re-estimate the rounding whenever the sample has doubled."""
+        """Collect these jobs' timestamps, and re-estimate the rounding step whenever the collection has doubled."""
         for job in islice(jobs, SURVEYED - len(self._sample)):
             self._sample.append({arrival.id: Decimal(repr(arrival.arrival_ns)) for arrival in job.receivers})
             self._listed.update((arrival.id, vars(arrival)) for arrival in job.receivers)
@@ -159,9 +159,11 @@ class Rounding:
 
 
 def _allowed_for_ns(arrival: Arrival) -> float:
-    """Return the rounding error, as a standard deviation, that an arrival already accounts for.
+    """Return how much rounding error, as a standard deviation, a time of arrival already allows for.
 
-    Rounding to whole nanoseconds counts as covered if the fraction may be stored in `time_error_ns`.
+    This is normally its `arrival_sigma_ns`. A large timestamp may have its fractional nanoseconds stored in
+    `time_error_ns`, and then only appears to be rounded. In that case, the result is at least the error of rounding to
+    1 ns.
     """
     has_fraction = arrival.time_error_ns is not None and abs(arrival.arrival_ns) >= FRACTIONS_BELOW_NS
     return max(arrival.arrival_sigma_ns or 0.0, 1 / STEPS_PER_SIGMA if has_fraction else 0.0)

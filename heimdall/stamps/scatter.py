@@ -30,7 +30,10 @@ the timing sigma to about 5 %.
 _FEWEST_TRANSMISSIONS: Final = 5
 """Minimum number of transmissions for an estimate. Fewer would not be representative of the network."""
 _FEWEST_DEGREES: Final = 0.5
-"""Minimum degrees of freedom for a fix to count. With fewer, its residuals mostly reflect the assumed height."""
+"""Minimum degrees of freedom that a fix's residuals need to be used for estimating the timing noise.
+
+With fewer, the residuals mostly reflect the assumed height of the transmitter.
+"""
 _CULPRIT_SHARE: Final = 0.8
 """Fraction of all rejected timestamps that must come from one receiver for it to count as faulty.
 
@@ -43,7 +46,10 @@ _LOST_BY_CAP: Final = 0.1
 Capping lowers their mean by 0.09 for one degree of freedom, and by 0.13 for five. One value is close enough for all.
 """
 _STANDARD_ERRORS: Final = 4.0
-"""Significance needed for a warning, in standard errors. It is high because the test repeats after every batch."""
+"""Number of standard errors by which the measured and specified timing sigmas must differ to cause a warning.
+
+The threshold is high because the test is repeated after every batch of fixes, and each repeat risks a false alarm.
+"""
 _TOO_SMALL: Final = 1.3
 """Ratio of the measured to the specified timing sigma above which a warning is given.
 
@@ -101,7 +107,10 @@ class Scatter:
         self._heard: Counter[str] = Counter()
 
     def wants(self, job: Arrivals) -> bool:
-        """Return whether this job's result should be sampled with `add`. Call this exactly once per job."""
+        """Return whether this job is selected for estimating the timing noise. If so, pass its result to `add()`.
+
+        Call this exactly once per job.
+        """
         if len(job.receivers) <= FEWEST_STAMPS:
             return False
         self._offered += 1

@@ -80,7 +80,11 @@ class ArrivalsTable:
         return (self._rows(range(first, min(first + BATCH, len(self)))) for first in range(0, len(self), BATCH))
 
     def _scan(self, lines: Iterator[str], where: str) -> list[Numbers]:
-        """Scan the rows into four arrays: name index (-1 for none), last line, receiver hash and source hash."""
+        """Read the table, and return four arrays with one element per row.
+
+        The arrays hold the index of the row's transmission name (-1 if it has none), the line on which the row ends, a
+        hash of its receiver, and a hash of its source.
+        """
         known: dict[str | None, int] = {None: -1}
         numbers, last_lines, receivers, sources = arrays = [array("i") for _ in range(4)]
         header, name_in, receiver_in = self._reader.header, self._reader.name_in, self._reader.grouping.receiver_in
@@ -106,10 +110,11 @@ class ArrivalsTable:
         """
 
     def _split(self, numbers: Numbers, shared: Numbers) -> None:
-        """Split rows that share a name into separate transmissions, and rebuild the index.
+        """Split rows that share a transmission name into separate transmissions, and rebuild the row index.
 
-        `shared` lists the names that are known to be reused. If the chosen rule splits rows at gaps, it is applied to
-        all other names too. Their reuse would go unnoticed if each transmission was detected by different receivers.
+        `shared` lists the names that are known to be reused. Other names may be reused unnoticed, if each of their
+        transmissions was detected by different receivers. A grouping rule that splits rows at gaps is therefore applied
+        to all names.
         """
         grouping, firsts = self._reader.grouping, np.append(self._order[self._starts[:-1]], -1)[numbers]
         unshared = np.setdiff1d(np.arange(len(self), dtype=np.int32), shared)
@@ -140,9 +145,10 @@ class ArrivalsTable:
             raise CaptureError(f"{where}: line {self._last_lines[-2] + 1}: a quote is not closed")
 
     def _rows(self, numbers: range) -> list[list[Row]]:
-        """Return the rows of each of these transmissions.
+        """Return the table rows of each of the given transmissions.
 
-        A transmission with too many rows is truncated, but keeps one extra row so that it still exceeds the limit.
+        If a transmission has more rows than allowed, it is truncated to one row over the limit, so that the excess is
+        still detected later.
         """
         starts = self._starts[numbers]
         counts = np.minimum(self._starts[1:][numbers] - starts, self._reader.most_rows + 1)

@@ -51,14 +51,17 @@ CORRELATED_KINDS: Final = ("cholesky", "sigma_rho", "sigma_angle")
 
 
 class Origin(Document):
-    """A fixed origin of relative positions."""
+    """A fixed geographic point relative to which a model expresses positions."""
 
     latitude: Latitude
     longitude: Longitude
 
 
 class Position(Document):
-    """How to read the position output: raw * scale + offset, per axis, in `frame`."""
+    """The contract section that describes how to interpret the model's position output.
+
+    Each coordinate is `raw * scale + offset`, in the coordinate system named by `frame`.
+    """
 
     output: str
     frame: Literal["wgs84_deg", "delta_deg", "enu_m"]
@@ -83,7 +86,7 @@ class Position(Document):
 
     @property
     def unit(self) -> Literal["m", "deg"]:
-        """The unit after scaling."""
+        """The unit of the position output after its scale and offset have been applied."""
         return "m" if self.frame == "enu_m" else "deg"
 
 
@@ -114,7 +117,7 @@ class Uncertainty(Document):
 
 
 class Confidence(Document):
-    """An output from 0 to 1: the model's own confidence."""
+    """The contract section that describes the output in which a model reports its confidence, from 0 to 1."""
 
     output: str
 
@@ -136,7 +139,10 @@ class Details(Document):
 
 
 class Tolerance(Document):
-    """An output is reproduced if |actual - expected| ≤ atol + rtol · |expected|."""
+    """The tolerance for comparing a model output with a golden test vector.
+
+    The output passes if |actual - expected| ≤ atol + rtol · |expected|.
+    """
 
     rtol: float = Field(ge=0)
     atol: float = Field(ge=0)
@@ -315,7 +321,7 @@ class ModelContract(Document):
 
     @property
     def needs_signals(self) -> bool:
-        """Whether an input or the origin depends on which receivers have a signal."""
+        """Whether a model input or the origin of relative positions depends on which receivers detect a signal."""
         masks = (bound for bound in self.inputs.values() if isinstance(bound, ReceiverMaskInput))
         return self.position.origin == "signal_centroid" or any(mask.of == "signals" for mask in masks)
 

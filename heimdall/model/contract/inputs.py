@@ -20,7 +20,7 @@ class Document(BaseModel):
 
 
 class Floor(Document):
-    """The floor that keeps the logarithm finite."""
+    """A small value that keeps a spectrogram's logarithm finite. It is either added or used as a lower limit."""
 
     kind: Literal["add", "clamp"] = "add"
     value: float = Field(gt=0)
@@ -35,7 +35,11 @@ class Peak(Document):
 
 
 class Normalise(Document):
-    """Normalisation of a spectrogram. Only fixed statistics preserve the signal level, which indicates position."""
+    """Settings for normalising a spectrogram.
+
+    The received signal level carries information about the transmitter's position. That level is preserved only if the
+    normalisation uses fixed statistics.
+    """
 
     kind: Literal["none", "fixed", "per_sample", "per_receiver"] = "none"
     mean: Number = 0.0
@@ -43,7 +47,7 @@ class Normalise(Document):
 
 
 class Frames(Document):
-    """A fixed number of frames, and how to crop and pad to it."""
+    """Settings for cropping or padding a spectrogram to a fixed number of time frames."""
 
     count: int = Field(ge=1)
     place: Literal["start", "centre"] = "start"
@@ -65,7 +69,7 @@ class _Input(Document):
 
 
 class LogMelInput(_Input):
-    """Log-mel spectrogram of every receiver: axes batch, receiver, mel, frame."""
+    """A model input with each receiver's log-mel spectrogram. Its axes are batch, receiver, mel and frame."""
 
     feature: Literal["log_mel"]
     signal: Literal["iq", "envelope", "real"] = "iq"
@@ -92,7 +96,7 @@ class LogMelInput(_Input):
 
     @property
     def spec(self) -> LogMelSpec:
-        """The parameters of the signal processing."""
+        """This input's settings, as parameters for computing the log-mel spectrogram."""
         return LogMelSpec(
             signal=self.signal,
             n_fft=self.n_fft,
@@ -161,7 +165,7 @@ IQ_COLUMNS: Final = frozenset(
 
 
 class Column(Document):
-    """One receiver feature: (value - offset) / scale, then clipped."""
+    """One per-receiver feature of a model input. It is normalised as (value - offset) / scale, and then clipped."""
 
     name: ColumnName
     offset: Number = 0.0
@@ -197,14 +201,14 @@ class ReceiverFeaturesInput(_Input):
 
 
 class ReceiverPositionsInput(_Input):
-    """Positions of the receivers, as columns: axes batch, receiver, column."""
+    """A model input with the receivers' coordinates. Its axes are batch, receiver and column."""
 
     feature: Literal["receiver_positions"]
     columns: list[Column] = Field(min_length=1)
 
 
 class ReceiverIdsInput(_Input):
-    """Integer identity of each receiver: axes batch, receiver."""
+    """A model input that identifies each receiver by an integer. Its axes are batch and receiver."""
 
     feature: Literal["receiver_ids"]
     table: dict[str, int] | Literal["row"] = Field(description="Integer of each id; row = the receiver's row number.")
@@ -217,7 +221,10 @@ class ReceiverIdsInput(_Input):
 
 
 class ReceiverMaskInput(_Input):
-    """A mask of the rows that hold a receiver or, optionally, a receiver with a signal. Axes: batch, receiver."""
+    """A model input that marks which tensor rows hold a receiver. Its axes are batch and receiver.
+
+    Optionally, only the receivers that detect a signal are marked.
+    """
 
     feature: Literal["receiver_mask"]
     true_means: Literal["present", "absent"]
@@ -270,7 +277,7 @@ class Measurement(Document):
 
     @property
     def spec(self) -> MeasurementSpec:
-        """The parameters of the signal processing."""
+        """These settings, as parameters for measuring each receiver's signal."""
         return MeasurementSpec(
             epsilon=self.epsilon,
             epsilon_in_signal=self.snr_epsilon == "both",

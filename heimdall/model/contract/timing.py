@@ -47,7 +47,7 @@ class Timing(Document):
 
     @property
     def searches(self) -> bool:
-        """Whether any parameter is `auto`, so that it is determined for each job."""
+        """Whether any timing parameter is set to `auto`, which means that it is determined anew for each job."""
         return "auto" in (self.bands, self.max_lag_s, self.max_offset_hz)
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
@@ -67,10 +67,10 @@ class Timing(Document):
 
     @property
     def spec(self) -> ArrivalSpec:
-        """The parameters of the signal processing.
+        """These settings, as parameters for measuring times of arrival.
 
         Raises:
-            ValueError: some are `auto`.
+            ValueError: a setting is `auto`, and so has no fixed value.
         """
         if self.bands == "auto" or self.max_lag_s == "auto" or self.max_offset_hz == "auto":
             raise ValueError("timing has parameters that are auto: they depend on the job")

@@ -52,7 +52,10 @@ _CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to ab
 _INDOORS_NS: Final = 1000.0
 _OSM_ZOOMS: Final = (3, 18)
 _OSM_WIDTH_M: Final = 1e7
-"""Ellipse size that suits OpenStreetMap's zoom level 0. Each further level halves it."""
+"""Size of an error ellipse, in metres, for which a link to OpenStreetMap uses zoom level 0.
+
+The zoom level rises by one each time the ellipse's size halves.
+"""
 
 
 @dataclass(slots=True)

@@ -34,11 +34,17 @@ _LEAST_BINS: Final = 32
 _SLICES: Final = (4, 24)
 """Minimum and maximum number of time slices in the plot of delay over time."""
 _SLICE_GAIN: Final = 200.0
-"""Target value of bandwidth · duration · coherence² per time slice, which puts its peak 23 dB above the noise."""
+"""Target SNR of the correlation peak in each time slice of the delay-over-time plot, as a power ratio (23 dB).
+
+The SNR of a slice is bandwidth · duration · coherence², so this target determines the slices' duration.
+"""
 _MOST_SUMS: Final = 1 << 22
 """Maximum number of cross-spectrum values held for all time slices and pairs (32 MiB)."""
 _MOST_SAMPLES: Final = 1 << 25
-"""Maximum number of samples to correlate, summed over receivers. Beyond it, time slices are read only in part."""
+"""Maximum number of IQ samples to correlate for the diagnostic plots, summed over all receivers.
+
+If a signal is longer, only a part of each of its time slices is read.
+"""
 _OVERSAMPLING: Final = 8
 """Number of points at which a correlation is evaluated across the width of its peak."""
 

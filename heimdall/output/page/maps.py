@@ -38,7 +38,7 @@ _KEPT: Final = 1000
 Older points are dropped in bulk, once twice this number have accumulated.
 """
 _CLOSE_UP_BELOW: Final = 0.5
-"""Fraction of the overview map's width that the fixes must span. If they span less, a close-up map is added."""
+"""Threshold for adding a close-up map: the fixes span less than this fraction of the overview map's width."""
 _MARK_WITHIN: Final = 4.0
 """Largest factor by which a map is enlarged to include known sites and search circles."""
 _DOT: Final = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0"
@@ -323,10 +323,11 @@ def _outline(place: Fix | SecondPosition) -> list[Position]:
 
 
 def _misfit_s(fix: Fix, pair: Pair, latitudes: Array, longitudes: Array) -> Array:
-    """Return a pair's predicted minus measured TDOA at the given positions. It is zero on the pair's hyperbola.
+    """Return a receiver pair's predicted minus measured TDOA at the given positions. It is zero on their hyperbola.
 
-    Where possible, the measured TDOA is reconstructed from the fix and its residuals. This cancels small differences
-    between `_travel_s` and the model's own geometry, which would move the curves out of a close-up.
+    Where possible, the measured TDOA is reconstructed from the fix and its residuals. This module computes travel times
+    slightly differently from the model. With the raw measurement, that difference could shift the hyperbola off a
+    close-up map.
     """
     misfits = []
     known = pair.first.residual_ns is not None and pair.second.residual_ns is not None

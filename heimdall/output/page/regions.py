@@ -1,8 +1,9 @@
 """Compute the non-elliptical confidence regions of a fix, as contours of the solver's cost function.
 
-An error ellipse is the same contour of the linearised cost. A result contains residuals and a covariance but not the
-solver's weights, so weights are fitted to reproduce that covariance. The regions then differ from the ellipses only
-because of the nonlinear geometry.
+The cost is a weighted sum of squared residuals, and an error ellipse is a contour of its linearised form. A result does
+not include the weight that the solver gave each receiver. The weights are therefore estimated, by adjusting them until
+they reproduce the result's covariance. The regions then differ from the ellipses only because of the nonlinear
+geometry.
 """
 
 import math
@@ -25,11 +26,16 @@ _FEWEST: Final = 3
 _VISIBLE: Final = 0.3
 """Relative deviation from the error ellipse above which the exact confidence region is drawn."""
 _ROUNDS: Final = 30
-"""Number of iterations for fitting the receivers' weights. Each roughly halves the remaining error."""
-_MATCH: Final = 0.2
-"""Relative tolerance within which the fitted weights must reproduce the ellipse's axes.
+"""Number of iterations for recovering the solver's per-receiver weights from a fix's covariance.
 
-A larger mismatch means that the ellipse was widened by an effect that the cost function does not model.
+Each iteration roughly halves the remaining error.
+"""
+_MATCH: Final = 0.2
+"""Largest relative mismatch between the axes of a fix's reported error ellipse and a recomputed one.
+
+To draw confidence regions, this module reconstructs the solver's cost function, and checks it by recomputing the
+ellipse. A larger mismatch means that the reported ellipse was widened by an effect that the cost function does not
+model.
 """
 _FIRST_CELLS: Final = (24, 48)
 """Initial numbers of radial and angular cells in the polar grid around the receivers."""
@@ -38,7 +44,10 @@ _SMOOTH_SIGMAS: Final = 0.3
 _MOST_CELLS, _MOST_HALVINGS = 4000, 48
 """Limits on grid refinement, which bound the time spent on a long, thin region."""
 _CURVATURE: Final = 1.5
-"""Safety factor for how much more the residuals may vary inside a grid cell than between its corners."""
+"""Safety factor for estimating how much the timing residuals vary inside a grid cell.
+
+The residuals are evaluated only at the cell's corners, and the variation found there is multiplied by this factor.
+"""
 _CORNERS: Final = np.array([[0, 0], [0, 1], [1, 1], [1, 0]])
 
 
@@ -142,7 +151,7 @@ class _Cost:
         return away_m * np.sqrt(strength * np.log1p(away_m2 / width_m2) / away_m2), strength / (width_m2 + away_m2)
 
     def _lengths_m(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
-        """Return the travel times to the receivers in metres, and their derivatives with respect to height."""
+        """Return the path lengths to the receivers in metres, and their derivatives with respect to height."""
         heights_m = (self._path.height_m or 0.0) + np.array([[0.0], [self._step_m]])
         place = np.asarray(latitudes)[..., None, None], np.asarray(longitudes)[..., None, None], heights_m
         propagation = self._path.propagation

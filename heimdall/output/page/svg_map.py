@@ -40,10 +40,16 @@ _LONG_LINE: Final = 1000
 _FINEST: Final = 4
 """Maximum number of decimals in pixel coordinates. More would be invisible even at the highest zoom."""
 _STEPS: Final = 300
-"""Ratio of a line's size to the resolution of its coordinates, which keeps it smooth when zoomed in."""
+"""Number of coordinate steps across the extent of a drawn line, which sets the precision of its SVG path.
+
+Smaller shapes thus get more decimals, and stay smooth when the map is zoomed in.
+"""
 _MOST_DOTS: Final = 3000
 _NEAR_FOCUS: Final = 2.0 ** np.arange(-6, 3)
-"""Pixel offsets of extra grid lines around a fix, so that traced curves still intersect there when zoomed in."""
+"""Distances from a fix, in pixels, at which extra points are added to the grid for tracing hyperbolas.
+
+The finer grid ensures that the hyperbolas still intersect at the fix when the map is zoomed in.
+"""
 _KILOMETRE_M: Final = 1000.0
 
 
@@ -269,7 +275,7 @@ def _decimals(step: float) -> int:
 
 
 def _middle_longitude(longitudes: Array) -> float:
-    """Return the central longitude of a set, which lies opposite the widest gap between its members."""
+    """Return the longitude on which to centre a map: the one opposite the widest gap between the given longitudes."""
     ordered = np.sort(longitudes % 360)
     gaps = np.diff(ordered, append=ordered[0] + 360)
     return float((ordered[gaps.argmax()] + gaps.max() / 2) % 360 - 180)
@@ -286,7 +292,10 @@ def _round_down(value: float) -> float:
 
 
 def ticks(low: float, high: float, least: int = 2) -> list[tuple[float, str]]:
-    """Return round axis ticks within a range, as (value, label). There are `least` to 2.5 · `least` of them."""
+    """Return axis ticks at round values within a range, as (value, label) pairs.
+
+    The argument `least` is the minimum number of ticks. Up to 2.5 times as many may be returned.
+    """
     step = _round_down((high - low) / least)
     decimals = max(0, -math.floor(math.log10(step)))
     indices = range(math.ceil(low / step), math.floor(high / step) + 1)
@@ -315,9 +324,10 @@ def _path(pixels: Array, decimals: int = 1) -> str:
 
 
 def _visible_paths(pixels: Array, starts: NDArray[np.intp]) -> str:
-    """Return SVG path data for the lines that begin at the indices `starts`, omitting points with no visible effect.
+    """Return SVG path data for several polylines, omitting points that have no visible effect.
 
-    Each point gets a Cohen-Sutherland outcode. For an off-screen run with one code, only the end points are kept.
+    `starts` holds the index of each polyline's first point. If consecutive points lie in the same off-screen region
+    (they have the same Cohen-Sutherland outcode), only the first and last are kept.
     """
     codes = np.concatenate([pixels < 0, pixels > _SIZE], axis=1) @ (1, 2, 4, 8)
     ends = np.append(starts[1:], len(codes))

@@ -32,7 +32,10 @@ _FLAGS: Final = ["-std=gnu11", "-O3", "-fno-math-errno", "-fno-trapping-math", "
 _WARNINGS: Final = ["-Wall", "-Wextra", "-Wshadow"]
 _LIBRARY_FLAGS: Final = ["-shared", "-fPIC", "-fvisibility=hidden"]
 _PLAIN_COMPLEX_PRODUCTS: Final = "-fcx-limited-range"
-"""Compiler flag for complex multiplication without special cases for infinity, as in numpy. Clang needs version 18."""
+"""Compiler flag that makes complex multiplication skip the special cases for infinity, as numpy does.
+
+Clang supports this flag from version 18.
+"""
 
 
 class BuildFailed(Exception):
@@ -40,7 +43,7 @@ class BuildFailed(Exception):
 
 
 def compile_kernels(target: Path, more_flags: Sequence[str] = ()) -> list[Path]:
-    """Compile all builds into a folder, and return their files."""
+    """Compile every CPU variant of the C kernels into a folder, and return the compiled files."""
     if os.name != "posix" or sys.maxsize < 1 << 32:
         raise BuildFailed("they need a 64-bit POSIX system")
     checksum = runpy.run_path(str(FOLDER / "checksum.py"))["source_checksum"]()
@@ -60,7 +63,11 @@ def compile_kernels(target: Path, more_flags: Sequence[str] = ()) -> list[Path]:
 
 
 def compile_if_possible(target: Path) -> list[Path]:
-    """Compile as `HEIMDALL_KERNELS` asks. If that fails and is optional, say why and return no files."""
+    """Compile the C kernels, unless `HEIMDALL_KERNELS=numpy` is set, and return the compiled files.
+
+    If compilation fails, print the reason and return no files. With `HEIMDALL_KERNELS=compiled`, a failure is an error
+    instead.
+    """
     wanted = os.environ.get("HEIMDALL_KERNELS")
     if wanted == "numpy":
         return []

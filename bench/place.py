@@ -49,7 +49,7 @@ class Place:
         return urlsplit(self.amqp_url).port or AMQP_PORT
 
     def model(self, workload: Workload) -> Path:
-        """Return a workload's model file, after registering it as version 1 under the workload's name."""
+        """Register a workload's model as version 1 under the workload's name, and return the model file."""
         if workload.name not in self._models:
             path = workload.model()
             Registry(self.stack.tracking_uri, workload.name).register(path)

@@ -1,4 +1,4 @@
-"""Measure the CPU time of other processes, confine them to cores, and pause those connected to the broker."""
+"""Measure the CPU time of other processes, pin them to CPU cores, and pause the broker's clients."""
 
 import os
 import signal

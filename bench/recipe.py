@@ -72,7 +72,7 @@ class Answer(NamedTuple):
 
 
 class Recipe:
-    """A loaded model.
+    """A minimal job processor that loads an ONNX model and computes results without validating the jobs.
 
     The class is not thread-safe, because its methods pass measurements to each other through the instance. It
     configures the garbage collector and the allocator as the worker does.
@@ -111,7 +111,11 @@ class Recipe:
         return self.answers(jobs, self.infer(self.features(jobs)))
 
     def _locate_by_timing(self, model: Model, jobs: Sequence[RawJob]) -> list[Answer]:
-        """Locate TDOA jobs with the library's own batch code, since features and checks are nearly all of the work."""
+        """Locate TDOA jobs with Heimdall's own batch code.
+
+        That code is reused because computing the features and running the checks is nearly all of the work for such
+        jobs.
+        """
         recordings = list(map(_recording, jobs))
         specs = [
             JobSpec.of(job.job_id, recording, _HEADERS, "", None)
@@ -148,7 +152,10 @@ class Recipe:
         return rows
 
     def answers(self, jobs: Sequence[RawJob], rows: Rows) -> list[Answer]:
-        """Encode the results, with ellipses and GeoJSON, of the batch last passed through `features` and `infer`."""
+        """Encode the results of the current batch, including error ellipses and GeoJSON.
+
+        Call `features` and `infer` for the batch first.
+        """
         started, now_ns = time.perf_counter(), time.time_ns()
         fixes = read_outputs(self.contract, rows, [self._origin] * len(jobs))
         axes = [principal_axes(fix.covariance_m2) for fix in fixes.items]
@@ -180,7 +187,11 @@ class Recipe:
         return tensors
 
     def _groups(self, jobs: Sequence[RawJob]) -> Iterator[tuple[NDArray[np.complex64], list[int]]]:
-        """Decode jobs in cache-sized groups that use the same receiver slots. Yields samples (B, R, N) and slots."""
+        """Decode jobs in groups that fit into the CPU cache, and yield each group's samples and receiver slots.
+
+        A slot is a receiver's index in the model's input. All jobs in a group use the same slots. The samples have the
+        shape (jobs, receivers, samples).
+        """
         group: list[NDArray[np.complex64]] = []
         sitting: list[int] = []
         for job, metadata in zip(jobs, self._metadata, strict=True):

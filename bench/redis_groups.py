@@ -27,7 +27,7 @@ def _worker_on(name: str, group: Group) -> Subject:
 
 
 def measure(against: str | None, rounds: int) -> dict[str, list[Drain]]:
-    """Run the trials, and return their results by worker name. The first worker is the baseline."""
+    """Benchmark a worker with each Redis set-up, and return the results by worker name, baseline first."""
     with ExitStack() as exits:
         where = exits.enter_context(place())
         source = exits.enter_context(traffic(where.amqp_url))

@@ -8,11 +8,11 @@ import numpy as np
 Turns = dict[str, dict[str, list[float]]]
 """Measurements keyed by program name and then by metric name, with one value per benchmark round."""
 Measured = Mapping[str, Turns]
-"""The measurements of a whole run, by workload name."""
+"""All measurements of a benchmark run, keyed by workload name."""
 
 WORKER: Final = "heimdall"
 COMMIT_PREFIX: Final = "at-"
-"""The prefix that marks a benchmarked program as the worker of another commit."""
+"""The name prefix of a benchmarked worker that runs the code of another git commit."""
 OWN_CORES: Final = "own_cores_"
 """The name prefix of metrics that were measured with half of the cores reserved for the worker."""
 _RESAMPLES: Final = 10_000
@@ -31,7 +31,10 @@ class Estimate(NamedTuple):
 
 
 def estimate(values: Sequence[float], over: Sequence[float] | None = None) -> Estimate:
-    """Compute the median of `values` with a bootstrap interval, after dividing pairwise by `over` if it is given."""
+    """Compute the median of `values`, with a bootstrap confidence interval.
+
+    If `over` is given, each value is first divided by the corresponding element of `over`.
+    """
     found = np.array(values) / (1 if over is None else np.array(over))
     medians = np.median(np.random.default_rng(0).choice(found, (_RESAMPLES, len(found))), axis=1)
     return Estimate(float(np.median(found)), *np.quantile(medians, [0.025, 0.975]).tolist())

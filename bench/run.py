@@ -30,7 +30,7 @@ _REST_S: Final = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Contest:
-    """The conditions of a run.
+    """The settings of a benchmark run that compares several programs.
 
     Attributes:
         processes: number of computing processes per program.
@@ -87,7 +87,9 @@ class Contest:
             yield [*alive[first:], *alive[:first]]
 
     def _under_load(self, alive: Sequence[Running], turns: Turns) -> None:
-        """Measure the worker's peak and overload throughput, and then every program's p95 latency at normal load.
+        """Measure the worker's throughput at peak load and in overload.
+
+        Then measure the 95th-percentile latency of every benchmarked program at normal load.
 
         The load generator competes for the CPU here, so the peak is lower than when a pre-filled queue is drained.
         """

@@ -89,7 +89,7 @@ def started(python: str, environment: dict[str, str]) -> Start:
 
 
 def forget_registry(state: Path) -> None:
-    """Invalidate the cached registry state, so that the next worker must query the registry before it starts."""
+    """Invalidate the on-disk cache of the model registry, so that the next worker must query it at start-up."""
     os.utime(state / "heimdall" / "rollout.json", (0.0, 0.0))
     (state / "heimdall" / "registry.json").unlink()
 
@@ -100,7 +100,7 @@ def show(part: str, seconds: float) -> None:
 
 
 def measure(python: str, repeats: int, environment: dict[str, str]) -> None:
-    """Measure a cold start, then several starts with a cached model, and break those down by phase."""
+    """Time one worker start without a cached model and several with one, breaking the latter down by phase."""
 
     def median(value: Callable[[], float]) -> float:
         return statistics.median(value() for _ in range(repeats))

@@ -70,7 +70,7 @@ class RunConditions:
     processes: int = 1
 
     def settings(self) -> RunSettings:
-        """These conditions as settings for the baseline script and the competing frameworks."""
+        """Convert the benchmark conditions to settings for the baseline script and the competing frameworks."""
         return RunSettings(
             amqp_url=self.place.amqp_url,
             redis_url=self.place.stack.store.url,
@@ -85,7 +85,7 @@ class RunConditions:
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A program that can be measured.
+    """The definition of a program to benchmark, such as the worker or a competing framework.
 
     Attributes:
         name: name in the report.
@@ -245,7 +245,7 @@ def commit_subject(commit: str) -> Subject:
 
 
 def peer_subject(peer: Peer) -> Subject:
-    """Wrap a competing framework as a benchmark subject. Its environment is installed before the first start."""
+    """Describe how to benchmark a competing framework. Its packages are installed before it first starts."""
 
     def programs(conditions: RunConditions) -> list[Program]:
         try:

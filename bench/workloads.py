@@ -22,13 +22,16 @@ from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
 TIMING_MODEL: Final = Path(__file__).with_name("timing.onnx")
-"""Path of the TDOA model of release 0.2.0, without checks. The file is frozen so that commits can be compared."""
+"""Path of the TDOA model from release 0.2.0, which defines no quality checks.
+
+The file never changes, so that benchmarks of different commits are comparable.
+"""
 CLOCK_SIGMA_NS: Final = 100.0
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
 _MOVED_EVERY: Final = 8
 _PLACES, _STEP_DEG = 10_000, 1e-7
-"""The number of positions through which one receiver is moved from job to job, and their spacing in degrees.
+"""Number and spacing (in degrees) of the positions that the benchmark jobs report for one moving receiver.
 
 The positions span about 80 m, which is within the 200 m tolerance for a receiver's position.
 """
@@ -81,7 +84,7 @@ class Workload:
         return text
 
     def make_bodies(self, count: int, seed: int = 1) -> list[bytes]:
-        """Create different recordings: each has noise, and a tone with its own frequency and level.
+        """Create distinct recordings to use as job bodies. Each holds noise and a different tone.
 
         Args:
             count: number of recordings.
@@ -95,7 +98,10 @@ class Workload:
         return [self._body(rng, noise[i : i + self.plan.n_samples]) for i in range(count)]
 
     def marked(self, body: bytes, number: int) -> bytes:
-        """Make a job body unique by encoding a number in its first sample, using at most 25 % of full scale."""
+        """Make a job body unique by encoding a number in its first IQ sample.
+
+        The sample's value stays within 25 % of full scale.
+        """
         if not self.plan.n_samples:
             return body.replace(b'"arrival_ns": 1000000', b'"arrival_ns": %d' % (1_000_000 + number))
         low, high = number & 0x1FFF, (number >> 13) & 0x1FFF

@@ -1,7 +1,8 @@
-"""Generate the page of the Python API: every exported name, and the types that those mention.
+"""Generate the Python API reference, which covers every exported name and the types it refers to.
 
-mkdocstrings renders docstrings and signatures. The tables of fields are made here from the running classes, so that
-they have inherited fields, and the descriptions that pydantic also puts into the JSON Schemas.
+mkdocstrings renders the docstrings and signatures. This module builds each class's table of fields by inspecting the
+imported class. The tables therefore include inherited fields, and the field descriptions that pydantic also puts into
+the JSON Schemas.
 """
 
 import dataclasses
@@ -29,7 +30,7 @@ SECTIONS: Final = {
     "LocalizationTimeout LocalizationError BadReply ModelRejected Problem ErrorCode",
     "Testing": "testing.LocalClient testing.ReceivedJob",
 }
-"""Every exported name, in the order in which a reader needs them."""
+"""The sections of the API reference in reading order, each with the exported names that it documents."""
 _OPENING: Final = """# The Python API
 
 This page describes everything that `heimdall` exports. [Call workers from Python](python.md) shows the clients in use.
@@ -45,7 +46,7 @@ These types appear in results and in signatures. They are not exported, so their
 
 
 class Field(NamedTuple):
-    """A row in the table of a class."""
+    """One field of a class, as listed in the API reference."""
 
     name: str
     annotation: Any
@@ -70,14 +71,17 @@ def api_page() -> str:
 
 
 class _Page:
-    """Writes entries, and collects the paths of the types that they mention."""
+    """Writes the entries of the API reference, and records the import path of each type that they refer to."""
 
     def __init__(self) -> None:
         self.described: set[str] = set()
         self.mentioned: set[str] = set()
 
     def entry(self, path: str, heading: str, *, is_exported: bool) -> Iterator[str]:
-        """Yield the Markdown for a function, class or type alias. An internal class gets only its docstring."""
+        """Yield the Markdown that documents a function, class or type alias.
+
+        For a class that is internal to the library, only the docstring is shown.
+        """
         self.described.add(path)
         source, value = _source(path), pkgutil.resolve_name(path)
         if not source.is_class:

@@ -1,4 +1,4 @@
-"""Generate the AsyncAPI 3.0 document of all channels."""
+"""Generate the AsyncAPI 3.0 document that describes the service's messaging interface."""
 
 import tomllib
 from pathlib import Path

@@ -23,7 +23,7 @@ _WORKLOADS: Final = " ".join(WORKLOADS)
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Figures that are measured together.
+    """A group of the manual's measurements or pictures that are regenerated together.
 
     Attributes:
         page: the manual page that shows the figures, or None if they are only printed.
@@ -63,7 +63,10 @@ PARTS: Final = {
 
 
 def main(argv: Sequence[str] | None = None, run: Callable[[str], bool] | None = None) -> int:
-    """Print how long each requested part takes, then run them. Returns exit code 1 if any fails."""
+    """Regenerate the requested groups of figures, after printing their expected durations.
+
+    Return exit code 1 if any group fails.
+    """
     parser = argparse.ArgumentParser(prog="python -m docs.figures", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}; default: all")
     names = parser.parse_args(argv).parts or list(PARTS)
@@ -78,7 +81,7 @@ def main(argv: Sequence[str] | None = None, run: Callable[[str], bool] | None = 
 
 
 def announcement(name: str, last: dict[str, Any] | None) -> str:
-    """Format a line with a part's expected duration and the commit on which it last ran."""
+    """Format a line that says how long a group of figures takes to regenerate, and on which commit it last ran."""
     took = f"{last['minutes']} min" if last else "duration not known yet"
     commit = f", last run on {last['commit']}" if last and last["commit"] else ""
     return f"{name:12} {took}{commit}: {PARTS[name].page or 'printed only'}"

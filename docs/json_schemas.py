@@ -66,7 +66,7 @@ class WireSchema:
     complete: Callable[[Document], None] = _unchanged
 
     def document(self) -> Document:
-        """The schema, with the field names used in messages."""
+        """Build the JSON Schema, naming each field as it appears in serialised messages."""
         if isinstance(self.model, TypeAdapter):
             schema = self.model.json_schema(by_alias=True)
         else:

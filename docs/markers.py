@@ -1,4 +1,4 @@
-"""Put measured results into pages."""
+"""Insert measured results between marker lines in the documentation's pages."""
 
 import tomllib
 from pathlib import Path
@@ -11,7 +11,7 @@ def release() -> str:
 
 
 def replaced(page: str, begin: str, end: str, text: str) -> str:
-    """Replace what is between two markers.
+    """Return `page` with everything between the markers `begin` and `end` replaced by `text`.
 
     Raises:
         ValueError: the page does not have both markers, in this order.

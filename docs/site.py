@@ -65,7 +65,7 @@ def _copy(file: Path) -> None:
 
 
 def _commands() -> str:
-    """Generate the reference of all commands, as in `--help`."""
+    """Generate the command-line reference page, with the same content as each command's `--help`."""
     group = typer.main.get_command(app)
     assert isinstance(group, LazyCommands)
     context = typer.Context(group, info_name="heimdall")

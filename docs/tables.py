@@ -46,7 +46,7 @@ LABELS: Final = {
     "worker": "`HEIMDALL_INSTANCE`, as in logs, replies and `heimdall top`. (Prometheus's own label `instance` is the "
     "scraped address.)",
 }
-"""The possible values of each label."""
+"""The possible values of each Prometheus label, as shown in the metrics reference."""
 
 _ERRORS_HEAD: Final = """\
 # Errors

@@ -13,7 +13,7 @@ alias_modules(
 
 
 def forward(name: str, successor: str) -> None:
-    """Forward an old module name to its successor, whether the module is run or imported."""
+    """Redirect a moved module's old name to its new name, both for imports and for `python -m`."""
     if name == "__main__":
         runpy.run_module(successor, run_name=name, alter_sys=True)
     else:

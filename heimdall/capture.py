@@ -299,7 +299,10 @@ def as_ci16(capture: Capture) -> Capture:
 
 
 def scaled(window: SampleRange, ratio: float, length: int) -> SampleRange:
-    """Convert a sample range to a sample rate `ratio` times as high, and clip it to `length` samples."""
+    """Convert a range of sample indices for a recording that was resampled by the factor `ratio`.
+
+    The result is clipped to `length` samples.
+    """
     start = min(round(window.sample_start * ratio), length - 1)
     count = min(max(1, round(window.sample_count * ratio)), length - start)
     return SampleRange(sample_start=start, sample_count=count)

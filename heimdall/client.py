@@ -161,7 +161,9 @@ class HeimdallClient:
         return await self._asker.ask(self._connection, job, timeout=timeout, attempt_timeout=attempt_timeout)
 
     async def publish(self, capture: Locatable, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
-        """Publish a capture, and return once the broker has it. Its outcome will be stored and published as an event.
+        """Publish a capture as a job, and return once the broker has confirmed it.
+
+        A worker will later store the result or error in Redis, and publish it as an event.
 
         Waits up to `patience_s` for a full queue or a lost connection.
 
@@ -191,7 +193,7 @@ class HeimdallClient:
         confirmed: Callable[[str], None] | None = None,
         **options: Unpack[PublishOptions],
     ) -> list[str]:
-        """Publish many captures, each as a job, with several unconfirmed jobs at a time.
+        """Publish each capture as a job, without waiting for one job's confirmation before sending the next.
 
         Args:
             captures: any iterable, consumed as the broker confirms jobs.
@@ -224,11 +226,14 @@ class HeimdallClient:
         return self._connection.user
 
     def sender(self, *, outstanding: int = DEFAULT_OUTSTANDING, patience_s: float = DEFAULT_PATIENCE_S) -> Sender:
-        """Create a sender that uses this client's connection."""
+        """Create a `Sender`, which publishes jobs with confirms and retries over this client's connection."""
         return Sender(self._connection, outstanding=outstanding, patience_s=patience_s)
 
     async def prepared(self, capture: Locatable, job_id: str | None, options: PublishOptions) -> JobMessage:
-        """Build the message for `publish`, with no reply address. A large body is first put in the claim store."""
+        """Build a job message without a reply address, for use by `publish`.
+
+        A large body is first uploaded to the claim-check store, and the message carries only a reference to it.
+        """
         check_options(options, PublishOptions.__annotations__)
         (request,) = await _requests([_identified(capture, job_id)], options)
         store = options.get("store")
@@ -290,7 +295,7 @@ class ConcurrentJobs:
         return [outcome.error or cast(LocalizationResult, outcome.result) for outcome in outcomes]
 
     async def cancel(self) -> None:
-        """Stop waiting for the jobs that have no answer yet."""
+        """Stop waiting for the jobs that no worker has replied to yet."""
         for _, tasks in self._started:
             for task in tasks:
                 task.cancel()

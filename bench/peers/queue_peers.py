@@ -12,7 +12,7 @@ TASK: Final = "locate"
 
 
 def as_celery_task(job: RawJob) -> Wire:
-    """A job in version 2 of Celery's message protocol, with the recording as keyword arguments.
+    """Encode a job as a Celery task message (protocol version 2), with the recording as keyword arguments.
 
     It is pickled, because Celery's JSON would encode the bytes as base64.
     """
@@ -28,7 +28,7 @@ def as_celery_task(job: RawJob) -> Wire:
 
 
 def as_taskiq_message(job: RawJob) -> Wire:
-    """A job in the format of taskiq's own client."""
+    """Encode a job as the message that taskiq's own client would send."""
     message: dict[str, Any] = {
         "task_id": job.job_id,
         "task_name": TASK,
@@ -42,7 +42,7 @@ def as_taskiq_message(job: RawJob) -> Wire:
 
 
 def as_dramatiq_message(job: RawJob) -> Wire:
-    """A job in the format of dramatiq's own client."""
+    """Encode a job as the message that dramatiq's own client would send."""
     message: dict[str, Any] = {
         "queue_name": "",
         "actor_name": TASK,

@@ -1,1 +1,1 @@
-"""`make swaps`: change the model under load, and account for every job."""
+"""`make swaps`: switch model versions under load, and check that every job is answered correctly."""

@@ -1,4 +1,4 @@
-"""Continuous load from a separate process, at a constant rate that does not depend on the answers (an open loop)."""
+"""Publish jobs from a separate process at a constant rate, without waiting for replies (open-loop load)."""
 
 import asyncio
 import gc

@@ -46,13 +46,13 @@ RATE: Final = 100.0
 WARM_UP_SWAPS: Final = 3
 TIMEOUT_S: Final = 120.0
 JITTER_S: Final = Settings.model_fields["reload_jitter_s"].default
-"""The workers' default maximum random delay before a reload."""
+"""Default upper limit of the random delay before a worker reloads its model, in seconds."""
 AFTERMATH_S: Final = 1.0
-"""Jobs published up to this many seconds after a swap still count as affected by it."""
+"""Seconds after a model swap during which newly published jobs still count as affected by the swap."""
 POLL_S: Final = 0.05
 SHOWN: Final = 10
 TAIL: Final = 6000
-"""Number of characters of each worker's log to show if the workers do not all serve the expected version."""
+"""Number of characters to show from the end of each worker's log when a model swap fails."""
 TOLERANCE_M: Final = STEP_M / 10
 
 
@@ -107,7 +107,10 @@ def _worker(stack: Stack, number: int) -> ServiceProcess:
 
 
 def _bodies() -> list[Body]:
-    """Simulate several scenes and use the smallest as job bodies, since this benchmark does not measure throughput."""
+    """Simulate several recordings, and return the smallest ones as job bodies.
+
+    Small jobs are enough, because this benchmark does not measure throughput.
+    """
     scenes = sorted(fresh_scenes(NETWORKS["torino"], SCENES, seed=7, datatype="ci8"), key=lambda scene: len(scene.body))
     return [Body(json.dumps(scene.metadata), scene.body) for scene in scenes[:BODIES]]
 
@@ -171,7 +174,7 @@ def _serves(worker: ServiceProcess, version: str) -> bool:
 
 
 def figures(run: Run) -> SwapFigures:
-    """Compute the results of a run."""
+    """Summarise a model swap benchmark: its latencies, lost and failed jobs, and memory growth."""
     during, outside = split(run.sent, run.windows)
     for name, latencies in (("outside", outside), ("during", during)):
         p50, p99 = np.percentile(latencies, (50, 99)) * 1000
@@ -194,7 +197,10 @@ def figures(run: Run) -> SwapFigures:
 
 
 def split(sent: Sequence[Sent], windows: Sequence[tuple[float, float]]) -> tuple[list[float], list[float]]:
-    """Return the latencies of jobs published during swaps, and of jobs published outside them, excluding warm-up."""
+    """Split the job latencies into two groups: jobs published during a model swap, and all other jobs.
+
+    Jobs from the warm-up are excluded.
+    """
     during: list[float] = []
     outside: list[float] = []
     for job in sent:

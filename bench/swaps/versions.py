@@ -11,7 +11,10 @@ from onnx import helper, numpy_helper
 from heimdall.model.contract.document import METADATA_KEY
 
 STEP_M: Final = 200.0
-"""Eastward offset between successive model versions. Each version's positions are repeatable to a centimetre."""
+"""Distance by which each test model version shifts its positions further east than the previous version.
+
+A version's positions are repeatable to a centimetre, so the shift shows which version computed a result.
+"""
 _ORIGINAL: Final = "unshifted"
 
 

@@ -26,15 +26,21 @@ class Traffic:
         self.pid = pid
 
     def connect(self, connections: int) -> None:
-        """Open the connections on which `flood` and `latencies` publish. Their publishing times are staggered."""
+        """Open the broker connections for the constant-rate tests, `flood` and `latencies`.
+
+        The connections publish at staggered times.
+        """
         self._ask("connect", connections)
 
     def fill(self, to: Address, count: int) -> None:
-        """Publish jobs, and wait for their confirms."""
+        """Pre-fill a queue with jobs, and wait until the broker has confirmed them."""
         self._ask("fill", to, count)
 
     def keep(self, seconds: float) -> None:
-        """Start publishing one new job per reply for the given duration. Call `answers` for the results."""
+        """Start keeping the queue full for the given duration, by publishing a new job for each reply.
+
+        Call `answers` for the results.
+        """
         self._pipe.send(("keep", seconds))
 
     def flood(self, rate: float, seconds: float) -> None:
@@ -46,7 +52,7 @@ class Traffic:
         self._pipe.send(("drain", count, timeout_s))
 
     def answers(self, wait_s: float) -> Drained | None:
-        """The results of `keep`, `flood` or `expect`, or None if they are not complete within `wait_s`."""
+        """Return the replies collected by `keep`, `flood` or `expect`, or None if not finished within `wait_s`."""
         return self._read() if self._pipe.poll(wait_s) else None
 
     def latencies(self, to: Address, rate: float, seconds: float) -> list[float]:

@@ -27,7 +27,7 @@ BODIES: Final = 64
 """Number of distinct recordings. Each job also gets a unique first sample, which prevents cache hits."""
 LAST_ANSWERS_S: Final = 10.0
 _AFTER_FILL: Final = 10**9
-"""The job number at which counting starts for jobs published after the initial `fill`."""
+"""The first sequence number for jobs that are published after the queue has been pre-filled."""
 _SEED: Final = 5
 
 
@@ -59,7 +59,7 @@ class JobSource:
         self._news = asyncio.Event()
 
     async def fill(self, to: Address, count: int) -> None:
-        """Publish jobs, and wait for their confirms."""
+        """Pre-fill a queue with jobs, and wait until the broker has confirmed them."""
         if not self._confirmed:
             self._confirmed.append(await self._line(confirms=True))
         self._begin(to)
@@ -91,14 +91,14 @@ class JobSource:
         return self._drained
 
     async def connect(self, connections: int) -> None:
-        """Open the connections on which `flood` and `latencies` publish."""
+        """Open the broker connections for the constant-rate tests, `flood` and `latencies`."""
         while len(self._lines) < connections:
             self._lines.append(await self._line(confirms=False))
         gc.collect()
         gc.freeze()
 
     async def flood(self, rate: float, seconds: float) -> Drained:
-        """Publish at a constant rate. Returns all answers since `fill`."""
+        """Publish jobs at a constant rate, and return all replies received since the queue was pre-filled."""
         await self._publish_when_due(rate, seconds)
         return self._drained
 

@@ -23,7 +23,7 @@ class Address:
 
 @dataclass(slots=True)
 class Drained:
-    """Received answers.
+    """The arrival times and error count of the replies that the load generator received.
 
     Attributes:
         at: time of each answer, monotonic seconds, ascending.

@@ -98,7 +98,11 @@ def _machine_lock() -> Iterator[None]:
 
 @contextmanager
 def services_denied(policy: Path = POLICY) -> Iterator[None]:
-    """Keep invoke-rc.d from starting services (policy-rc.d, exit code 101). An existing policy is not changed."""
+    """Prevent Debian packages from starting their services while they are installed.
+
+    This installs a policy-rc.d script that exits with 101, which tells invoke-rc.d not to act. An existing script is
+    not changed.
+    """
     if policy.exists() and policy.read_text(errors="replace") != POLICY_TEXT:
         yield
         return

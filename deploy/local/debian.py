@@ -1,4 +1,4 @@
-"""Debian file systems, created by debootstrap from the mirror that this machine uses."""
+"""Create Debian root file systems with debootstrap, using this machine's package mirror."""
 
 import os
 import subprocess

@@ -63,7 +63,7 @@ class Image:
 
 
 class Workshop:
-    """A private image store, which is deleted with its directory."""
+    """A temporary buildah storage directory in which container images are built and tested."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

@@ -67,7 +67,7 @@ def counts(driver: webdriver.Chrome) -> dict[str, int]:
 
 
 def results_shown(driver: webdriver.Chrome) -> int | None:
-    """Number of results and errors that the page reports; None before it is connected."""
+    """Return how many results and errors the map page shows, or None if it has not yet connected to its server."""
     text: str = driver.execute_script("return document.querySelector('.map-link')?.textContent ?? ''")
     found = _COUNTS.search(text)
     return int(found[1]) + int(found[2]) if found else None

@@ -19,16 +19,16 @@ from heimdall.simulation.scenes import interleaved, receivers_json
 from heimdall.simulation.simulator import PLAIN, SAMPLE_RATE_HZ, Conditions, receive
 
 ROUND_S: Final = 180.0
-"""The time that a transmitter needs for one lap."""
+"""Seconds that a simulated transmitter needs for one lap of its closed path."""
 RADIUS_M: Final = 11_000.0
 TOO_SHORT: Final = 100
 """A recording length, in samples per receiver, that every model rejects as too short."""
 CI16_BYTES: Final = 4
 SOURCES: Final = 5
 RATE_HZ: Final = 5.0
-"""Jobs per second, of all sources together."""
+"""Total number of jobs per second that the simulated transmitters publish."""
 BAD_EVERY: Final = 75
-"""Every Nth capture is made too short, so that the map also shows errors."""
+"""Interval, in jobs, at which an invalid (too short) recording is sent, so that the map also shows errors."""
 SEED: Final = 1
 
 
@@ -104,7 +104,7 @@ def too_short(capture: Capture) -> Capture:
 
 
 async def publish_sources(url: str, network: Network, conditions: Conditions) -> None:
-    """Publish captures of the sources in turn, until cancelled."""
+    """Publish a recording of each simulated transmitter in turn, until cancelled."""
     loop, rng = asyncio.get_running_loop(), np.random.default_rng(SEED)
     began_s = loop.time()
     async with HeimdallClient(url) as client:

@@ -48,7 +48,7 @@ def rings_of(geometry: dict[str, Any]) -> Iterator[list[int]]:
 
 
 def borders(topology: dict[str, Any], arcs: Sequence[Sequence[tuple[float, float]]]) -> BaseGeometry:
-    """The arcs that two countries share."""
+    """Return the national borders, which are the TopoJSON arcs that two countries share."""
     uses: Counter[int] = Counter()
     for country in topology["objects"]["countries"]["geometries"]:
         if country["type"] in ("Polygon", "MultiPolygon"):

@@ -92,7 +92,7 @@ def run_shared(out: Path, limit: int | None) -> str:
 
 
 def run_file(path: Path, out: Path, limit: int | None) -> str:
-    """Locate the samples of a file with `powder.onnx`, and return the summary line."""
+    """Locate the transmitter of each measurement in a file with `powder.onnx`, and return a summary line."""
     survey = read_survey(path, campus_of(read_contract(FINAL)).ids)
     _warn_of_seen(survey)
     with _stack() as stack:

@@ -1,4 +1,4 @@
-"""Prepare the POWDER data for training, and define the held-out fold of each model."""
+"""Prepare the POWDER data set for training, and split it into cross-validation folds."""
 
 import os
 from dataclasses import dataclass
@@ -49,7 +49,7 @@ def data_directory() -> Path:
 
 
 def load_campus(directory: Path) -> tuple[Campus, Survey]:
-    """Read the fixed receivers and the samples.
+    """Read the fixed receivers and the power measurements of the POWDER data set.
 
     Raises:
         SurveyError: a file is missing or invalid.
@@ -62,7 +62,7 @@ def load_campus(directory: Path) -> tuple[Campus, Survey]:
 
 
 def training_samples(campus: Campus, survey: Survey) -> Samples:
-    """Convert the samples to training data."""
+    """Convert the POWDER power measurements to training data."""
     truth_km = campus.to_enu_m(survey.latitude_deg, survey.longitude_deg) / 1e3
     sites_km = campus.to_enu_m(campus.latitude_deg, campus.longitude_deg) / 1e3
     arrays = (survey.power_db, survey.present, truth_km, sites_km)
@@ -70,6 +70,6 @@ def training_samples(campus: Campus, survey: Survey) -> Samples:
 
 
 def outer_folds(campus: Campus, survey: Survey, cell_m: float) -> Rows:
-    """Assign each sample to a cross-validation fold, reproducibly."""
+    """Assign each power measurement to a cross-validation fold. The assignment is reproducible."""
     truth_m = campus.to_enu_m(survey.latitude_deg, survey.longitude_deg)
     return folds_of(truth_m, cell_m, np.random.default_rng([OUTER_SEED, round(cell_m)]))

@@ -1,8 +1,8 @@
-"""Split samples into cross-validation folds by map grid cell.
+"""Split power measurements into cross-validation folds by map grid cell.
 
-Neighbouring samples are nearly identical, so whole cells are held out to prevent leakage. With 150 m cells, a held-out
-sample lies a median of about 40 m from the nearest training sample. A sample taken at a new position would be about
-equally far away.
+Neighbouring measurements are nearly identical, so whole cells are held out to prevent leakage. With 150 m cells, the
+median distance from a held-out measurement to the nearest training measurement is about 40 m. This is realistic: a new
+measurement would be about as far from the training data.
 """
 
 from typing import Final

@@ -26,7 +26,11 @@ LEVEL_OFFSET_DB: Final = 80.0
 LEVEL_SCALE_DB: Final = 15.0
 CENTROID_POWERS: Final = (0.1, 0.3, 1.0)
 ANCHOR: Final = 1
-"""Index of the power-weighted centroid to which the networks' predicted offset is added."""
+"""Index of the receiver centroid that serves as the origin of the predicted position.
+
+The model computes several power-weighted centroids of the receivers' positions. Its neural networks predict the
+transmitter's offset from this one.
+"""
 OUTPUTS: Final = 5
 MIN_SIGMA_KM: Final = 0.02
 NEPER_PER_DB: Final = float(np.log(10.0) / 10.0)
@@ -72,7 +76,11 @@ class Ensemble:
 
     @classmethod
     def fresh(cls, members: int, inputs: int, hidden: int, layers: int, rng: np.random.Generator) -> Self:
-        """Create a random ensemble. Its last layer is near zero, so the initial prediction is the centroid."""
+        """Create an untrained ensemble with random weights.
+
+        The last layer's weights are near zero, so the ensemble initially predicts the receivers' power-weighted
+        centroid.
+        """
         widths = [inputs, *([hidden] * layers), OUTPUTS]
         gains = [2.0] * layers + [0.01]
         weights = [

@@ -25,12 +25,12 @@ REPORT: Final = "report.json"
 
 
 class EvaluationFailed(RuntimeError):
-    """An evaluation failed; the message names the run and the reason."""
+    """An evaluation failed. The message says which one, and why."""
 
 
 @dataclass(frozen=True)
 class Run:
-    """One model and the samples to evaluate it on.
+    """A model, and the power measurements on which to evaluate it.
 
     Attributes:
         name: name of its directory below `out`.
@@ -108,7 +108,10 @@ def heimdall_evaluate(datasets: Sequence[Path], out: Path, url: str = "", *, sho
 
 
 def _check_model(report: Path, model: Path) -> None:
-    """Check that the expected model version located the samples, since other versions may have been trained on them."""
+    """Check that the results come from the expected model version.
+
+    Another version may have been trained on the test data.
+    """
     digests = {entry["digest"] for entry in json.loads(report.read_bytes())["models"]}
     expected = file_digest(model)
     if digests != {expected}:

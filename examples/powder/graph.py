@@ -26,7 +26,7 @@ _MIN_POWER: Final = 1e-13
 
 
 class _Graph(Graph):
-    """Graph operations that the ensemble needs."""
+    """A builder for the ONNX nodes that the neural network ensemble needs."""
 
     def half(self, value: Floats) -> str:
         """Add a constant, stored at half precision to halve the file size."""
@@ -37,7 +37,11 @@ class _Graph(Graph):
         return self("ReduceMean", tensor, axes=[0], keepdims=0)
 
     def less_group_mean(self, tensor: str, members: int) -> str:
-        """Add nodes that subtract the group mean from each ensemble member's values, of shape (members, batch)."""
+        """Add ONNX nodes that subtract from each ensemble member's values the mean of its group.
+
+        A group consists of the members that were trained with the same fold held out. The values have shape (members,
+        batch).
+        """
         grouped = self("Reshape", tensor, self.constant([FOLDS, members // FOLDS, -1], np.int64))
         rest = self("Sub", grouped, self("ReduceMean", grouped, axes=[1], keepdims=1))
         return self("Reshape", rest, self.constant([members, -1], np.int64))
@@ -101,7 +105,7 @@ def _networks(graph: _Graph, ensemble: Ensemble, inputs: str) -> str:
 
 
 def _mixture(graph: _Graph, raw: str, anchor: str, members: int) -> None:
-    """Add graph nodes that decode each member's Gaussian, and output their mixture as in `ensemble`."""
+    """Add ONNX nodes that combine the ensemble members' raw outputs into one Gaussian, as `ensemble.py` does."""
     offset_east, offset_north, raw11, raw22, l21 = (graph.column(raw, index) for index in range(5))
     l11, l22 = (graph.scaled(graph("Softplus", diagonal), 1.0, MIN_SIGMA_KM) for diagonal in (raw11, raw22))
     east, north = (graph.less_group_mean(offset, members) for offset in (offset_east, offset_north))

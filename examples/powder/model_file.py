@@ -36,7 +36,7 @@ GOLDEN_SEED: Final = 7
 
 @dataclass(frozen=True)
 class Campus:
-    """The fixed receivers, in the order of the model's slots.
+    """The fixed receivers on the POWDER campus, in the order in which the model's input lists them.
 
     Attributes:
         ids: receiver ids (R).
@@ -120,7 +120,7 @@ def _area(campus: Campus) -> list[float]:
 
 
 def sigmf_of(campus: Campus, present: Sequence[int], description: str) -> dict[str, Any]:
-    """SigMF metadata of a recording by some of the receivers.
+    """Return the SigMF metadata for a recording made by a subset of the campus's receivers.
 
     There is no `core:datetime`, because the data set does not give the time zone.
     """
@@ -140,7 +140,7 @@ def sigmf_of(campus: Campus, present: Sequence[int], description: str) -> dict[s
 
 
 def export(locator: Locator, campus: Campus, card: dict[str, Any], path: Path) -> Path:
-    """Write a locator, its contract and its golden vectors to one file."""
+    """Write a trained ensemble to an ONNX file, together with its contract and golden vectors."""
     path.parent.mkdir(parents=True, exist_ok=True)
     model = build(locator.ensemble, locator.sites_km, (BANDS, MEAN_DB, STD_DB, N_FFT))
     onnx.save(model, path)
@@ -153,7 +153,10 @@ def export(locator: Locator, campus: Campus, card: dict[str, Any], path: Path) -
 
 
 def _golden_scenes(campus: Campus) -> list[FreshScene]:
-    """Synthesise two recordings for the golden vectors: one with nearly all receivers, and one with the minimum."""
+    """Synthesise two recordings for the golden vectors.
+
+    One uses nearly all receivers, and the other uses the fewest that the model accepts.
+    """
     rng = np.random.default_rng(GOLDEN_SEED)
     scenes = []
     for count in (min(12, len(campus.ids)), MIN_PRESENT):

@@ -1,4 +1,4 @@
-"""Write samples of the data set as labelled SigMF recordings for `heimdall evaluate`."""
+"""Convert POWDER power measurements to SigMF recordings with ground truth, for `heimdall evaluate`."""
 
 import json
 from collections.abc import Sequence
@@ -19,7 +19,9 @@ DESCRIPTION: Final = "Powers, geometry and truth measured (Zenodo 7259895); wave
 
 
 def write_recordings(survey: Survey, campus: Campus, rows: Sequence[int], directory: Path) -> int:
-    """Write one reproducible recording per sample, labelled with its true position and its 150 m grid cell.
+    """Synthesise and write a reproducible recording for each power measurement.
+
+    Each is labelled with the transmitter's true position, and with the 150 m map grid cell that contains it.
 
     Args:
         survey: samples, with columns in the order of the campus's receivers.

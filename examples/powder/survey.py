@@ -54,7 +54,7 @@ class Survey:
 
     @property
     def present(self) -> npt.NDArray[np.bool_]:
-        """Whether each receiver took part (n, R)."""
+        """A mask of the receivers that took part in each measurement, of shape (measurements, receivers)."""
         return np.asarray(self.power_db > ABSENT_DB)
 
     def __len__(self) -> int:
@@ -62,7 +62,9 @@ class Survey:
 
 
 def read_survey(path: Path, receivers: Sequence[str]) -> Survey:
-    """Read samples; a receiver without a column is always absent, and other columns are ignored.
+    """Read power measurements from a CSV file.
+
+    A receiver that has no column is marked as absent from every measurement. Unknown columns are ignored.
 
     Raises:
         SurveyError: unreadable, or not in the format of `single_tx.csv`.

@@ -60,7 +60,7 @@ class Samples:
         return len(self.truth_km)
 
     def rows(self, chosen: Rows | npt.NDArray[np.bool_]) -> "Samples":
-        """Select samples."""
+        """Return the subset of the training data in the given rows."""
         return Samples(self.level_db[chosen], self.present[chosen], self.truth_km[chosen], self.sites_km)
 
 
@@ -84,7 +84,7 @@ def each_member(ensemble: Ensemble, level_db: Floats, present: Floats, sites_km:
 
 
 def fit(samples: Samples, taken: list[Rows], recipe: Recipe, rng: np.random.Generator) -> Ensemble:
-    """Train one ensemble member on each subset of the samples.
+    """Train an ensemble in which each neural network sees its own subset of the training data.
 
     Args:
         samples: training data of all members.

@@ -1,1 +1,1 @@
-"""Write solvers for times of arrival as ONNX files."""
+"""Export ONNX models that compute a transmitter's position from times of arrival."""

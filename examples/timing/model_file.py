@@ -38,7 +38,7 @@ _OFFSETS: Final = 6.0
 
 
 def timing(network: Network) -> dict[str, Any]:
-    """The contract's `timing` section: how arrivals are measured."""
+    """Return the model contract's `timing` section, which specifies how times of arrival are measured."""
     places = network.site_positions_m[:, :2]
     longest_m = float(np.hypot(*(places[:, np.newaxis] - places).transpose(2, 0, 1)).max())
     lag_us = 1e6 * (longest_m / SPEED_IN_AIR_M_S + _SIGMAS * WORST_CLOCK_S)
@@ -67,7 +67,10 @@ def contract(network: Network) -> dict[str, Any]:
 
 
 def familiarity(network: Network) -> list[dict[str, Any]]:
-    """Copy the out-of-distribution check from the network's power model, which sees the same recordings."""
+    """Copy the out-of-distribution check from the received-power model of the same receiver network.
+
+    The check suits the TDOA model too, because both models get the same recordings.
+    """
     checks: list[dict[str, Any]] = read_contract(MODELS / f"{network.name}.onnx").get("checks", [])
     return [check for check in checks if check["flag"] == "unfamiliar"]
 
@@ -81,7 +84,10 @@ def export(network: Network, path: Path) -> Path:
 
 
 def golden_scenes(network: Network) -> list[FreshScene]:
-    """Two small recordings: one with most receivers, and one with the fewest that the model accepts."""
+    """Simulate two small recordings for the golden vectors.
+
+    One uses most of the receivers, and the other uses the fewest that the model accepts.
+    """
     first, second = fresh_scenes(network, 2, GOLDEN_SEED, "ci8", samples=GOLDEN_SAMPLES)
     return [first, first_channels(second, 3)]
 

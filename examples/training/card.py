@@ -43,7 +43,7 @@ class Figures:
 
 
 def contract_card(network: Network, figures: Figures, training_scenes: int) -> dict[str, Any]:
-    """The contract's `card`, shown at `/model/info`."""
+    """Build the `card` section of the model contract, which describes the model at the `/model/info` endpoint."""
     return {
         "title": f"Heimdall demo model, network {network.name}",
         "summary": f"{network.title}; position from received powers, simulated data only.",

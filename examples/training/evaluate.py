@@ -97,7 +97,7 @@ def ratio_interval(error_m: Array, bound_m: Array, seed: int) -> tuple[float, fl
 
 
 def figures(errors: Errors, bound_m: Array, seed: int) -> card.Figures:
-    """Compute the figures of the model card."""
+    """Compute the accuracy statistics that the model card reports."""
     error_m = errors.distance_m
     return card.Figures(
         scenes=error_m.size,

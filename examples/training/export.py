@@ -20,7 +20,10 @@ GOLDEN_SEED: Final = 20
 
 
 def golden_scenes(network: Network) -> list[FreshScene]:
-    """Simulate three small recordings for the golden vectors, with all, some and the minimum number of receivers."""
+    """Simulate three small recordings for the golden vectors.
+
+    The first uses all receivers, the second a subset, and the third the fewest that the model accepts.
+    """
     scenes = list(fresh_scenes(network, 40, GOLDEN_SEED, "ci8"))
     by_count = sorted(scenes, key=lambda scene: scene.metadata["global"]["core:num_channels"])
     return [by_count[-1], by_count[0], first_channels(by_count[0], MIN_PRESENT)]

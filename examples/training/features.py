@@ -62,7 +62,7 @@ LOG_MEL: Final = LogMel(LogMelInput.model_validate(LOG_MEL_INPUT).spec)
 
 
 class FeaturePath:
-    """Convert recordings to the inputs of a graph, exactly like the worker."""
+    """Converts recordings to a model's input tensors, with the same preprocessing as the worker."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._plan = FeaturePlan(contract)

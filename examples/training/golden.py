@@ -1,4 +1,4 @@
-"""Make golden vectors: recordings with the model's outputs."""
+"""Create golden vectors, which pair a test recording with the outputs that the model must give for it."""
 
 import base64
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from heimdall.simulation.scenes import FreshScene
 
 
 def first_channels(scene: FreshScene, count: int) -> FreshScene:
-    """Reduce a ci8 scene to its first `count` receivers."""
+    """Keep only the first `count` receivers' channels of a simulated recording in SigMF's `ci8` format."""
     described = scene.metadata["global"]
     codes = np.frombuffer(scene.body, np.int8).reshape(-1, described["core:num_channels"], 2)
     kept = described | {

@@ -106,7 +106,11 @@ class Locator(nn.Module):
         self.geometry = Geometry(2 * len(network.sites) + 2 * len(CENTROID_POWERS))
 
     def members(self, level: Tensor, mask: Tensor) -> tuple[Tensor, Tensor]:
-        """Each member's mean (members, B, 2) and Cholesky factor l11, l21, l22 (members, B, 3), km."""
+        """Return each ensemble member's position estimate and uncertainty, in kilometres.
+
+        The positions have shape (members, batch, 2). The covariances are given by their Cholesky entries l11, l21 and
+        l22, with shape (members, batch, 3).
+        """
         strongest = torch.where(mask > 0.5, level, torch.full_like(level, -200.0)).amax(dim=1, keepdim=True)
         relative = (level - strongest) * mask
         centroids = [self._centroid(relative, mask, power) for power in CENTROID_POWERS]
@@ -118,7 +122,7 @@ class Locator(nn.Module):
         return mean * self.size_km, factor * self.size_km
 
     def forward(self, level: Tensor, mask: Tensor) -> tuple[Tensor, Tensor]:
-        """Mean (B, 2) and Cholesky factor (B, 3) of the members' mixture, km."""
+        """Return the ensemble's combined position (B, 2) and its covariance's Cholesky factor (B, 3), in kilometres."""
         return mixture(*self.members(level, mask))
 
     def _centroid(self, relative: Tensor, mask: Tensor, power: float) -> Tensor:

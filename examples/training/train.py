@@ -59,7 +59,11 @@ RECORDED_PER_STEP: Final = BATCH // 4
 
 @dataclass(frozen=True, slots=True)
 class Bank:
-    """Precomputed band powers of 1 mW signals, of 1 mW noise, and of their cross terms, each of shape (entries, 2)."""
+    """Precomputed band powers from which training scenes are built without simulating IQ data.
+
+    It holds the powers of 1 mW signals, of 1 mW noise, and of the signal-noise cross terms. Each array has shape
+    (entries, 2), with one column for the signal band and one for the noise band.
+    """
 
     signal: np.ndarray
     noise: np.ndarray
@@ -174,7 +178,9 @@ def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator, reco
 
 @torch.no_grad()
 def calibrate(locator: Locator, batch: Batch) -> float:
-    """Return the scale factor for the standard deviations that gives 90 % ellipses 90 % coverage on held-out scenes.
+    """Return a calibration factor for the model's standard deviations.
+
+    With this factor, the 90 % error ellipses contain the true position in 90 % of held-out scenes.
 
     The squared Mahalanobis distance of a Gaussian in two dimensions stays below -2·ln(1 - p) with probability p.
     """

@@ -1,6 +1,7 @@
 """Buffer the latest result events at the broker, and consume them only while a subscriber needs them.
 
-This saves work because most events are never read. Receiving an event costs a third as much as a job's round trip.
+Most events are never read, so consuming all of them would be wasteful. Receiving one event costs a third as much as
+publishing a job and receiving its reply.
 """
 
 import asyncio

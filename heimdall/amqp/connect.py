@@ -33,7 +33,10 @@ _CLOSE_TIMEOUT_S: Final = 2.0
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 2.0
 _LONGEST_TURN_S: Final = 5.0
-"""Longest wait for one cluster node before the next is tried. Connecting takes about a dozen round trips."""
+"""Longest time to spend connecting to one cluster node before trying the next, in seconds.
+
+It must allow for the dozen or so network round trips that connecting takes.
+"""
 
 _NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
 

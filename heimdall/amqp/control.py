@@ -31,7 +31,7 @@ Replies = dict[str, CommandReply]
 
 
 class SentCommand:
-    """A sent command, which collects its replies.
+    """A control command that has been sent to the workers, with the replies received so far.
 
     Args:
         command_id: correlation id of the replies.
@@ -45,7 +45,7 @@ class SentCommand:
 
     @property
     def counts(self) -> dict[str, int]:
-        """The number of processes that replied under each instance name. More than one is a misconfiguration."""
+        """The number of processes that replied under each worker name. A count above 1 is a misconfiguration."""
         return {instance: len(processes) for instance, processes in self._processes.items()}
 
     def add(self, reply: CommandReply) -> None:
@@ -89,7 +89,7 @@ class Fleet:
         self._pending: WeakValueDictionary[str, SentCommand] = WeakValueDictionary()
 
     async def roll_call(self, key: str = ALL_WORKERS) -> Replies:
-        """Ping the workers and return their replies, which show whether this user may send them commands."""
+        """Ping the workers and return their replies. Each says whether that worker accepts this user's commands."""
         sent = await self.ask("ping", key)
         if sent is None:
             return {}

@@ -281,5 +281,8 @@ def _check(headers: Mapping[str, Any]) -> None:
 
 
 def resampled_id(job_id: str | None) -> str | None:
-    """Derive the id for the resampled version of a job. The id is deterministic, so retries stay idempotent."""
+    """Derive the job id to use when a job's recording is resampled and sent again.
+
+    The id is deterministic, so retries stay idempotent.
+    """
     return None if job_id is None else f"{job_id[:_KEPT_OF_ID]}.resampled"

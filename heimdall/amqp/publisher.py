@@ -29,7 +29,7 @@ _LOG_EVERY_S: Final = 10.0
 
 
 class Sender:
-    """Publishes jobs with a limited number of outstanding confirms.
+    """Publishes jobs, limiting how many may await the broker's confirmation at a time.
 
     Args:
         outstanding: maximum number of unconfirmed jobs.
@@ -45,7 +45,7 @@ class Sender:
         self._logged_at = -_LOG_EVERY_S
 
     async def submit(self, job: JobMessage, confirmed: Callable[[], None]) -> None:
-        """Start publishing a job. Waits while too many are unconfirmed.
+        """Start publishing a job, first waiting if too many earlier jobs are still unconfirmed.
 
         Args:
             confirmed: called once the broker has confirmed the job.

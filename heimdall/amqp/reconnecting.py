@@ -45,7 +45,10 @@ class Connection:
 
     @property
     def is_failing_over(self) -> bool:
-        """Whether the connection was lost recently, so that a nack may be due to a leader election at the broker."""
+        """Whether the connection was lost so recently that the broker may still be electing new queue leaders.
+
+        During an election, the broker may reject (nack) jobs.
+        """
         return time.monotonic() < self._lost_at + _ELECTION_S
 
     async def open(self) -> None:

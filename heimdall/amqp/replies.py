@@ -48,7 +48,9 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
 
 
 def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
-    """Return the job's transmitter properties (band, height, propagation) that the worker silently ignored.
+    """Return the transmitter properties that a job specified but the worker ignored.
+
+    The possible properties are the frequency band, the height and the propagation mode.
 
     Workers before 0.3.0 do not know these properties, and skip them without a warning.
     """
@@ -68,7 +70,10 @@ def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
 
 
 def noting_unused_within(reply: RawReply) -> RawReply:
-    """Add a warning to each fix in a reply if the worker ignored the job's `within` header, as old workers do."""
+    """Add a warning to each fix in a reply if the worker ignored the job's search area.
+
+    Old workers do not know the `within` header, which carries that area.
+    """
     try:
         answer = orjson.loads(reply.body)
         fixes = [fix for fix in answer.get("predictions", [answer]) if "position" in fix and "within" not in fix]

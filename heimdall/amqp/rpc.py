@@ -20,13 +20,16 @@ _FIRST_ATTEMPT: Final = 0.6
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
 _REFUSALS: Final = 5
-"""Number of consecutive nacks after which the queue is considered full.
+"""Number of consecutive nacks after which the job queue is considered full.
 
-One nack is not enough: RabbitMQ 4 also nacks a job that it has queued, if the job was routed to a second queue that is
-being deleted. With this few retries, the pauses between them stay below a second.
+A single nack does not prove this. If a job is also routed to a second queue that is being deleted, RabbitMQ 4 nacks it
+even though the job queue accepted it. The number is small enough to keep the pauses between retries below a second.
 """
 _MIN_CONFIRM_S: Final = 5.0
-"""Minimum wait for a publisher confirm. A confirm timeout closes the channel, which other jobs share."""
+"""Minimum time to wait for a publisher confirm, in seconds.
+
+Giving up early would disturb other jobs, because a confirm timeout closes the shared channel.
+"""
 
 
 class _NoReplyYet(Exception):
@@ -52,7 +55,7 @@ class _Call:
 
 
 class RpcClient:
-    """Assigns replies to the waiting jobs."""
+    """Publishes jobs, and matches each incoming reply to the call that is waiting for it."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, _Call] = {}

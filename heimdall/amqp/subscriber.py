@@ -52,7 +52,7 @@ BINDING_CHECK_S: Final = 2.0
 
 
 class Feed:
-    """A queue of events on one connection. Made by `declare_feed`.
+    """One subscriber's queue of result events, valid for one broker connection. Created by `declare_feed`.
 
     Args:
         queue: the subscriber's queue, bound to the event exchange.
@@ -97,11 +97,12 @@ class Feed:
             self._watching.cancel()
 
     async def _watch_binding(self, sentinel: AbstractQueue) -> None:
-        """Detect that the event exchange was deleted and redeclared, and then mark the connection as lost.
+        """Mark the connection as lost if the event exchange is deleted and redeclared.
 
-        Deleting an exchange silently removes its bindings, and AMQP cannot query a binding. While no events arrive,
-        this task therefore keeps rebinding the main queue and a probe queue. The sentinel queue is never rebound. If an
-        event reaches the probe but not the sentinel, the original binding is gone and events may have been missed.
+        Deleting an exchange silently removes its bindings, and AMQP cannot query a binding. Two extra queues therefore
+        reveal the loss. The sentinel queue is bound only once, at the start. The probe queue is rebound repeatedly
+        while no events arrive, as is the subscriber's main queue. If an event reaches the probe but not the sentinel,
+        the original bindings are gone and events may have been missed.
         """
         probe: AbstractQueue | None = None
         with self.lost_on_error():
@@ -165,7 +166,7 @@ async def listen(
     on_ready: Callable[[], None] = lambda: None,
     on_lost: Callable[[str], None] = lambda _: None,
 ) -> AsyncGenerator[RawEvent, None]:
-    """Like `follow`, with the same arguments and errors, but yields unparsed events."""
+    """Yield the workers' result events without parsing them. See `follow` for the arguments and errors."""
     nodes, prepare, timeout = nodes_of(url), subscribe, connect_timeout
     while True:
         feed = await connect(nodes, prepare, timeout=timeout)

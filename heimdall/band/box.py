@@ -5,7 +5,10 @@ from typing import Final, NamedTuple
 CELL_PRODUCT: Final = 2
 """Time-bandwidth product of one spectrogram cell."""
 LEAST_PRODUCT: Final = 40
-"""Minimum time-bandwidth product of an emission. In a smaller box, noise may be as coherent as a signal."""
+"""Minimum time-bandwidth product of an emission.
+
+In a smaller region of the spectrogram, noise can by chance correlate between receivers as well as a signal does.
+"""
 
 
 class Box(NamedTuple):

@@ -23,8 +23,8 @@ from heimdall.wire.transmitter import Transmitter
 _OVERSAMPLING: Final = 1.5
 """Ratio of an extracted signal's sample rate to its bandwidth.
 
-The signal then fills two thirds of the output band. The filter's taper takes the outer quarter of that band, and the
-remainder leaves room for the receivers' tuning errors.
+At 1.5, the signal fills two thirds of the output band. The extraction filter's roll-off takes another quarter. The
+remaining twelfth leaves room for the receivers' tuning errors.
 """
 _TAPER_SHARE: Final = 0.25
 _SLOWEST_HZ: Final = 8000.0
@@ -33,9 +33,9 @@ _SLOWEST_HZ: Final = 8000.0
 The frequency-offset search cuts the signal into short time segments. At a lower rate, these would have too few samples.
 """
 _FEWEST: Final = 160
-"""Minimum number of output samples. Short emissions are oversampled to reach it.
+"""Minimum number of samples in an extracted signal. Short emissions are oversampled to reach it.
 
-The built-in model needs 128 samples plus the largest delay.
+The built-in model needs 128 samples, plus enough to cover the largest delay between receivers.
 """
 _GUARD: Final = 16
 """Number of extra output samples on each side of an extracted signal, in which the filter's transient decays."""
@@ -107,7 +107,7 @@ def _transform(iq: Samples) -> list[Samples]:
 
 
 def _band_in_time(spectra: list[Samples], middle: int, kept: int) -> Samples:
-    """Transform a band of the spectrum back to the time domain. The band has `kept` bins, centred on `middle`.
+    """Transform `kept` bins of a spectrum, centred on the bin `middle`, back to the time domain.
 
     The result has shape (receivers, kept). It is the complex conjugate of the samples, because it is computed with a
     forward FFT: conj(IDFT(X)) = DFT(conj X)/N.

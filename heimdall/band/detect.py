@@ -20,15 +20,16 @@ _FAINT_DB: Final = 3.0
 A real transmitter that is this weak at such a frequency is therefore missed.
 """
 _WIDE_SHARE: Final = 0.25
-"""Minimum width of a wideband detection, as a fraction of the recorded band.
+"""Fraction of the recorded band above which a detection is treated as wideband.
 
-Such a wide signal may have raised the estimated noise floor. The floor estimator can ignore somewhat wider signals than
-this, but a detection is narrower than its signal, because it excludes the spectral skirts.
+A wideband signal can be mistaken for noise, and so raise the estimated noise floor. That happens only to signals
+somewhat wider than this fraction. The threshold is set lower because a detection omits the signal's weak edges, and so
+underestimates its width.
 """
 _PLATEAU: Final = 2.5
-"""Minimum height of a plateau in the estimated noise floor that indicates a wideband signal, as a power ratio.
+"""Power ratio by which part of the estimated noise floor must be raised to count as a wideband signal.
 
-A lower plateau may be just the shape of the receiver's passband.
+A smaller rise may be just the shape of the receiver's passband.
 """
 
 
@@ -76,7 +77,7 @@ def _is_faint_image(heard: Spectrograms, found: Detection) -> bool:
 
 
 def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:
-    """Yield signals that are so wide and constant that they were absorbed into the estimated noise floor."""
+    """Yield wide, continuous signals that were mistaken for noise, and so appear as plateaus in the noise floor."""
     raised = np.zeros(heard.plateau.shape[1], bool)
     raised[bins] = third_highest(heard.plateau)[bins] > _PLATEAU
     for (band,) in ndimage.find_objects(ndimage.label(raised)[0]):

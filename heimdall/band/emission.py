@@ -11,7 +11,7 @@ SAME: Final = 0.5
 _LONGEST_HOP_S: Final = 0.45
 """Longest dwell time of a frequency hop. Regulations allow 0.4 s on a channel (47 CFR 15.247)."""
 _TOGETHER: Final = 0.25
-"""Largest timing difference between emissions that start and end together, as a fraction of their duration."""
+"""Timing tolerance for deciding that two emissions start and end together, as a fraction of their duration."""
 _HOP_RATIO: Final = 1.5
 """Factor by which a frequency hop's duration may differ from the transmitter's median dwell time."""
 

@@ -29,7 +29,11 @@ class _Scale(NamedTuple):
 
 
 _SCALES: Final = (_Scale(4, 2.2), _Scale(64, 1.35))
-"""Smoothing scales: the first finds bursts, the second long weak signals. Both thresholds are far above noise."""
+"""The smoothing length (in spectrogram rows) and power threshold of each pass that searches for signals.
+
+The first pass finds bursts, and the second finds long, weak signals. Both thresholds are far above the fluctuations of
+the smoothed noise.
+"""
 _SEED_BINS: Final = 5
 """Number of frequency bins averaged to find a starting cell for region growing.
 
@@ -38,11 +42,17 @@ This is about the width of the narrowest signal after windowing.
 _ROUNDS: Final = 8
 """Maximum number of iterations to grow a box. Most boxes converge in two, but a chirp's box keeps growing."""
 _FAINTEST: Final = 1.3
-"""Minimum spectral peak of a box, relative to the noise. A weaker box has grown into noise and is abandoned."""
+"""Minimum peak power of a candidate signal's spectrum, relative to the noise.
+
+A weaker candidate is discarded, because its region of the spectrogram has expanded into noise.
+"""
 _BAND_EDGE, _SPAN_EDGE = 1.5, 4.0
 """Powers, relative to the noise, that define the edges of a strong signal in frequency and in time."""
 _WEAK_EDGE: Final = 1 / 3
-"""Power threshold at which a weak signal ends, as a fraction of the way from the noise to the signal's peak."""
+"""Power threshold that defines the edge of a weak signal.
+
+The edge is where the power falls to noise + `_WEAK_EDGE`·(peak - noise).
+"""
 _BAND_DEPTH, _SPAN_DEPTH = 10**2.5, 10**1.5
 """Power ratios that limit the extent of a strong signal in the spectrogram.
 
@@ -50,11 +60,14 @@ Its band ends where the power is 25 dB below the spectral peak. Its time span en
 power at the starting cell.
 """
 _STEEP_BINS: Final = 8
-"""Maximum width of a channel edge, in bins. Multipath changes a wide signal's spectrum more gradually."""
-_VALLEY, _DEEP_VALLEY = 3.0, 10.0
-"""Factors by which the spectrum must rise after a dip for that dip to end a signal's band.
+"""Maximum number of frequency bins over which a change in the spectrum counts as a channel edge.
 
-`_VALLEY` applies to a steep rise, and `_DEEP_VALLEY` to a rise of any slope.
+A more gradual change may be multipath fading within one wideband signal.
+"""
+_VALLEY, _DEEP_VALLEY = 3.0, 10.0
+"""Power ratios for deciding that a dip in the spectrum separates two signals.
+
+Beyond the dip, the spectrum must rise steeply by the factor `_VALLEY`, or at any slope by the factor `_DEEP_VALLEY`.
 """
 _SHOULDER, _FOREIGN_DB = 0.5, 5.0
 """Thresholds for attributing a frequency bin to another transmitter.
@@ -63,7 +76,9 @@ The bin's power must be below `_SHOULDER` times the peak, and the power ratios b
 abruptly by `_FOREIGN_DB`.
 """
 _SKIRT_LEVEL, _SKIRT_SHARE = 1.15, 1 / 3
-"""Limits for erasing a signal's spectral skirts, so that neighbouring signals survive.
+"""Limits on how much of a detected signal's spectral skirts is erased from the spectrogram.
+
+Each signal is erased before the next one is searched for. Erasing too much would remove its neighbours.
 
 `_SKIRT_LEVEL` is the lowest power erased, relative to the noise. `_SKIRT_SHARE` is the greatest width erased, as a
 fraction of the signal's bandwidth.
@@ -109,7 +124,10 @@ def _undisturbed(box: Box, own: Levels, total: Levels) -> Iterator[Box]:
 
 
 class _Seeds:
-    """Supplies seeds for region growing from a smoothed spectrogram, which is updated as boxes are erased."""
+    """Finds the strongest remaining cells of a smoothed spectrogram, from which to grow signal regions.
+
+    The smoothed spectrogram is updated whenever a detected signal is erased.
+    """
 
     def __init__(self, rest: Levels, scale: _Scale) -> None:
         self._rest, self._scale, self._shape = rest, scale, (scale.rows, _SEED_BINS)
@@ -122,7 +140,10 @@ class _Seeds:
         return (row, int(self._smooth[row].argmax())) if self._row_peaks[row] > self._scale.level else None
 
     def erase(self, box: Box, seed: tuple[int, int]) -> None:
-        """Replace a box with noise. Its seed is erased too, even if the box has grown away from it."""
+        """Overwrite a detected region of the spectrogram with the noise level, so that it is not found again.
+
+        The cell from which the region was grown is erased too, even if the region no longer contains it.
+        """
         self._rest[box] = 1
         self._smooth[box] = 0
         around_seed = Box.of_cell(*seed).widened(self._scale.rows // 2, _SEED_BINS // 2)
@@ -140,7 +161,10 @@ class _Seeds:
 
 
 def _grow(power: Levels, rest: Levels, row: int, column: int, scale: _Scale) -> tuple[Box, Box]:
-    """Grow a box around a seed cell. Return the box, and a wider box that includes the spectral skirts."""
+    """Expand a time-frequency box from one spectrogram cell until it covers the signal there.
+
+    Return the box, and a wider box that also includes the signal's spectral skirts.
+    """
     box = Box.of_cell(row, column).widened(scale.rows // 2, _SEED_BINS // 2 + 1)
     near = box.bins
     for _ in range(_ROUNDS):

@@ -45,11 +45,17 @@ _PIECE_SAMPLES: Final = 1 << 23
 These samples take 64 MiB, and about four copies of them exist at once.
 """
 _MARGIN_ROWS: Final = 24
-"""Spectrogram rows read beyond each end of a piece, so that a packet on the boundary is not cut in two."""
+"""Number of extra spectrogram rows read at each end when a recording is processed in pieces.
+
+The overlap keeps a packet on the boundary between two pieces from being cut in two.
+"""
 _MOST_PER_PIECE: Final = 2000
 """Maximum number of emissions per piece of a recording. It bounds the time spent on impulsive noise."""
 _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
-"""Maximum samples per job, summed over receivers. The 5 % margin allows for rounding the sample rate up."""
+"""Maximum number of IQ samples per job, summed over receivers.
+
+It is 5 % below the job size limit, because an extracted signal's sample rate may be rounded up.
+"""
 _JOBS_PER_BOX: Final = 2
 """Maximum number of jobs per emission.
 
@@ -211,7 +217,10 @@ class EmissionJobs:
         return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description={})
 
     def _next_id(self, capture: Capture) -> str:
-        """Return a deterministic id for the next job, so that a repeated search reuses the workers' stored outcomes."""
+        """Return a deterministic id for the next job.
+
+        If the same recording is searched again, the workers recognise the ids and return their stored results.
+        """
         self._count += 1
         if (stem := self._options.get("job_id")) is None:
             digest = hashlib.sha256(orjson.dumps([capture.metadata(), self._options.get("confidence")]))

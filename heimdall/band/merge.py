@@ -37,7 +37,10 @@ _TIGHT: Final = 0.5
 The narrower gate still accepts 99 % of the pairs of fixes that come from the same position.
 """
 NEAR_M: Final = 500.0
-"""Distance by which multipath can scatter the fixes of one wideband signal, despite their small ellipses."""
+"""Distance by which multipath can separate the fixes of one wideband signal, in metres.
+
+This can happen even if the fixes have small error ellipses.
+"""
 _UNLIKE_DB: Final = 4.0
 """Threshold for telling two transmitters apart by their received powers.
 
@@ -45,19 +48,24 @@ Each emission has a set of power ratios between the receivers. If these ratios d
 emissions probably come from different transmitters.
 """
 _STEADY_S, _STEADY_COUNT = 0.25, 3
-"""Minimum total duration and minimum number of emissions for trusting a transmitter's power ratios.
+"""Minimum total duration, and minimum number of emissions, for identifying a transmitter by received power.
 
-Fading disturbs the power ratios between receivers in a single short emission. Reaching either minimum is enough.
+A transmitter is identified by the ratios between its powers at different receivers. Fading makes these ratios
+unreliable in a single short emission. They are trusted once either minimum is reached.
 """
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """Minimum amounts by which adjacent-channel splatter and IQ images are weaker than the original signal."""
 _USUAL_SPLATTER_DB: Final = 35.0
-"""Margin by which an emission must be weaker than an adjacent signal to be suspected of being splatter.
+"""Level below an adjacent signal, in decibels, at which an emission is suspected of being splatter.
 
-The emission's position does not matter. A mixture of splatter from several transmitters is not located at any of them.
+This applies even if the emission is located far from that signal's transmitter. Splatter from several transmitters can
+mix, and then gives a fix that matches none of their positions.
 """
 _SLACK_S: Final = 0.005
-"""Time margin when matching splatter to an emission. Key clicks lie one or two spectrogram rows outside it."""
+"""Time tolerance for attributing adjacent-channel splatter to an emission, in seconds.
+
+Key clicks appear one or two spectrogram rows before the emission starts or after it ends.
+"""
 _REGULAR: Final = 0.6
 """Minimum fraction of emissions that must look like frequency hops for two groups to form a hopping sequence.
 
@@ -68,11 +76,14 @@ _COMPARED: Final = 16
 _MOST_INDEPENDENT: Final = 0.8
 """Largest fraction of a fix's variance that averaging many fixes may remove.
 
-At least the remaining 20 % is assumed to be an error that all fixes share. A shared error of this size cannot be ruled
-out from the scatter of the fixes.
+Averaging removes only errors that are independent between fixes. At least 20 % of the variance is assumed to be a bias
+common to all fixes, because their scatter cannot rule out a bias that small.
 """
 _PRIOR_FREEDOM: Final = 4
-"""Extra degrees of freedom that regularise the scatter estimate, which is unreliable for two or three fixes."""
+"""Degrees of freedom added to the divisor when estimating the scatter of a transmitter's fixes.
+
+This regularises the estimate, which is unreliable if there are only two or three fixes.
+"""
 
 
 class Estimate(NamedTuple):
@@ -114,7 +125,7 @@ class Sighting:
 
     @classmethod
     def of(cls, emission: Emission, levels: Levels, fix: LocalizationResult) -> Self:
-        """Create a sighting from an emission and its fix."""
+        """Create a `Sighting`, which pairs a detected emission with its position fix."""
         estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
         mixed = not codes.isdisjoint({"two_transmitters", "fading_or_two_transmitters"})
@@ -154,7 +165,7 @@ class Group:
             self.add(sighting)
 
     def add(self, sighting: Sighting) -> None:
-        """Add a sighting, and update `estimate`."""
+        """Add a located emission to this transmitter's group, and update the group's position estimate."""
         self.sightings.append(sighting)
         self._bands_hz.add(sighting.emission.band_hz)
         if sighting.doubtful and not self.best.doubtful:
@@ -169,9 +180,10 @@ class Group:
         self.estimate = self._mean()
 
     def misfit(self, sighting: Sighting) -> float:
-        """Return a sighting's distance from this group, relative to the association gate.
+        """Return how badly a located emission fits this group's position. A value below 1 is a match.
 
-        A value below 1 is a match. The value is infinite if the sighting is on another channel.
+        The value is their statistical distance divided by the largest distance accepted. It is infinite if the emission
+        is on another frequency channel.
         """
         if not any(shared(sighting.emission.band_hz, band_hz) > SAME for band_hz in self._bands_hz):
             return math.inf
@@ -179,9 +191,10 @@ class Group:
         return self.estimate.distance(sighting.estimate) / (GATE * (like if sighting.is_like(self.best) else unlike))
 
     def misfit_of_group(self, other: "Group") -> float:
-        """Return another group's distance from this group, relative to the association gate.
+        """Return how badly another group of emissions fits this group's position. A value below 1 is a match.
 
-        A value below 1 is a match: the other group is then another part of the signal, or further frequency hops.
+        The value is their statistical distance divided by the largest distance accepted. Matching groups are parts of
+        one signal, or frequency hops of one transmitter.
         """
         misfit = self.estimate.distance(other.estimate) / GATE
         is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < NEAR_M
@@ -226,7 +239,7 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
 
 
 def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool) -> float:
-    """Return the factor by which to scale the association gate when comparing two groups of emissions.
+    """Return a scale factor for the distance threshold below which two groups of emissions are merged.
 
     The factor is 0 if the emissions cannot come from one transmitter. It is larger if they clearly form one signal or
     hopping sequence, because multipath shifts a fix differently at each frequency.

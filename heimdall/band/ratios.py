@@ -26,9 +26,10 @@ _SIGNIFICANT: Final = 2.0
 The noise in a cell has a standard deviation of half its mean, so this equals four standard deviations.
 """
 _CHANGE_PRODUCT: Final = 150
-"""Time-bandwidth product averaged before and after a possible change in the power ratios.
+"""Size of the averaging windows that detect a change of transmitter, as a time-bandwidth product.
 
-This measures a strong signal's ratios to about 0.3 dB.
+The power ratios between receivers are compared in two windows, before and after the possible change. This size measures
+a strong signal's ratios to about 0.3 dB.
 """
 CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
 """Thresholds for detecting a change in the power ratios between receivers.
@@ -46,7 +47,10 @@ _DASH_PRODUCT: Final = 150
 Such a burst, for example a single Morse dash, is too short to be located by itself.
 """
 _TOUCHING_ROWS: Final = 4
-"""Largest gap, in spectrogram rows, that region growing leaves between the boxes of one signal."""
+"""Largest time gap, in spectrogram rows, at which two detections count as touching.
+
+The detector can leave gaps this long between the fragments of one signal.
+"""
 _HULL, _ALIKE_DB = 2.0, 10.0
 """Limits for joining two time-frequency boxes.
 
@@ -70,7 +74,10 @@ def ratio_change_db(before: Levels, after: Levels, cells: float = math.inf, risi
 
 
 def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
-    """Join similar, consecutive boxes in the same band. Region growing fragments chirps and keyed signals."""
+    """Join similar time-frequency boxes that follow each other in the same band.
+
+    This is needed because the detector breaks chirps and keyed signals into several boxes.
+    """
     done: list[Box] = []
     running: list[Box] = []
     for first in sorted(boxes, key=lambda box: box.rows.start):

@@ -16,31 +16,36 @@ from heimdall.geo.receiver_geometry import longest_baseline_m
 _MOST_KNOWN: Final = 2000
 """Maximum number of transmitters to remember. The one that has been silent longest is forgotten first."""
 _NEAR_SHARE: Final = 0.02
-"""Position tolerance for multipath, as a fraction of the longest baseline.
+"""Position tolerance for multipath, as a fraction of the largest distance between receivers.
 
-It replaces `NEAR_M` in small networks, where reflections are less delayed and transmitters are closer together.
+The smaller of this tolerance and the fixed distance `NEAR_M` is used. Small receiver networks need a tighter tolerance,
+because reflections are less delayed and transmitters are closer together.
 """
 _ROAD_M_S, _AIR_M_S = 50.0, 300.0
 """Maximum speeds assumed for a transmitter whose motion is unknown: a fast car's and an airliner's."""
 _AIRBORNE_M: Final = 1000.0
 _STARTING_M_S, _RESTED_S = 15.0, 60.0
-"""Speed limit for a transmitter that starts to move, and the time at rest after which that limit applies."""
+"""Maximum speed assumed for a transmitter that has been stationary, and the time needed to count as such.
+
+After `_RESTED_S` seconds without moving, a transmitter is assumed to move off at no more than `_STARTING_M_S`.
+"""
 _FASTER: Final = 1.5
 """Factor by which a transmitter may exceed its last measured speed."""
 _UNSEEN_S, _UNSEEN_MOVING_S = 60.0, 300.0
-"""Durations of silence after which the search radius around a transmitter's last position stops growing.
+"""Limits on the time for which a silent transmitter is assumed to keep moving, in seconds.
 
-`_UNSEEN_S` limits the distance covered at an assumed speed, and `_UNSEEN_MOVING_S` the distance at the measured speed.
-Without these limits, every station on a channel would eventually match.
+A new detection can match a known transmitter within a radius of its speed times the duration of its silence. That
+duration is capped at `_UNSEEN_S` for an assumed speed, and at `_UNSEEN_MOVING_S` for a measured speed. Otherwise the
+radius would eventually include every transmitter on the channel.
 """
 _OVERLAP_S: Final = 0.05
 """Longest overlap in time that two detections may have and still belong to one transmitter."""
 _OVERLAP: Final = 0.25
 """Minimum overlap for two bands to match, as a fraction of the narrower band. Adjacent channels overlap less."""
 _BANDS: Final = 8
-"""Number of recent sightings whose bands are combined into a transmitter's band.
+"""Number of recent detections that are combined to estimate a transmitter's frequency band.
 
-A single sighting may cover only a few frequency hops, or only the part of the signal that has not faded.
+A single detection may cover only a few frequency hops, or only the part of the signal that has not faded.
 """
 _VAGUE_SHARE: Final = 0.04
 """Position sigma above which a fix counts as imprecise, as a fraction of the longest baseline.
@@ -48,7 +53,11 @@ _VAGUE_SHARE: Final = 0.04
 An imprecise fix never replaces a precise one, and matches a transmitter only if their bands are similar.
 """
 _FORMER_PLACES: Final = 4
-"""Number of previous positions kept per transmitter, enough to separate five stations that share a channel."""
+"""Number of previous positions remembered per transmitter.
+
+What looks like one jumping transmitter may be several that share a channel. Four previous positions plus the current
+one are enough to tell five of them apart.
+"""
 _BAND_WEIGHT: Final = 10.0
 """Cost of matching a detection to a known transmitter if their frequency bands differ completely.
 
@@ -113,7 +122,7 @@ class _Known:
     former: list["_Known"] = field(default_factory=list)
 
     def cost(self, new: _Sighting) -> float:
-        """Return the cost of assigning a sighting to this transmitter, or infinity if they cannot match.
+        """Return the cost of matching a new detection to this known transmitter, or infinity if they cannot match.
 
         The cost is twice the negative log-likelihood, up to a constant.
         """
@@ -133,14 +142,14 @@ class _Known:
         return distance + spread + _BAND_WEIGHT * (1 - common) - prior if distance < GATE else math.inf
 
     def is_at(self, new: _Sighting, reach_m: float) -> bool:
-        """Return whether a sighting lies within `reach_m` of this transmitter, allowing for their uncertainty."""
+        """Return whether a new detection lies within `reach_m` of this transmitter, allowing for position errors."""
         return self._distance(new, reach_m)[0] < GATE
 
     def leave_for(self, new: _Sighting) -> list["_Known"]:
-        """Record a jump to a new position, and return any other stations that the jump reveals.
+        """Record that this transmitter has jumped to a new position, and return any other transmitters this reveals.
 
-        If the transmitter seems to go from A to B and back to A, then B is probably another station on the same
-        channel. A moving transmitter seldom returns to exactly the same spot.
+        If it seems to go from A to B and back to A, then B is probably a second transmitter on the same channel. A
+        moving transmitter seldom returns to exactly the same spot.
         """
         if new.time_s <= self.time_s or new.is_vague or self.is_vague or self.is_at(new, new.near_m):
             return []
@@ -160,7 +169,7 @@ class _Known:
         return places[back + 1 :]
 
     def hear(self, new: _Sighting) -> None:
-        """Update this transmitter with a sighting that has been assigned to it."""
+        """Update this known transmitter's state from a new detection of it."""
         self.recordings += not self.spans_s
         self.spans_s.append(new.span_s)
         self.bands_hz.append(new.band_hz)

@@ -16,7 +16,10 @@ from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.result import LocalizationResult
 
 _PARTS, _PART_SAMPLES = 4, 512
-"""Number of parts into which an emission with two transmitters is split, and the minimum samples per part."""
+"""Number of parts into which a mixed emission is split, and the minimum number of samples per part.
+
+An emission is mixed if it seems to contain two transmitters. Its parts are then located separately.
+"""
 _COHERENCE_STEP: Final = 0.001
 """Resolution to which coherence is rounded in results."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
@@ -45,16 +48,20 @@ class BandSearch:
         return self._jobs.searched
 
     def batches(self) -> Iterator[list[EmissionJob]]:
-        """Yield batches of jobs in chronological order. Add a batch's outcomes before requesting the next batch."""
+        """Yield batches of jobs in chronological order.
+
+        Pass each job's result or error to `add` before requesting the next batch.
+        """
         for jobs in self._jobs.pieces():
             yield jobs
             mixed, self._mixed = self._mixed, []
             yield [part for job in mixed for part in self._parts_of(job)]
 
     def add(self, job: EmissionJob, outcome: object) -> HeimdallError | None:
-        """Record the outcome of a job.
+        """Record a job's result or error.
 
-        If the outcome is an error that is not specific to this emission, return it. The caller should then stop.
+        If the error would also affect every other emission in the recording, return it. The caller should then stop the
+        search.
         """
         if isinstance(outcome, LocalizationResult):
             self._add_fix(job, outcome)
@@ -66,7 +73,7 @@ class BandSearch:
         return None
 
     def transmitters(self) -> Transmitters:
-        """Merge the outcomes that have been added."""
+        """Merge the fixes collected so far, and return the transmitters found."""
         found = describe(merge(list(self._sightings.values())), self.steadied, compact=self._compact)
         return Transmitters(found, dict(+self._unlocated), self._jobs.notes)
 

@@ -33,7 +33,10 @@ _BINS: Final = (128, 4096)
 _BLACKMAN_HARRIS: Final = (0.35875, -0.48829, 0.14128, -0.01168)
 """Coefficients of the four-term Blackman-Harris window, with -92 dB side lobes (Harris, Proc. IEEE 66, 1978)."""
 _DYNAMIC_RANGE: Final = 1e8
-"""Maximum power ratio of the strongest bin to the noise floor, which keeps side lobes below the floor."""
+"""Maximum power ratio of the strongest frequency bin to the estimated noise floor.
+
+The limit keeps the FFT window's side lobes below the floor, so that they are not detected as signals.
+"""
 _CACHED_SAMPLES: Final = 1 << 16
 """Number of samples transformed at a time, chosen to fit into the CPU cache."""
 _BLOCK_ROWS: Final = 16
@@ -42,7 +45,10 @@ _BLOCK_ROWS: Final = 16
 16 rows hold 64 frames, so the standard deviation of the averaged noise is 1/√64 = 1/8 of its mean.
 """
 _QUIET_SHARE: Final = 0.1
-"""Quantile over time that estimates a bin's noise power. A channel must be idle for this fraction of the time."""
+"""The quantile of a frequency bin's power over time that is used to estimate its noise power.
+
+The estimate is valid if the channel is idle for at least this fraction of the time.
+"""
 _QUIET_MARGIN: Final = 1.3
 """Factor applied to a low quantile of a bin's power over time, when estimating the bin's noise power.
 
@@ -60,13 +66,17 @@ A bump narrower than `_NARROW_SHARE` is a signal. A bump wider than `_WIDE_SHARE
 _LOBE_BINS: Final = 3
 """Half-width of the window's main lobe, in bins."""
 _LINE_UNREST: Final = 2.0
-"""Threshold that tells an unmodulated tone from a modulated signal by the variance of its power.
+"""Threshold that distinguishes an unmodulated tone from a modulated signal.
 
-The threshold is a multiple of the variance that noise alone would cause. For AM at an SNR of 20 dB, the multiple is
-about 10.
+The variance of a bin's power over time is divided by the variance expected of a steady tone in noise. Below this ratio,
+the bin holds a tone. For comparison, AM at an SNR of 20 dB gives about 10.
 """
 _LINE_HEIGHT: Final = 4.0
-"""Minimum power of a tone, relative to the noise floor. Below 3.4, noise-like signals would pass as tones."""
+"""Minimum power of an unmodulated tone, relative to the noise floor.
+
+Tones are recognised by their steady power. At a mean power M, the test accepts variances below 2·(2M - 1), and a
+noise-like signal has the variance M². Such a signal would therefore pass as a tone if M were below 3.4.
+"""
 _LINE_SWING: Final = 4.0
 """Factor by which a fading tone may exceed its usual power. Any further power belongs to another signal."""
 _MEDIAN_SQUARE: Final = 0.455
@@ -95,7 +105,10 @@ class Grid:
         return max(0, (samples - self.bins // 2) // self.row_samples)
 
     def sample(self, row: int) -> int:
-        """Return the sample at which a row begins, which is half a hop before the middle of its first frame."""
+        """Return the index of the sample at which a spectrogram row begins.
+
+        A row averages several FFT frames. It begins half a frame step before the centre of the first frame.
+        """
         return row * self.row_samples + self.bins // 4
 
     def edge_hz(self, index: int) -> float:
@@ -173,7 +186,10 @@ def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
 
 
 def _quiet_level(power: Levels) -> Levels:
-    """Return each bin's power while its channel is idle. A continuous signal is included in this power."""
+    """Estimate each frequency bin's power during its quiet periods.
+
+    This is the noise power, plus the power of any signal that never switches off.
+    """
     # The quantile of shorter blocks would lie far below the noise, which would then pass for a signal.
     rows = min(len(power), _BLOCK_ROWS)
     blocks = power[: len(power) // rows * rows].reshape(-1, rows, power.shape[1]).mean(axis=1)
@@ -197,7 +213,9 @@ def _floor(quiet: Levels, share: float) -> Levels:
 
 
 def _remove_lines(power: Levels, quiet: Levels) -> None:
-    """Suppress spurs, DC and unmodulated carriers in place. They carry no timing, and would split signals.
+    """Remove spurs, DC and unmodulated carriers from a spectrogram, in place.
+
+    These tones carry no timing information, and would cause one signal to be detected as several.
 
     Such tones are recognised by their steady power. With the noise power scaled to 1, a tone whose bin has the mean
     power M has a variance of 2M - 1 from frame to frame. Modulation raises the variance, even if the bins are too wide

@@ -31,9 +31,10 @@ The margin allows for fades, and for other signals that mask it.
 """
 _HOPPING_CHANNELS: Final = 3
 _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
-"""Thresholds for passing a warning from individual fixes on to their transmitter.
+"""Thresholds for copying a warning from individual fixes to their transmitter's merged result.
 
-The affected fixes must make up `_TELLING_WEIGHT` of the position's weight, or `_TELLING_TIME` of the active time.
+The merged position is a weighted mean of the fixes. The fixes with the warning must have the fraction `_TELLING_WEIGHT`
+of the total weight, or cover the fraction `_TELLING_TIME` of the time on air.
 """
 _MIXED: Final = "another transmitter seems to be on at the same time and frequency, and the fix may be neither"
 """Text of the `two_transmitters` warning in a search for all transmitters.
@@ -42,11 +43,14 @@ The usual text would advise the user to run the search that has just been run.
 """
 _FAINT_DB: Final = 6.0
 _FRAGMENT_PRODUCT: Final = 1000.0
-"""Time-bandwidth product below which a faint emission may be a fragment of another signal's spectral skirts."""
+"""Time-bandwidth product below which a faint emission is suspected of being leakage from an adjacent signal."""
 
 
 class LocatedTransmitter(LocalizationResult):
-    """A transmitter's merged fixes. `job_id`, `signal`, `arrivals` and `quality` come from its best fix."""
+    """A transmitter whose position was merged from the fixes of its emissions.
+
+    The fields `job_id`, `signal`, `arrivals` and `quality` come from the best of those fixes.
+    """
 
     transmitter: str = Field(description="`t1` for the strongest, then `t2`; in a monitor, by first hearing.")
     kind: Kind = Field(description="How it uses the band over time.")

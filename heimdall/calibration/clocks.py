@@ -17,7 +17,7 @@ Job = TypeVar("Job", Capture, Arrivals)
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """The clocks that `heimdall calibrate` has estimated.
+    """The receivers' clock errors, as estimated by `heimdall calibrate`.
 
     Attributes:
         clocks: the clock of each receiver, by its id.

@@ -28,16 +28,21 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 GNSS_AGE_S: Final = 3600.0
-"""Default validity of a GNSS-disciplined clock's calibration, in seconds before and after the references."""
+"""Default validity of a GNSS-disciplined clock's calibration, in seconds.
+
+The calibration applies for this long before and after the reference transmissions from which it was measured.
+"""
 FREE_AGE_S: Final = 30.0
-"""Default validity of a free-running clock's calibration, in seconds before and after the references.
+"""Default validity of a free-running clock's calibration, in seconds.
+
+The calibration applies for this long before and after the reference transmissions from which it was measured.
 
 A clock whose frequency wanders by `WANDER_PPB` accumulates an error of about a microsecond in this time.
 """
 MAX_DRIFT_PPM: Final = 100.0
 """The largest plausible clock drift, which is the tolerance of the cheapest crystals."""
 SIGMA_NS: Final = 100.0
-"""Default standard deviation of a time of arrival. It corresponds to a multipath excess length of 30 m."""
+"""Default standard deviation of a time of arrival. It equals the delay of a reflected path that is 30 m longer."""
 _SIGMA_SHARE: Final = 0.02
 """Default timing sigma in a small network, as a fraction of the signal's travel time across the network.
 
@@ -45,9 +50,9 @@ It applies to networks of less than 1.5 km, where it gives less than `SIGMA_NS`.
 range error of 8 cm.
 """
 WANDER_PPB: Final = 10.0
-"""Assumed change in a clock's frequency over one second, used where the references cannot measure it.
+"""Assumed change in a clock's frequency over one second, used if the calibration data cannot determine it.
 
-The value corresponds to a crystal of 1 ppm/K whose temperature changes by 0.01 K.
+The value corresponds to a crystal with a temperature coefficient of 1 ppm/K whose temperature changes by 0.01 K.
 """
 _RUN: Final = 5
 """Length of the median filter that distinguishes a clock jump from isolated outliers.
@@ -60,17 +65,20 @@ _NEAREST_S: Final = 0.01
 Within this step, a drift of 1 ppm adds an error of only 10 ns.
 """
 _SAMPLED_REFERENCES: Final = 200
-"""Maximum number of reference transmissions around which a clock's wander and uncertainty are tabulated.
+"""Maximum number of reference transmissions used to choose the time points of a clock's calibration curve.
 
-The limit bounds the run time. The uncertainty is lowest at each transmission, but with this many it hardly rises
-between them.
+A clock's uncertainty dips at each reference transmission, so the curve has points around each one. With this many
+transmissions, the uncertainty hardly rises between them, and more points would only add run time.
 """
 _TIME_DECIMALS: Final = 6
 """Decimal places kept in a clock curve's times, in seconds. Over 1 µs, a 1 ppm error adds only 1 ps."""
 
 
 class _Sampled(NamedTuple):
-    """A clock's deviation from its linear fit and the variance of its error, at `times_s` after the fit's epoch."""
+    """A table of one clock's deviation from its linear fit, and of its error variance, over time.
+
+    `times_s` holds the times, in seconds after the fit's epoch.
+    """
 
     times_s: Floats
     wander_ns: Floats
@@ -143,7 +151,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
 
 
 class _Fit:
-    """The linear clock fits and their wander, from which each receiver's `Clock` is built."""
+    """The fitted offset, drift and wander of all receiver clocks, from which their `Clock` objects are built."""
 
     def __init__(
         self, seen: Observations, lines: Lines, free: Mask, wander_ppb: float, max_age_s: float | None
@@ -169,13 +177,19 @@ class _Fit:
         self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
 
     def unseen_ns2(self, sigma_ns: float) -> Floats:
-        """Return each receiver's specified timing variance minus its measured variance, or 0 if that is negative."""
+        """Return the part of the assumed timing variance, `sigma_ns`², that each receiver's residuals do not show.
+
+        This is the assumed variance minus the measured variance, but at least 0.
+        """
         return np.maximum(sigma_ns**2 - self._variance_ns2, 0.0)
 
     def clock(
         self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float, multipath_ns2: float
     ) -> Clock:
-        """Build one receiver's `Clock`. If it appears GNSS-disciplined, its sigma allows for undetected drift."""
+        """Build the calibrated `Clock` of one receiver.
+
+        If the clock appears GNSS-disciplined, its uncertainty includes any drift that was too small to detect.
+        """
         heard_s, age_s = self._times_s[self._rows(index)], self._ages_s[index]
         first_s, last_s = heard_s[0] - age_s, heard_s[-1] + age_s
         if self._free[index]:
@@ -227,13 +241,17 @@ class _Fit:
         return rows[np.argsort(self._times_s[rows])]
 
     def _missed_ns(self, index: int) -> Floats:
-        """Return a receiver's absolute residuals where several consecutive references are outliers, and 0 elsewhere."""
+        """Return the size of a receiver's persistent timing error at each reference transmission.
+
+        The value is the median-filtered residual's magnitude where several consecutive transmissions are outliers, and
+        0 elsewhere.
+        """
         rows = self._rows(index)
         outliers_ns = np.where(self._sigmas[rows] >= OUTLIER_SIGMAS, self._residuals_ns[rows], 0.0)
         return np.asarray(np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror")))
 
     def _steady(self, index: int, heard_s: Floats, hidden_drift: float) -> _Sampled:
-        """Sample the curve of a clock that appears to be GNSS-disciplined.
+        """Tabulate the wander and error variance over time for a clock that appears to be GNSS-disciplined.
 
         The wander is zero. The variance grows with time, since the clock might be free-running with a drift too small
         to detect.

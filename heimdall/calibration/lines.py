@@ -25,10 +25,10 @@ _FILTER_DELAY_NS: Final = 1e6
 Such an offset can come from the receiver's filter: one with 100 taps at 48 kS/s delays the signal by about 1 ms.
 """
 _SHOWN_DRIFT: Final = 1e-7
-"""Sensitivity to clock drift that is needed before a large clock offset is accepted as a constant delay.
+"""Clock drift that a calibration must be able to detect before it treats a large offset as a constant delay.
 
-The reference transmissions must be able to reveal a relative drift this small, which is a tenth of a TCXO's tolerance.
-Otherwise a free-running clock could pass as a GNSS-disciplined one.
+A large offset may come from a GNSS-disciplined receiver with a long signal delay, or from a free-running clock. Only
+the drift tells them apart. The value is 0.1 ppm, a tenth of a TCXO's tolerance.
 """
 _GNSS_PRIOR_NS: Final = 300.0
 """Prior standard deviation of a GNSS-disciplined clock's offset, equal to the delay of 60 m of cable.
@@ -39,23 +39,29 @@ _DRIFT_SIGMAS: Final = 3.5
 """Significance threshold for a drift, in standard deviations. Noise exceeds it for one receiver in 2,000."""
 _GNSS_DRIFT: Final = 1e-8
 _GNSS_MOVE_SIGMAS: Final = 50.0
-"""Largest accumulated drift, in expected standard deviations, of a clock that counts as GNSS-disciplined.
+"""Largest change in a clock's offset during calibration for the clock to count as GNSS-disciplined.
 
-The limit is generous because the errors of references are correlated. In `python -m bench.accuracy.aircraft`, GNSS
-clocks appear to move by up to 20 sigmas.
+The unit is the expected standard deviation of a time of arrival. The limit is generous because correlated measurement
+errors can look like drift. In `python -m bench.accuracy.aircraft`, GNSS clocks appear to change by up to 20 standard
+deviations.
 """
 _MOST_UNSTEADY: Final = 3.5
-"""Upper limit on the undetected drift assumed for a GNSS clock, relative to the steadiest clock's.
+"""Cap on a GNSS clock's drift uncertainty, as a multiple of the smallest one among all GNSS clocks.
 
-With few reference transmissions, a large drift cannot be ruled out. A clock is nevertheless assumed to be steady if it
-agrees with clocks that are known to be. The limit is high enough to affect only such poorly measured clocks.
+A receiver that detected few reference transmissions has a very uncertain drift. If its clock agrees with clocks that
+are known to be steady, it is assumed to be steady too, and its uncertainty is capped. The cap is high enough to affect
+only such poorly measured clocks.
 """
 _UNSEEN_DRIFT: Final = 1e-6
-"""The drift assumed when the references are too close in time to measure it. This is a TCXO's tolerance."""
-_FITTING_ROUNDS: Final = 12
-"""Number of reweighting iterations in the fit of offsets and drifts. All receivers share one robust sigma.
+"""Clock drift assumed if the reference transmissions are too close together in time to measure one.
 
-Outliers lose their weight during these iterations. The number is generous, since iterations are cheap.
+The value is 1 ppm, the tolerance of a TCXO.
+"""
+_FITTING_ROUNDS: Final = 12
+"""Number of reweighting iterations in the robust least-squares fit of clock offsets and drifts.
+
+Each iteration lowers the weights of outliers, which are judged by one standard deviation common to all receivers. The
+number is generous, since iterations are cheap.
 """
 _SETTLING_ROUNDS: Final = 6
 """Number of final iterations, which estimate each receiver's own timing scatter and the covariance.
@@ -136,9 +142,10 @@ def fit_lines(seen: Observations, free: Mask, apart_ns: Floats | float = 0.0) ->
 
 
 def from_middle_ns(seen: Observations, lines: Lines) -> Floats:
-    """Return each clock's mean absolute offset from the median clock, at the times of its own references.
+    """Return each clock's mean absolute offset from the median of all clocks.
 
-    Other times are not used, because the extrapolated line may be far off there.
+    A clock is evaluated only at the times when its receiver detected a reference transmission. At other times, its
+    linear fit would be extrapolated and could be far off.
     """
     middle_ns = np.median(lines.offsets_ns) + np.median(lines.drifts) * (lines.times_ns - lines.epoch_ns)
     return seen.totals(np.abs(lines.errors_ns - middle_ns)) / np.bincount(seen.receiver)

@@ -16,9 +16,9 @@ from heimdall.receivers.clock import Clock
 from heimdall.wire.geo import Point, Receiver
 
 _UNEVEN_SIGMAS: Final = 8.0
-"""The residual, in standard deviations, above which a clock is judged to run unevenly within a recording.
+"""The timing residual, in standard deviations, above which a clock's rate is judged to vary within a recording.
 
-Noise does not reach this value even if its sigma is underestimated by half.
+Noise does not reach this value even if it is twice as large as estimated.
 """
 _ONE_CRYSTAL_PPM: Final = 0.3
 """Largest difference between a receiver's clock drift and tuning error if one crystal causes both.
@@ -27,15 +27,16 @@ A larger difference suggests lost samples. In `bench.accuracy.clocks`, the drift
 whereas one lost sample changes it by 5 ppm.
 """
 _ODD_SHARE: Final = 1 / 3
-"""Fraction of affected receivers at which the warning about lost samples is suppressed.
+"""Fraction of receivers with apparently lost samples at which the warning about lost samples is suppressed.
 
-The warning is given if a receiver's clock drift differs from its tuning error. If this happens at a third of the
-receivers or more, their tuners probably have separate crystals. One affected receiver in four is still reported.
+One crystal usually drives both a receiver's sample clock and its tuner, so a mismatch between their frequency errors
+suggests lost samples. If a third or more of the receivers show a mismatch, separate crystals are the likelier cause.
+One affected receiver in four is still reported.
 """
 _MOST_SCATTER: Final = 100.0
-"""The scatter, as a multiple of the expected sigma, above which a calibration is rejected.
+"""The timing scatter, as a multiple of the expected sigma, above which a calibration is rejected.
 
-LoRaWAN's multipath of 3 µs passes comfortably with the default sigma of 100 ns.
+With the default sigma of 100 ns, the limit is 10 µs. This is well above the 3 µs that multipath causes in LoRaWAN.
 """
 _DOUBTFUL_SCATTER: Final = 3.0
 """The timing scatter, as a multiple of the expected sigma, above which a warning is given.
@@ -45,9 +46,12 @@ Even a scatter that is estimated from only a few reference transmissions is unli
 _MOST_OUTLIERS: Final = 0.3
 """Fraction of outliers above which a calibration is rejected. Near one half, the fit could follow the outliers."""
 _DOUBTFUL_OUTLIERS: Final = 0.05
-"""Fraction of outliers at one receiver above which a warning is given. It matches a 95 % ellipse's miss rate."""
+"""Fraction of outliers at one receiver above which a warning is given.
+
+The value is 5 %, which is how often a 95 % error ellipse is allowed to miss the true position.
+"""
 _MOSTLY_RISING: Final = 0.75
-"""Minimum fraction of timestamps that exceed their predecessor in a chronological table.
+"""Fraction of timestamps that must be later than the previous one for a table to count as chronological.
 
 In a shuffled table, the fraction is about one half.
 """
@@ -61,7 +65,10 @@ _DOUBTFUL_BEYOND_M: Final = 130_000.0
 The value is the horizon of a mast on a 1,000 m mountain, since the user may have omitted the height.
 """
 _MOST_BEYOND_M: Final = 300_000.0
-"""Distance beyond the radio horizon at which a reference is rejected. It is the horizon from 5,000 m altitude."""
+"""Distance beyond the radio horizon at which a reference transmitter's position is rejected as impossible.
+
+The value is the distance to the radio horizon from an altitude of 5,000 m.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +100,7 @@ class FittedClock:
 def refuse_misfit(
     fitted: Mapping[str, FittedClock], references: Sequence[Reference], sigma_ns: float, max_drift_ppm: float
 ) -> None:
-    """Raise CaptureError if a drift is not plausible, or the references are far from the fitted clocks."""
+    """Raise CaptureError if a fitted clock drift is implausible, or the fit explains the measurements poorly."""
     drifts = {name: fit.clock.drift_ppm for name, fit in fitted.items() if fit.clock}
     middle = float(np.median(list(drifts.values())))
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
@@ -116,7 +123,10 @@ def refuse_misfit(
 
 
 def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
-    """Raise CaptureError if a clock has a large residual. Use this for a single recording, which has no outliers."""
+    """Raise CaptureError if any measurement deviates strongly from its receiver's fitted clock.
+
+    Use this only when calibrating from a single recording, where no outliers are expected.
+    """
     worst = max(fitted, key=lambda name: fitted[name].largest_residual)
     if fitted[worst].largest_residual > _UNEVEN_SIGMAS:
         raise CaptureError(

@@ -17,9 +17,10 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.time import NANOSECONDS
 
 _CENTRING_ROUNDS: Final = 10
-"""Number of iterations that remove each reference's common spectral tilt.
+"""Number of iterations used to subtract the spectral slope that all receivers see in a transmission.
 
-One is enough if every receiver detected every reference. The number is generous, since iterations are cheap.
+The slope that remains at each receiver indicates multipath. One iteration is enough if every receiver detected every
+transmission. The number is generous, since iterations are cheap.
 """
 _LEAST_NOISE_NS2: Final = 1e-6
 """A floor on the noise variance (1 ps squared), which keeps the weight of a noiseless measurement finite."""
@@ -55,7 +56,9 @@ def _counts(references: Sequence[Reference], ids: Sequence[str]) -> Floats:
 
 
 def _measured_ns2(repeats: Sequence[Reference], ids: Sequence[str]) -> Floats:
-    """Estimate each receiver's multipath variance from its mean spectral tilt over transmissions from one position.
+    """Estimate the timing variance that multipath causes at each receiver, for one transmitter position.
+
+    Multipath tilts the received spectrum, so the estimate uses that tilt, averaged over the transmissions.
 
     Averaging reveals multipath that noise hides in a single recording.
     """

@@ -40,7 +40,10 @@ With the default expectation of 100 ns, the estimate can still reach the 0.1 ns 
 
 
 class Scatter(NamedTuple):
-    """Each receiver's timing variance in excess of its reported noise, and the weight of each observation."""
+    """The estimated timing scatter of each receiver, and the resulting least-squares weight of each observation.
+
+    Scatter is the timing variance that the receiver's reported noise does not explain.
+    """
 
     variance_ns2: Floats
     weights: Floats
@@ -67,7 +70,7 @@ class Observations:
 
     @classmethod
     def of(cls, references: Sequence[Reference], ids: Sequence[str], origin_ns: int, expected_ns: float) -> Self:
-        """Build the observations for the receivers `ids`, using references that at least two of them detected."""
+        """Build the observations from the reference transmissions that at least two of the receivers `ids` detected."""
         number = {name: index for index, name in enumerate(ids)}
         shared = [transmission for transmission in references if len(transmission.sent_ns.keys() & number.keys()) > 1]
         rows = [
@@ -88,13 +91,20 @@ class Observations:
         return cls(*indices, time_ns, sent_ns, flight_ns, sigma_ns, len(ids), expected_ns)
 
     def centred(self, values: Floats, weights: Floats) -> Floats:
-        """Subtract each reference's weighted mean from its values, which eliminates its unknown transmit time."""
+        """Subtract from each value the weighted mean over all receivers of the same reference transmission.
+
+        This eliminates the unknown transmit time.
+        """
         means = np.bincount(self.reference, weights * values) / np.bincount(self.reference, weights)
         centred: Floats = values - means[self.reference]
         return centred
 
     def normal_matrix(self, design: sparse.csr_array, weights: Floats) -> sparse.csr_array:
-        """Return the normal matrix Aᵀ·W·A, where A is `design` with each reference's weighted mean removed."""
+        """Return the normal matrix Aᵀ·W·A of the weighted least-squares clock fit.
+
+        W holds the weights. A is `design` after the rows of each reference transmission have been centred on their
+        weighted mean.
+        """
         membership = sparse.csr_array((np.ones(len(weights)), (self.reference, np.arange(len(weights)))))
         weighted = sparse.diags_array(weights) @ design
         sums = membership @ weighted

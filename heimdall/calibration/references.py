@@ -47,7 +47,10 @@ _FINE_LAG_SAMPLES: Final = 32
 A signal that fills only 1/30 of the band has a correlation peak about 30 samples wide, which still fits.
 """
 _TONE_PADDING: Final = 8
-"""Zero-padding factor of the FFT that finds frequency offsets. The error is at most 1/16 cycle per block."""
+"""Zero-padding factor of the FFT that finds the frequency offsets between receivers.
+
+The frequency error is at most half a padded bin. Over the block of samples analysed, that amounts to 1/16 cycle.
+"""
 
 Iq = NDArray[np.complex64]
 
@@ -144,7 +147,9 @@ def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference
 
 
 def _clearest_alignment(iq: Iq) -> tuple[int, NDArray[np.intp]]:
-    """Choose the base receiver that correlates best with the rest. Return its index and all lags in samples.
+    """Align the recordings to the receiver that correlates best with all others.
+
+    Return that receiver's index, and every receiver's lag behind it in samples.
 
     Only the first few receivers are candidates.
     """

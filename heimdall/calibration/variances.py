@@ -52,7 +52,7 @@ Its parameters were tuned for the coverage of the error ellipses in `bench.accur
 
 
 def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: float, prior: Prior) -> Floats:
-    """Update the receivers' variances by one step towards the posterior mode.
+    """Run one iteration of the maximum a posteriori estimation of the receivers' variances.
 
     All variances are first scaled by a common factor. Each is then adjusted relative to the median variance.
     """

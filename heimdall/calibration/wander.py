@@ -35,9 +35,10 @@ q·h³/192. The spacing is chosen so that q·h³ equals this fraction of the var
 interpolation error is then negligible.
 """
 _STIFFEST: Final = 1e-8
-"""Lower bound on q·h³ (random-walk strength times knot spacing cubed), relative to an arrival's variance.
+"""Lower bound on the clock wander between two spline knots, relative to the variance of a time of arrival.
 
-With a smaller value, solving the normal equations would lose more than half of float64's digits.
+The wander is measured as q·h³, where q is the strength of the random walk in the clock's frequency and h is the knot
+spacing. With a smaller value, solving the normal equations would lose more than half of float64's digits.
 """
 _ON_GNSS: Final = 1e-8
 """Random-walk strength of a GNSS-disciplined clock, as a fraction of the minimum for a free-running clock.
@@ -45,9 +46,15 @@ _ON_GNSS: Final = 1e-8
 Such a clock does not wander, but a strength of exactly zero would make the prior's covariance singular.
 """
 _RIDGE: Final = 1e-14
-"""Relative regularisation of the normal matrix's diagonal, which gives unobservable parameters a huge variance."""
+"""Fraction by which the normal matrix's diagonal is increased to keep it invertible.
+
+Parameters that the data cannot determine then get a huge but finite variance.
+"""
 _MOST_KNOTS: Final = 30_000
-"""Maximum number of spline knots. Together with `_MOST_NUMBERS` (40 MB per array), it bounds time and memory."""
+"""Maximum number of knots in the spline that models clock wander.
+
+This bounds time and memory, together with `_MOST_NUMBERS`, which limits each array to 40 MB.
+"""
 _MOST_NUMBERS: Final = 5_000_000
 _MOST_ROUNDS: Final = 30
 _SETTLED: Final = 1.05
@@ -114,7 +121,10 @@ class Wander:
 
 
 def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float) -> Wander:
-    """Fit the wander of free-running clocks, re-estimating its strength and the scatter until they converge."""
+    """Fit the wander of free-running clocks, which is their deviation from a constant drift.
+
+    The strength of the wander and the variance of the measurements are re-estimated until both converge.
+    """
     # Without GNSS, the clock that was heard most defines the time.
     anchor = np.bincount(seen.receiver).argmax() if free.all() else -1
     moving = np.flatnonzero(free & (np.arange(seen.receivers) != anchor))
@@ -173,7 +183,10 @@ class _Walk:
         return diagonal, upper
 
     def evidence(self, posterior: _Posterior) -> tuple[Floats, Floats]:
-        """Return each clock's sum of squared wander, divided by its strength q, and the degrees of freedom used."""
+        """Return the statistics needed to re-estimate the strength q of each clock's frequency random walk.
+
+        These are the fitted wander's sum of squares, normalised by the current q, and its degrees of freedom.
+        """
         means, covariances = _of_intervals(posterior, np.arange(len(self._bending)))
         fitted = np.einsum("kam,kan->mn", means, self._bending @ means)
         uncertain = np.einsum("kab,kambn->mn", self._bending, covariances)
@@ -182,7 +195,7 @@ class _Walk:
 
 
 def _knots(times_s: Floats, spacing_s: float, most: int) -> tuple[Floats, float]:
-    """Return spline knots, which are the grid points nearest to the times, and the grid spacing.
+    """Place spline knots by rounding the times to a regular grid. Return the knots and the grid spacing.
 
     The spacing is doubled until there are at most `most` knots. There are always at least two.
     """
@@ -193,12 +206,19 @@ def _knots(times_s: Floats, spacing_s: float, most: int) -> tuple[Floats, float]
 
 
 def _intervals(knots_s: Floats, times_s: Floats) -> Indices:
-    """Return the index of the knot interval that contains each time. Times outside use the nearest interval."""
+    """Return the index of the spline interval that contains each time.
+
+    A time beyond either end of the spline gets the nearest interval.
+    """
     return np.clip(np.searchsorted(knots_s, times_s, side="right") - 1, 0, len(knots_s) - 2)
 
 
 def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
-    """Return the cubic Hermite basis (T, 4) for phase and frequency at two knots, extrapolated linearly outside."""
+    """Evaluate the four cubic Hermite basis functions at T times, giving shape (T, 4).
+
+    They weight the clock's phase and frequency at both ends of a spline interval. Beyond the ends, they are
+    extrapolated linearly.
+    """
     step_s = knots_s[first + 1] - knots_s[first]
     place = (times_s - knots_s[first]) / step_s
     part = np.clip(place, 0, 1)
@@ -208,9 +228,10 @@ def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
 
 
 def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, first: Indices) -> sparse.csr_array:
-    """Build the design matrix that maps the spline parameters to the wander of each observation.
+    """Build the design matrix that maps the spline parameters to the clock wander at each observation.
 
-    Wander is a function of the receiver's own timestamp after linear correction, as a job's true time is unknown.
+    The spline is evaluated at the receiver's own timestamp, corrected for offset and drift. True time is not used,
+    because it is unknown when the calibration is later applied to a job.
     """
     own_s = (seen.time_ns + seen.sent_ns + seen.flight_ns - lines.errors_ns - lines.epoch_ns) / NANOSECONDS
     rows = np.flatnonzero(np.isin(seen.receiver, moving))
@@ -249,7 +270,11 @@ def _solve(diagonal: Floats, upper: Floats, gradient: Floats) -> _Posterior:
 
 
 def _of_intervals(posterior: _Posterior, first: Indices) -> tuple[Floats, Floats]:
-    """Return the joint means (T, 4, M) and covariances (T, 4, M, 4, M) at both ends of T knot intervals."""
+    """Return the posterior means and covariances of the clock parameters for T spline intervals.
+
+    Each of the M clocks has four parameters per interval: its phase and frequency at both ends. The means have shape
+    (T, 4, M), and the covariances (T, 4, M, 4, M).
+    """
     means, covariances, with_next = posterior
     across, count = with_next[first], means.shape[1] // 2
     joint = np.block([[covariances[first], across], [across.swapaxes(1, 2), covariances[first + 1]]])

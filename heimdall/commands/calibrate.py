@@ -251,7 +251,10 @@ def _references_from_recordings(
 
 
 def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:
-    """Return whether the receivers are channels of one file. If so, the output table needs a row for every channel."""
+    """Return whether all receivers were recorded as channels of a single file.
+
+    If so, the calibrated receiver table needs a row for every channel.
+    """
     return STDIN in files or (bool(files) and not is_one_scene([Path(file) for file in expanded(files)], reading))
 
 

@@ -99,7 +99,10 @@ def doctor(  # noqa: PLR0913 - a command's options
 
 
 def _refuse_unused(context: typer.Context, *, client: bool) -> None:
-    """Reject options that would have no effect, so that the user does not assume that their values were checked."""
+    """Reject options that `heimdall doctor` would ignore.
+
+    Otherwise the user might believe that the values given had been checked.
+    """
     for name, typed in (_OF_WORKER if client else _OF_CLIENT).items():
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":

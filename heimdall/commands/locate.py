@@ -64,7 +64,7 @@ _watching: Final = p.panel("Watch a folder")
 
 @dataclass(frozen=True, slots=True)
 class PartOptions:
-    """The options that choose the parts of the recordings, and how they are sent."""
+    """The options that select which parts of the recordings to locate, and how to send them as jobs."""
 
     capture: Annotated[
         int | None, p.part("--capture N", "Index of the capture in a recording with several.", min=0)

@@ -224,7 +224,7 @@ def _run(
 
 
 def _sources(paths: Sequence[Path], reading: ReadOptions) -> list[Source]:
-    """Open all recordings, to find errors before the first is published."""
+    """Open all recordings in advance, so that any invalid file is reported before publishing starts."""
     files = [file for path in paths for file in (_recordings_in(path) if path.is_dir() else [path])]
     if not files:
         raise CaptureError(f"{', '.join(map(str, paths))}: no recordings found")

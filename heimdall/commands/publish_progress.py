@@ -60,7 +60,7 @@ class Progress:
 
     @property
     def nothing(self) -> bool:
-        """Whether no job was published, in this run or earlier."""
+        """Whether no job has been published, either by this invocation of the command or by an earlier one."""
         return not self._done and not self._before
 
     def expect(self, source: Source, publishing: Publishing) -> None:
@@ -78,7 +78,7 @@ class Progress:
             log_notes(logger, [LeftOut(note, "partial windows")])
 
     def confirmed(self, confirmation: Confirmed) -> None:
-        """Count a confirmed window or emission."""
+        """Count a job (one time window or emission of a recording) that the broker has confirmed."""
         self._done += confirmation.is_window
         self._jobs += confirmation.job_id is not None
         if confirmation.session_id is not None:

@@ -19,7 +19,7 @@ from heimdall.outcomes import Outcome, Outcomes
 from heimdall.steps.complete import answered
 
 _AT_ONCE: Final = 50
-"""Maximum number of concurrent lookups. Each needs a Redis connection, of which the library opens up to 100."""
+"""Maximum number of concurrent lookups. Each uses one of the Redis client's at most 100 connections."""
 
 
 app = command_app()

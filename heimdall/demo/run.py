@@ -21,7 +21,10 @@ from heimdall.simulation.simulator import Conditions
 
 WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
 SERVERS: Final = "heimdall.servers"
-"""Entry-point group of the context manager that starts servers for a model and yields the broker's URL."""
+"""Name of the entry-point group through which the demo starts its servers.
+
+The entry point is a context manager that starts the servers for a given model, and yields the broker's URL.
+"""
 
 
 def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, *, local: bool) -> bool:

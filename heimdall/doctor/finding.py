@@ -42,7 +42,7 @@ Findings = AsyncIterator[Finding]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Creates the findings of one component."""
+    """A factory for the check results (findings) of one system component, such as RabbitMQ."""
 
     name: str
 

@@ -22,7 +22,7 @@ recipe = Recipe(settings.model, settings.threads)
 
 @batch
 def locate(head: NDArray[np.uint8], body: NDArray[np.uint8]) -> dict[str, NDArray[np.object_]]:
-    """Compute a batch."""
+    """Compute the positions for a batch of jobs."""
     jobs = [unpack_job(h.tobytes())._replace(body=b.tobytes()) for h, b in zip(head, body, strict=True)]
     answers = [[pack_answer(answer)] for answer in recipe.locate(jobs)]
     return {ANSWER: np.array(answers, dtype=object)}

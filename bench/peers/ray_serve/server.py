@@ -34,11 +34,11 @@ class Locator:
 
     @serve.batch(max_batch_size=settings.max_batch, batch_wait_timeout_s=settings.window_s)
     async def locate(self, frames: Sequence[bytes]) -> list[bytes]:
-        """Compute a batch."""
+        """Compute the positions for a batch of jobs."""
         return [pack_answer(answer) for answer in self._recipe.locate([unpack_job(frame) for frame in frames])]
 
     async def __call__(self, request: Request) -> Response:
-        """Answer one request, which becomes part of a batch."""
+        """Handle one HTTP request by adding its job to a batch and returning the job's result."""
         return Response(await self.locate(await request.body()), media_type=OCTETS)
 
 

@@ -27,7 +27,7 @@ class ReplyingBroker(AioPikaBroker):
         self._queue = queue
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
-        """Yield deliveries like the overridden method."""
+        """Yield each message from the job queue, after saving its reply address."""
         await self.read_channel.set_qos(prefetch_count=self._qos)
         queue = await self.read_channel.get_queue(self._queue)
         self.state.events = await self.write_channel.get_exchange(settings.events_exchange)
@@ -57,7 +57,7 @@ async def prepare(state: TaskiqState) -> None:
 
 @broker.task(task_name=TASK)
 async def locate(job_id: str, sigmf: str, body: bytes) -> None:
-    """Store the result of one job, and publish reply and event."""
+    """Locate one job, store its result, and publish the reply and the result event."""
     answer = broker.state.recipe.locate([RawJob(job_id, sigmf, body)])[0]
     result = (await store(client, [(job_id, answer.result)]))[0]
     reply_to, correlation_id = broker.reply_to.pop(job_id)

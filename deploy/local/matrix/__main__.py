@@ -74,7 +74,7 @@ def _row(row: Row, arguments: argparse.Namespace) -> RowResult:
 
 
 def _kept(row: Row, commit: str, pytest_args: str) -> RowResult:
-    """Return a configuration's saved result for this commit, or an empty result if there is none."""
+    """Load the test results saved for one system configuration at this commit, or return empty results."""
     file = _KEPT / f"{row.name}.json"
     if file.exists():
         result = RowResult.read(file)

@@ -13,7 +13,7 @@ TIMED_OUT: Final = "timed out"
 
 @dataclass(frozen=True, slots=True)
 class StepResult:
-    """Result of one step.
+    """The result of one step of the compatibility tests, such as the demo or the test suite.
 
     Attributes:
         code: exit code, or None after the time limit.
@@ -47,7 +47,7 @@ class RowResult:
 
     @property
     def passed(self) -> bool:
-        """Whether all steps that were run succeeded, and at least one was run."""
+        """Whether at least one test step has run, and none has failed."""
         return bool(self.steps) and all(step.code == 0 for step in self.steps)
 
     @property
@@ -56,7 +56,7 @@ class RowResult:
         return {step.name: step for step in self.steps}
 
     def having(self, step: StepResult) -> Self:
-        """Return a copy with a new or updated step."""
+        """Return a copy of these results in which one test step's result is added or replaced."""
         return replace(self, steps=tuple((self.step | {step.name: step}).values()))
 
     def write(self, folder: Path) -> None:

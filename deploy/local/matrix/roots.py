@@ -13,7 +13,10 @@ FOLDER_VARIABLE: Final = "HEIMDALL_ROOTS"
 """Environment variable naming the folder of the root file systems (default: `heimdall/roots` in the user's cache)."""
 
 PACKAGES: Final = ("ca-certificates", "git", "make", "procps", "python3", "python3-venv", "util-linux")
-"""The Debian packages that README.md requires. The servers are installed later, by the first test step."""
+"""The Debian packages that README.md lists as prerequisites.
+
+RabbitMQ and Redis are not included, because the first test step installs them.
+"""
 
 TREE: Final = "srv/heimdall"
 """Path of the project's checkout inside each root file system."""

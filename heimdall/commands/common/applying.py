@@ -53,7 +53,9 @@ RULES: Final = (
 
 
 def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool]]:
-    """Yield a message for each given option that would have no effect, and whether it is only a warning.
+    """Yield an error message for each option that was given but would have no effect.
+
+    Each message comes with a flag that says whether to treat it as only a warning.
 
     Only the first violated rule is reported for each option.
     """

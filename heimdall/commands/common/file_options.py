@@ -103,7 +103,7 @@ class FileOptions:
         return receivers
 
     def transmitter(self) -> Transmitter | None:
-        """Parse the options that describe the transmitter.
+        """Parse the command-line options that give known properties of the transmitter, such as its band.
 
         A band in absolute frequencies is handled by `reading` instead, because it depends on the recording.
 
@@ -127,7 +127,7 @@ class FileOptions:
         return None if self.freq is None else parse_quantity(self.freq, "--freq")
 
     def height_sigma_m(self) -> float | None:
-        """Parse `--height-sigma` by itself, for use with heights that come from a table."""
+        """Parse `--height-sigma` for the case in which the transmitter's heights come from a table."""
         return _metres(self.height_sigma, "--height-sigma")
 
     def _band_is_relative(self) -> bool:

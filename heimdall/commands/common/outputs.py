@@ -1,4 +1,4 @@
-"""The options for the outputs that `locate`, `follow` and `result` share."""
+"""The output options shared by the `locate`, `follow` and `result` commands."""
 
 import re
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from heimdall.steps.write import EXPORTS, Writing
 from heimdall.wire.geo import Receiver
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
-"""Matches a `--mark` value whose coordinates could be local metres."""
+"""Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
 
 
 @dataclass(frozen=True, slots=True)

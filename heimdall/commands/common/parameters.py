@@ -7,9 +7,10 @@ import typer
 
 
 def panel(title: str | None) -> Callable[..., Any]:
-    """Return a function that declares options in the `--help` panel with this title.
+    """Return a factory for Typer options that `--help` lists under the given title.
 
-    That function takes a usage such as `"--map FILE"`, and the help text. A usage without a metavar is for a switch.
+    The factory takes the option's syntax, such as `"--map FILE"`, and its help text. For a boolean flag, omit the
+    placeholder (`FILE`).
     """
 
     def declare(usage: str, words: str, **more: Any) -> Any:

@@ -21,7 +21,7 @@ _WIDEST_NAME: Final = 32
 
 
 class Report:
-    """Prints outcomes as they become ready. The output is finalised even after Ctrl-C or an error.
+    """Prints each job's result or error as it arrives. The output is finalised even after Ctrl-C or a failure.
 
     Args:
         writing: the output settings.
@@ -53,7 +53,7 @@ class Report:
 
     @uninterrupted()
     def add(self, outcomes: Sequence[Outcome]) -> None:
-        """Print the next outcomes. If their recordings came from a watched folder, mark those as processed."""
+        """Print further results or errors, and mark their recordings as processed if a folder is being watched."""
         for outcome in outcomes:
             if outcome.error is None:
                 self.causes.add(None)

@@ -13,7 +13,10 @@ OLD: Final = {
 }
 """Maps each deprecated option name to its current name."""
 _LARGEST_WINDOW_RATE: Final = 1000.0
-"""Largest value of `--rate` that is read with its old meaning, windows per second. Sample rates are higher."""
+"""Largest value of `--rate` that is interpreted as windows published per second, the option's old meaning.
+
+A larger value is interpreted as a sample rate.
+"""
 
 
 def warn_of_old(arguments: Sequence[str]) -> None:

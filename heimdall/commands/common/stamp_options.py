@@ -32,7 +32,9 @@ class StampOptions:
     ] = None
 
     def given(self, described: FileOptions) -> Given:
-        """Parse the options that apply to a table of timestamps, including those in `described`.
+        """Parse the options for reading a table of timestamps.
+
+        `described` supplies the options that describe the receivers and the transmitter.
 
         Raises:
             CaptureError: a value is not valid.

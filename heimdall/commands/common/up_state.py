@@ -1,4 +1,7 @@
-"""Find a running `heimdall up` through its state file. The file is valid only while that process holds a lock."""
+"""Find the local servers that the `heimdall up` command has started, by reading its state file.
+
+The file is valid only while that command is running and holds a lock.
+"""
 
 import json
 import os
@@ -20,7 +23,7 @@ Only workers accept them. They matter here because `heimdall doctor` reads a wor
 
 
 def directory() -> Path:
-    """The folder in which `up` keeps its registry, results, logs and state."""
+    """Return the folder in which `heimdall up` keeps its model registry, results, logs and state file."""
     if named := os.environ.get(DIRECTORY_VARIABLE, "").strip():
         return Path(named).expanduser().absolute()
     return Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share").absolute() / "heimdall" / "up"

@@ -20,7 +20,7 @@ TUKEY_SHARE: Final = 0.25
 _EDGE: Final = 1e-9
 """Rounding tolerance in bins, so that a bin exactly on a band's edge counts as inside the band."""
 _QUARTER_TURN: Final = np.array([[0.0], [0.25]])
-"""Phase offsets of 0° and 90°, in turns, which give a phasor z and its rotation jz."""
+"""Phase offsets of 0° and 90°, in cycles. Adding them to a phase gives both its phasor z and j·z."""
 _MAX_CACHED: Final = 1 << 15
 """Length of the longest window that is cached, so that the cache stays below 4 MiB."""
 

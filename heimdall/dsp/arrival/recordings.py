@@ -100,7 +100,10 @@ class AlignedRecordings:
         return self.iq[row, start:stop]
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
-        """Divide a span into equal parts that fit into memory. The minimum part length `at_least` takes priority."""
+        """Divide a range of samples into equal parts that fit into memory.
+
+        The minimum part length, `at_least`, takes priority over the memory limit.
+        """
         start, length = span[0], span[1] - span[0]
         count = max(1, min(-(-length * len(self) // PART_SAMPLES), length // at_least))
         return [(start + index * (length // count), start + (index + 1) * (length // count)) for index in range(count)]

@@ -1,8 +1,8 @@
-"""Frequency bins used to measure times of arrival, and sums over neighbouring bins.
+"""Select the DFT bins used to measure times of arrival, and sum neighbouring bins to speed up the search.
 
-A lag τ rotates the cross-spectrum by 2πfτ. If no lag exceeds τmax, bins within 1/(8·τmax) of each other rotate by
-nearly the same angle, and can be summed before the search for lags. Thousands of bins become a few dozen sums, at a
-loss of at most 2.6 % at the greatest lag.
+A lag τ rotates the cross-spectrum at frequency f by 2πfτ. If no lag exceeds τmax, bins within 1/(8·τmax) of each other
+differ by at most 1/8 cycle, so they can be summed before the lag is known. This reduces thousands of bins to a few
+dozen sums, and lowers the correlation peak by at most 2.6 %.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,10 @@ _STEPS: Final = 3
 A few are enough, because the coarse search is accurate to a quarter of the correlation peak's width.
 """
 _MIN_SUMS: Final = 24
-"""Minimum number of groups into which the bins are summed. Fewer would give a coarse phase slope."""
+"""Minimum number of groups when neighbouring bins of a cross-spectrum are summed.
+
+The lag is estimated from the slope of the phase across these groups, which would be imprecise with fewer.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -154,5 +157,8 @@ def columns_of(moments: npt.NDArray[Any]) -> tuple[Any, Any, Any]:
 
 
 def moments_of(u: Floats) -> npt.NDArray[np.complex128]:
-    """Return the matrix with columns 1, u and u². It is complex, to match the values that it multiplies."""
+    """Return a matrix with the columns 1, u and u², where u is the input vector.
+
+    Multiplying values by this matrix gives their zeroth, first and second moments. Its dtype is complex, like theirs.
+    """
     return np.stack([np.ones_like(u), u, u * u], axis=-1).astype(np.complex128)

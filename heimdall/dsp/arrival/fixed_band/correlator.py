@@ -65,16 +65,17 @@ WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
 The factor is mean(window⁴) / mean(window²)². For a Hann window, that is (35/128) / (3/8)² = 35/18.
 """
 _LAGS_PER_LOBE: Final = 2
-"""Density of the coarse lag search: the number of grid points in a time of 1/bandwidth.
+"""Number of lags that the coarse search tries per correlation peak width (1/bandwidth).
 
 With a flat spectrum, a correlation peak midway between two grid points appears 10 % lower.
 """
 _MIN_LEFT: Final = 0.5
-"""Fraction of the minimum recording duration that must remain after the receivers are aligned in time."""
+"""Minimum overlap of the time-aligned recordings, as a fraction of the shortest accepted recording."""
 _SCATTER_MARGIN: Final = 2
-"""Tolerated variance between the lags of a recording's parts, as a multiple of the variance due to noise.
+"""Factor by which the variance of repeated lag measurements may exceed the variance expected from noise.
 
-Any excess is added to the variance of the mean lag.
+A long recording is split into parts, and their lags are averaged. Variance beyond this limit is added to the
+uncertainty of the average.
 """
 
 
@@ -232,7 +233,10 @@ class _Correlator:
     def _fine(
         self, real: Reals, imaginary: Reals, power: Reals, lag_s: Floats
     ) -> tuple[Floats, Floats, Floats, Floats]:
-        """Refine the lags from the phase slope over all bins. Return lag, lag covariance, tilt and coherence."""
+        """Refine the lags from the slope of the cross-spectrum's phase over all frequency bins.
+
+        Return the lags, their covariance, the spectral tilts and the coherences.
+        """
         (r0, r1, r2), (i0, i1, _), (p0, p1, _) = (
             columns_of(np.vecdot(values[..., None, :], self.moments).astype(np.float64))
             for values in (real, imaginary, power)
@@ -300,9 +304,9 @@ class _Peaks:
         return cls(row, lag_s, power, highest)
 
     def ambiguity_s2(self, noise: Floats) -> Floats:
-        """Return the variance to add to each lag because a secondary peak may be the true one.
+        """Return the variance to add to each lag because a secondary correlation peak may be the true one.
 
-        The likelihood of a lag is exp(|sum|²/2v), where v is the variance of the sum's real part.
+        A peak with the complex correlation C has the likelihood exp(|C|²/2v), where v is the noise variance of Re C.
 
         Args:
             noise: the variance v for each correlation.
@@ -338,7 +342,10 @@ def _correlator(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Co
 
 
 def _group_delay(late: Spectra, plain: Spectra) -> Reals:
-    """Return each bin's group delay, given the DFTs of t·x(t) in `late` and of x(t) in `plain`."""
+    """Return the group delay of a signal x(t) in each frequency bin.
+
+    `plain` is the DFT of x(t), and `late` is the DFT of t·x(t).
+    """
     delay = (late * plain.conj()).real / np.maximum(np.square(np.abs(plain)), np.float32(TINY))
     limited: Reals = np.clip(delay, -0.5, 0.5)
     return limited

@@ -18,7 +18,10 @@ from heimdall.dsp.arrival.fixed_band.band_bins import BandBins, columns_of, mome
 from heimdall.dsp.arrival.spec import ArrivalSpec, segment_length
 
 _PADDED: Final = 2
-"""Zero-padding factor of the DFT across segments. A peak between two frequency bins then loses at most 3 %."""
+"""Zero-padding factor of the DFT that finds a frequency offset from a recording's successive time segments.
+
+With this padding, a peak that falls between two DFT bins appears at most 3 % lower.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -70,10 +73,10 @@ class OffsetSearch:
         return offset_hz
 
     def _cross(self, iq: npt.NDArray[np.complex64], reference: int) -> npt.NDArray[np.complex64]:
-        """Return the cross-spectrum of every other receiver with the reference, for each time segment.
+        """Return the cross-spectra between the reference receiver and each remaining receiver, per time segment.
 
-        The shape is (receivers - 1, segments, groups of bins). The taper is constant within a segment, because a
-        varying one would shift the time that the segment's phase refers to.
+        The shape is (receivers - 1, segments, groups of bins). The window function gives all samples of a segment the
+        same weight. Unequal weights would shift the effective time at which the segment's phase is measured.
         """
         segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
         inside = self.bins.of_spectrum(scipy.fft.fft(segments, self.n_fft, axis=-1))
@@ -84,16 +87,17 @@ class OffsetSearch:
         return self.bins.sums(cross)
 
     def _highest(self, cross: npt.NDArray[np.complex64], padded: int) -> npt.NDArray[np.intp]:
-        """Return the flat index of each receiver's highest peak in the grid of frequency offsets by lags."""
+        """Return the flat index of each receiver's highest correlation peak in the (frequency offset, lag) grid."""
         by_lag = (cross.reshape(-1, cross.shape[-1]) @ self.to_lags).reshape(len(cross), self.count, -1)
         found: npt.NDArray[np.intp] = np.abs(scipy.fft.fft(by_lag, padded, axis=1)).reshape(len(cross), -1).argmax(-1)
         return found
 
     def _rest(self, cross: Sequence[npt.NDArray[np.complex64]], turns: Floats, lag_s: Floats) -> Floats:
-        """Return the frequency offset that remains after the coarse search, in cycles per segment.
+        """Return the frequency offset that remains after the coarse search, in cycles per time segment.
 
-        The lag is refined first: with a wrong lag, the phase of a segment's sum depends on where in the bands the
-        signal is.
+        Each segment's cross-spectrum is summed over frequency. The offset is the rate at which the phase of this sum
+        advances from segment to segment. The lag is refined first, because a lag error would also change that phase
+        whenever the signal moves in frequency.
         """
         number: Floats = np.arange(self.count, dtype=np.float64) - (self.count - 1) / 2
         still = phasor(turns[..., None] * -number)
@@ -106,7 +110,10 @@ class OffsetSearch:
         return phase_slope(summed.astype(np.complex128), moments_of(number)) / (2 * np.pi)
 
     def align(self, iq: npt.NDArray[np.complex64], offset_hz: Floats) -> None:
-        """Remove the offsets (R,) from recordings (R, N) in place, with zero phase in the middle."""
+        """Remove each receiver's frequency offset from `iq`, of shape (receivers, samples), in place.
+
+        The phase at the middle of the recording is unchanged.
+        """
         step = -offset_hz / self.sample_rate_hz
         n_samples = iq.shape[-1]
         iq *= phasors(step * (-(n_samples - 1) / 2), step, n_samples)

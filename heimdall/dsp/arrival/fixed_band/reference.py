@@ -92,9 +92,10 @@ def own_sigma(
 
 
 def _shared(covariance: Floats, weight: Floats, least: Floats) -> Floats:
-    """Estimate the reference receiver's variance as the weighted mean covariance between different lags.
+    """Estimate the reference receiver's timing variance from the lags measured against it.
 
-    If there is only one lag, half of its variance is returned.
+    The reference's noise is the only error that these lags share, so its variance is their weighted mean covariance. If
+    there is only one lag, half of that lag's variance is returned.
     """
     weights = weight[..., None] * weight[..., None, :] * (1 - np.eye(weight.shape[-1]))
     total, weighted = (matrix.reshape(*least.shape, -1).sum(axis=-1) for matrix in (weights, weights * covariance))

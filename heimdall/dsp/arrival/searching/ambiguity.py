@@ -44,20 +44,23 @@ _CYCLES: Final = 0.4
 Aliasing would start at 0.5 cycles. At 0.4 cycles, the correlation peak is lowered by 1 - sinc(0.4) = 24 %.
 """
 _MIN_SEGMENTS: Final = 4
-"""Minimum number of time segments. With fewer, the DFT across them is too coarse to interpolate an offset."""
+"""Minimum number of time segments into which a recording is cut for the frequency-offset search.
+
+The offset is interpolated from a DFT across the segments, which would be too coarse with fewer.
+"""
 _MAIN_LOBE: Final = 0.5
 """Height, relative to a correlation peak, that defines the extent of its main lobe."""
 _RIVAL: Final = 0.7
 """Height, relative to the main peak, above which a secondary correlation peak may be the true one.
 
-The coarse grid and the segmentation can lower a peak by 30 %.
+The true peak can appear 30 % too low, because the search uses a coarse grid and correlates in time segments.
 """
 _RIVAL_SIGMAS: Final = 3
 """Height difference, in noise sigmas, within which a secondary correlation peak competes with the main peak."""
 _FAINT_BY_CHANCE: Final = 0.3
-"""Mean number of false alarms per search for weak secondary correlation peaks.
+"""False-alarm rate that sets the detection threshold for weak secondary correlation peaks.
 
-The threshold for such peaks is set so that noise alone exceeds it this often, over all lags and frequency offsets.
+On average, noise alone exceeds the threshold this many times in one search over all lags and frequency offsets.
 """
 _FAINT_RIVALS: Final = 3
 """Minimum number of lags with a weak secondary correlation peak for a delay to count as ambiguous.
@@ -167,7 +170,10 @@ class Ambiguity:
 
 
 class Baseband(NamedTuple):
-    """Whitened, decimated recordings of one band. `filled` is each recording's fraction of non-zero bins."""
+    """Recordings that have been reduced to one frequency band, whitened and decimated.
+
+    `filled` holds the fraction of each recording's frequency bins that are non-zero.
+    """
 
     samples: Samples
     filled: Floats

@@ -8,7 +8,10 @@ from typing import Any, Final, TypeVar
 ResultT = TypeVar("ResultT")
 
 _AGAIN_S: Final = 4.0
-"""Seconds before a task is cancelled again. This is twice the timeout for closing a broker connection."""
+"""Seconds to wait before repeating the cancellation of a task that is still running.
+
+The value is twice the timeout for closing a broker connection, so that this clean-up is not interrupted.
+"""
 
 
 async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _AGAIN_S) -> None:
@@ -30,9 +33,10 @@ async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _
 
 
 async def shield(future: asyncio.Future[ResultT]) -> ResultT:
-    """Wait for a future without cancelling it if the caller is cancelled.
+    """Wait for a future, and leave it running if the caller is cancelled.
 
-    Unlike `asyncio.shield` since Python 3.14, this logs no traceback if the future fails after that.
+    If the abandoned future later fails, nothing is logged. Since Python 3.14, `asyncio.shield` logs a traceback in that
+    case.
     """
     future.add_done_callback(_retrieve)
     await asyncio.wait({future})

@@ -31,13 +31,13 @@ def frame_of_job(job: Job | HeimdallError) -> LocalFrame | None:
 
 @dataclass(slots=True)
 class Receipt:
-    """Counts the pending outcomes of one input, and calls `note` once all of them have been written."""
+    """Counts the results or errors of one input that are still to be written, and calls `note` when none remain."""
 
     note: Callable[[], None]
     outstanding: int = 1
 
     def replace_one(self, parts: int) -> None:
-        """Replace one pending outcome with `parts` new ones. Pass 0 to mark it done."""
+        """Record that one pending job was split into `parts` jobs. Pass 0 to record that the job has finished."""
         self.outstanding += parts - 1
         if not self.outstanding:
             self.note()

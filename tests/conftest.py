@@ -97,7 +97,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     """Use the argument name as the test id of a bytes parameter.
 
-    Parallel test processes must agree on every id, but bytes such as archives can contain their creation time.
+    Parallel pytest processes must generate identical test ids. An id derived from the bytes could differ between
+    processes, because data such as archives can contain their creation time.
     """
     return argname if isinstance(val, bytes) else None
 

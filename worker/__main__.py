@@ -64,8 +64,8 @@ EXIT_S = TRACES_S + 1.0
 SWITCH_INTERVAL_S = 0.0002
 """Longest time that a thread may hold the GIL while another thread waits for it.
 
-Processing a job releases the GIL dozens of times. While another thread is busy reading the model registry, each release
-would delay the job by the full interval, which is 5 ms by default.
+Processing a job releases and reacquires the GIL dozens of times. If another thread is busy reading the model registry,
+the job waits for this whole interval each time. Python's default of 5 ms would add up to a long delay.
 """
 
 

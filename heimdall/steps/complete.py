@@ -57,7 +57,10 @@ class Outcome:
         return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
 
     def rejected(self) -> list[tuple[str, str]]:
-        """Return the (id, reason) of each receiver that the model excluded, but not those that the client did."""
+        """Return (receiver id, reason) for each receiver that the model excluded from the fix.
+
+        Receivers that the client excluded before sending the job are not listed.
+        """
         answer = self._answer
         if isinstance(answer, dict):
             fixes = answer.get("predictions", [answer])
@@ -109,13 +112,13 @@ class Outcome:
         return self
 
     def _keep(self, members: Members) -> None:
-        """Store modified JSON fields in the result. A parsed result is rebuilt with its original class."""
+        """Replace the result's JSON fields. If the result is a parsed object, rebuild it with the same class."""
         if not isinstance(self._answer, dict | HeimdallError):
             self._answer = self._answer.model_validate_json(encode_members(members))
 
 
 def count_rejected(outcomes: Iterable[Outcome]) -> None:
-    """Count the receptions that the model excluded from these fixes, for the command's final summary."""
+    """Count how often the model excluded a receiver from these fixes, for the command's final summary."""
     rejected = [(outcome.transmission.name, *entry) for outcome in outcomes for entry in outcome.rejected()]
     if rejected:
         name, receiver, reason = rejected[0]
@@ -123,6 +126,9 @@ def count_rejected(outcomes: Iterable[Outcome]) -> None:
 
 
 def answered(name: str, answer: Result | Problem) -> Outcome:
-    """Wrap the reply to another program's job as an `Outcome`, using its session id as the source name."""
+    """Wrap the reply to a job that another program published as an `Outcome`.
+
+    The job's `session_id` is used as the transmitter's name.
+    """
     unknown = Transmission(name, HeimdallError("only the answer is known"), source=answer.session_id)
     return Outcome(unknown, LocalizationError(answer) if isinstance(answer, Problem) else answer)

@@ -49,9 +49,9 @@ def locate_batch(
     progress: Progress | None = None,
     review: Review | None = None,
 ) -> list[Outcome]:
-    """Prepare, locate and complete a batch of transmissions, and return their outcomes in order.
+    """Locate a batch of transmissions, including pre- and post-processing, and return their outcomes in order.
 
-    Pass the same `review` for successive batches to check their timestamps together.
+    To check the timestamps of successive batches together, pass the same `review` object to each call.
 
     Raises:
         CaptureError: an option is not valid.
@@ -94,7 +94,7 @@ class Here:
         return cast(JobResult, outcome.result)
 
     async def request(self, capture: Job, **options: Unpack[JobOptions]) -> JobResult:
-        """Locate a job with the interface of `HeimdallClient.request`. This blocks the event loop."""
+        """Locate a job in this process, as a drop-in for `HeimdallClient.request`. The call blocks the event loop."""
         await asyncio.sleep(0)  # Ctrl-C cancels a command only where it waits.
         return self.result(capture, options)
 

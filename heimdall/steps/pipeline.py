@@ -1,7 +1,7 @@
-"""The steps that run before a job is sent to a model (the "transport"), and after its result returns.
+"""Client-side processing before a job is sent to a model, and after its result returns.
 
-The commands, `Locator`, the clients and the gateway's file uploads share `before_transport` and `after_transport`, so
-they all apply these steps in the same order.
+"Transport" means the round trip to the model. The commands, `Locator`, the clients and the gateway's file uploads all
+call `before_transport` and `after_transport`, so they apply the same steps in the same order.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -51,7 +51,10 @@ def refuse_shared_job_id(options: Mapping[str, Any]) -> None:
 def before_transport(
     batch: Iterable[Locatable], options: Mapping[str, Any], review: Review | None = None, *, ci16: bool = False
 ) -> list[Request]:
-    """Apply calibrated clocks, allow for rounded timestamps, and resolve the options that depend on the receivers.
+    """Prepare a batch of inputs for sending to a model.
+
+    This applies the receivers' clock calibration, and increases the uncertainty of rounded timestamps. It also resolves
+    the options that depend on the receivers, such as the search area.
 
     Args:
         batch: the inputs to locate.
@@ -75,7 +78,7 @@ def before_transport(
 def after_transport(
     requests: Sequence[Request], answers: Iterable[Answer], review: Review | None = None
 ) -> list[Outcome]:
-    """Add client-side information to each result, and check the timestamps' scatter against their sigma.
+    """Add client-side information to each result, and check that timing errors match their specified sigma.
 
     Args:
         requests: the list that `before_transport` returned.

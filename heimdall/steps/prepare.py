@@ -1,6 +1,6 @@
-"""Prepare inputs for locating: apply clock calibration, and resolve the `within` option.
+"""Prepare inputs for locating: apply clock calibration, and parse the search area (the `within` option).
 
-This step follows windowing, because the clock correction depends on the time of each window.
+This step runs after recordings are split into time windows, because the clock correction depends on each window's time.
 """
 
 from collections.abc import Iterable
@@ -57,7 +57,11 @@ def prepared(transmission: Transmission, *, ci16: bool = False) -> Transmission:
 
 
 def within_of(given: Circle | None, transmission: Transmission) -> Within | None:
-    """Parse the `within` option in the coordinates of a transmission's receivers. Raise CaptureError if invalid."""
+    """Parse the search area (the `within` option) in the coordinate system of a transmission's receivers.
+
+    Raises:
+        CaptureError: the search area is not valid.
+    """
     if given is None:
         return None
     what = "--within"

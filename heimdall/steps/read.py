@@ -119,9 +119,9 @@ class Recordings:
 def usable(
     recordings: Sequence[Transmission], begin: Callable[[Transmission], Value]
 ) -> tuple[list[Transmission], list[Value]]:
-    """Call `begin` on each recording, and return the recordings for which it succeeded, and its results.
+    """Call the function `begin` on each recording, and return (accepted recordings, their return values).
 
-    Recordings for which it raises CaptureError are logged as skipped.
+    If `begin` raises CaptureError for a recording, that recording is logged and skipped.
 
     Raises:
         CaptureError: `begin` failed for every recording.

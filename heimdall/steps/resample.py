@@ -31,7 +31,9 @@ def should_resample(request: Request, answer: Answer, options: JobOptions) -> bo
 
 
 def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Request:
-    """Return the request at the sample rate that `refusal` asks for. Check `should_resample` first.
+    """Return the request resampled to the rate named in the model's error `refusal`.
+
+    Call this only if `should_resample` returned True.
 
     Args:
         for_workers: whether the request goes through the queue. If so, it must fit in a message. It also needs a new
@@ -58,7 +60,10 @@ def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Reques
 
 
 def _fitting(capture: Capture, rate: float) -> Capture:
-    """Resample a capture, and shrink it if it exceeds both its original size and the default job size limit."""
+    """Resample a capture, and shrink the result if it is too large to send.
+
+    The result is too large if it exceeds both the original capture's size and the default job size limit.
+    """
     size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
     whole = capture.resampled(rate)
     fitted = fit(whole, max(JOB_BYTES, size))

@@ -1,4 +1,4 @@
-"""Check timestamps across many transmissions for rounding, and for scatter that contradicts their sigma."""
+"""Detect arrival timestamps that are rounded, or whose scatter does not match their specified uncertainty."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -16,10 +16,10 @@ from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 
 _MISLEADING: Final = 3.0
-"""Factor by which the timing sigma must be too small before every fix gets a warning.
+"""Ratio of observed timing scatter to specified timing sigma above which every fix gets a warning.
 
-At this factor, a 95 % ellipse has 28 % coverage. Below it, the `inconsistent` flag is still useful for singling out the
-fixes with bad timestamps.
+At this ratio, a 95 % error ellipse contains the true position only 28 % of the time. At lower ratios the fixes are not
+all flagged, so that the `inconsistent` flag can still single out the fixes with bad timestamps.
 """
 
 
@@ -44,12 +44,15 @@ class Review:
         self._omissions = Omissions()
 
     def before(self, batch: list[Transmission]) -> list[Transmission]:
-        """Return the transmissions with any detected rounding error added to the sigmas of their timestamps."""
+        """Return the transmissions, with increased timing uncertainty if their timestamps appear to be rounded."""
         self._rounding.survey(transmission.job for transmission in batch if isinstance(transmission.job, Arrivals))
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
     def after(self, outcomes: list[Outcome]) -> list[Outcome]:
-        """Update the scatter estimate from a batch, and add a warning to its fixes if the sigma is far too small."""
+        """Update the estimate of timing scatter from a batch of fixes.
+
+        If the scatter far exceeds the specified timing sigma, add a warning to each fix in the batch.
+        """
         fixes = [
             outcome for outcome in outcomes if outcome.error is None and isinstance(outcome.transmission.job, Arrivals)
         ]

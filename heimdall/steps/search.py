@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _NAMED: Final = "transmitter"
-"""The journal key that records the transmitter numbers that have already been assigned."""
+"""Key under which the progress journal records the numbers already used in transmitter names (t1, t2, …)."""
 
 
 class Searched(NamedTuple):
@@ -79,7 +79,7 @@ class Search:
         prefix: str = "",
         recognise: "Callable[[Transmitters], list[LocatedTransmitter]]" = list,
     ) -> Searched:
-        """Run the search to its end, or until an error occurs that is not specific to one emission.
+        """Search the whole recording. An error stops the search early unless it affects only a single emission.
 
         Args:
             prefix: text to put before each transmitter's name.
@@ -126,7 +126,9 @@ class Monitor:
         self._options, self._min_snr_db, self._roster = options, min_snr_db, Roster(_names(journal))
 
     def search(self, recording: Transmission, backend: Backend) -> list[Outcome]:
-        """Search the next recording, and return an outcome per transmitter, plus one for any error that ended it.
+        """Search the next recording, and return an outcome for each transmitter found.
+
+        If an error stopped the search, an additional outcome holds that error.
 
         An invalid recording is logged and skipped.
         """

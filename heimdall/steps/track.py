@@ -18,15 +18,19 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, later, parse_dat
 logger = logging.getLogger(__name__)
 
 _MOST_TRACKS: Final = 20_000
-"""Maximum number of tracks: twice the number of aircraft in the air at once. Each takes up to 30 kB."""
+"""Maximum number of tracks kept in memory, where each takes up to 30 kB.
+
+The limit is about twice the number of aircraft that are airborne worldwide at any moment.
+"""
 _SAME_TUNING: Final = 0.01
 """Tolerance within which two centre frequencies count as equal, as a fraction of the sample rate."""
 _SAME_TIME_S: Final = 1e-5
 """Interval below which two transmissions count as simultaneous. It is shorter than any real packet."""
 _FEWEST_UNTIMELY, _UNTIMELY_SHARE = 3, 1 / 3
-"""Minimum number and fraction of out-of-order fixes that cause a warning about the timestamps.
+"""Minimum count and minimum fraction of out-of-order fixes. Reaching both triggers a timestamp warning.
 
-A live stream's few late fixes stay below these limits. If timestamps are unrelated to time, at least half are late.
+The few late fixes of a normal live stream stay below these thresholds. If the timestamps do not come from a running
+clock, at least half of the fixes appear to be out of order.
 """
 _UNTIMELY: Final = (
     "warning: the tracks may be wrong, because the stamps do not advance: --tracks needs the transmissions in order of "
@@ -59,7 +63,10 @@ def place_in_time(found: Found, transmission: Transmission) -> None:
 
 
 class _Channel(NamedTuple):
-    """A radio channel with its own track: the recordings' centre frequency and the signal's absolute band."""
+    """A radio channel that has its own track, identified by the recordings' centre frequency and the signal's band.
+
+    The band is given in absolute frequencies.
+    """
 
     name: str
     tuning_hz: float
@@ -67,10 +74,11 @@ class _Channel(NamedTuple):
 
 
 class Tracking:
-    """Maintains the tracks for one input.
+    """Assigns the fixes from one input to transmitter tracks, and updates those tracks.
 
-    A fix joins the track of its source or, failing that, of its session. Fixes with neither are assumed to come from
-    one transmitter per frequency. That assumption is not made for other programs' jobs, which get no track.
+    Fixes are grouped by transmitter name or, if they have none, by `session_id`. Fixes with neither are grouped by
+    frequency, assuming one transmitter per frequency. If such a fix comes from another program's job, it is not
+    tracked.
     """
 
     def __init__(self, shared_error: float) -> None:
@@ -82,7 +90,7 @@ class Tracking:
         self._warned: set[str] = set()
 
     def expect(self, transmissions: list[Transmission]) -> None:
-        """Record whether any transmission names its source. If so, fixes without a source will get no track."""
+        """Record whether any transmission has a transmitter name. If so, unnamed fixes will not be tracked."""
         self._has_sources |= any(transmission.source is not None for transmission in transmissions)
 
     def follow(self, found: Found, job: object, *, anew: bool = False) -> None:

@@ -39,7 +39,10 @@ EXPORTS: Final[dict[str, type[Export]]] = {
 _NOT_ON_EARTH: Final = "the receivers have local coordinates: for formats in degrees, their frame lies at 0° N 0° E"
 _PAGE_PAUSE_S: Final = 1.0
 _PAGE_PAUSES: Final = 4.0
-"""Pause between updates of a live HTML report, as a multiple of its drawing time. This leaves CPU for locating."""
+"""Pause between updates of a live HTML report, as a multiple of the time that the last update took.
+
+The pause leaves CPU time for locating.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +132,10 @@ class Writer:
         return entries
 
     def _begin(self, first: Found) -> None:
-        """Parse the marks and warn about suspicious coordinates, once the first fix shows the coordinate system."""
+        """Parse the user's map markers, and warn about suspicious coordinates.
+
+        This runs at the first fix, because the coordinate system is unknown until then.
+        """
         self._has_fix = True
         frame = frame_of_fix(first.fix)
         self._marks += [Mark(*parse_mark(text, frame)) for text in self._writing.marks]
@@ -139,9 +145,10 @@ class Writer:
             logger.warning("%s", hint)
 
     def _json_line(self, outcome: Outcome, entries: Sequence[Entry]) -> bytes:
-        """Return an outcome's line of JSON.
+        """Return a result or error as one line of JSON.
 
-        Client-side errors, such as timeouts, get a line only for a table, where every transmission must have one.
+        A client-side error, such as a timeout, produces a line only if the input is a table of arrival times. Every
+        transmission in such a table must have an output line.
         """
         transmission = outcome.transmission
         more: dict[str, Any] = {"transmission": transmission.name} if self._writing.is_table else {}

@@ -24,13 +24,17 @@ FAILURES: Final = (RedisError, OSError, TimeoutError)
 _IGNORED: Final = ("decode_responses", "encoding", "legacy_responses", "timeout")
 """URL parameters that are ignored, because they would change the reply format or only apply to a blocking pool."""
 _MAX_CONNECTIONS: Final = 10_000
-"""Connection pool size, equal to Redis's default client limit. redis-py's default would fail the 101st call."""
+"""Connection pool size, equal to the Redis server's default limit on clients.
+
+redis-py's default pool has only 100 connections, and further concurrent calls would fail.
+"""
 _NODE_TIME: Final = 0.4
 """Fraction of the timeout allowed for one Sentinel or cluster node, which leaves time to try another."""
 _SENTINEL_POLL_S: Final = 0.25
-"""Seconds between queries to the Sentinels for the current primary.
+"""Interval in seconds at which the Sentinels are asked for the current Redis primary.
 
-A planned failover loses the writes of this interval, plus the second that a Sentinel needs to notice the promotion.
+In a planned failover, writes are lost until the client learns of the new primary. That takes up to this interval, plus
+the one second that a Sentinel needs to notice the promotion.
 """
 _PROBED_KEYS: Final = 2000
 """Number of key names that are tried in order to find a key on each primary of a Redis cluster.
@@ -94,7 +98,7 @@ class RedisClient:
         return [await self.execute(*words)]
 
     async def key_on_each_primary(self, prefix: str) -> list[str]:
-        """Return key names with this prefix, such that every primary is responsible for at least one."""
+        """Return key names with the given prefix, chosen so that at least one maps to each Redis primary."""
         return [f"{prefix}0", f"{prefix}1"]  # Keys of two slots reveal a cluster behind the URL of a single Redis.
 
     async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:

@@ -38,7 +38,10 @@ class Sentinels(Sentinel):
         raise MasterNotFoundError(f"no Sentinel names the primary of {service_name!r} ({listed})") from cause
 
     def rotate(self) -> None:
-        """Move the first Sentinel to the end of the list. A partitioned Sentinel keeps reporting a dead primary."""
+        """Move the first Sentinel to the end of the list, so that the next query goes to a different one.
+
+        A Sentinel that is cut off by a network partition would otherwise keep reporting a dead primary.
+        """
         self._ask_last(self.sentinels[0])
 
     def _ask_last(self, sentinel: Redis) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MAX_TABLE_BYTES: Final = 256 << 20
-"""Maximum size of a table file. Tables are held in memory, and the worst case then needs less than 4 GB."""
+"""Maximum size of a CSV file. Tables are held in memory, and a file of this size needs less than 4 GB."""
 _DELIMITERS: Final = ",;\t|"
 HEADER_WITHIN: Final = 20
 """Number of lines that are searched for the header, since title rows may precede it."""
@@ -61,13 +61,13 @@ _SUBSTITUTES: Final = {
         *(f"difference_{unit}" for unit in ("ns", "us", "s", "ticks", "m")),
     ),
 }
-"""Maps each required field to the alternative fields that a header may have instead."""
+"""Maps each required table column to the columns that are accepted in its place."""
 _PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000}
 """The accepted length units, each with its number of units per metre."""
 _FENCE: Final = "```"
 """A Markdown code fence, which is skipped in case the table was copied from documentation."""
 _LONGEST_CELL: Final = 16 << 20
-"""Maximum length of a CSV cell. It is large because one cell holds a calibrated clock's whole history."""
+"""Maximum length of a CSV cell. It is large because a receiver's whole clock calibration is stored in one cell."""
 
 csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))  # The module has only this global setting.
 
@@ -234,7 +234,10 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
 
 
 def lines_of(text: str) -> Iterator[str]:
-    """Iterate over lines, keeping their newlines. This works in chunks, as StringIO takes 4 bytes per character."""
+    """Iterate over the lines of a text, keeping their newlines.
+
+    The text is processed in chunks to save memory, because StringIO needs 4 bytes per character.
+    """
 
     def pieces() -> Iterator[io.StringIO]:
         start = 0
@@ -266,7 +269,10 @@ def _read_within_limit(path: Path, where: str, if_too_large: str) -> bytes:
 
 
 def _log_ignored(header: Sequence[str], fields: Sequence[str | None], columns: Mapping[str, str], where: str) -> None:
-    """Log the unused columns, as a warning if one looks like a known column in another unit: `altitude (ft)`."""
+    """Log the table's unused columns.
+
+    The message is a warning if a column looks like a known column in an unsupported unit, such as `altitude (ft)`.
+    """
     ignored = [cell.strip() for cell, field in zip(header, fields, strict=True) if cell.strip() and not field]
     if ignored:
         with_unit = {name.rpartition("_")[0] for name in columns if name.rpartition("_")[2] in _UNITS}

@@ -15,7 +15,10 @@ from numpy.typing import NDArray
 Array = NDArray[np.float64]
 
 _LEAST_WEIGHT: Final = 1e-100
-"""Floor on a model's weight, since a weight of zero could never recover. Its square must not underflow."""
+"""Minimum weight of a motion model in the filter, since a weight of zero could never grow again.
+
+The value is large enough that its square does not underflow.
+"""
 
 
 class Mixture(NamedTuple):
@@ -73,7 +76,7 @@ class ImmFilter:
         return Mixture(np.full(count, 1 / count), np.zeros((count, 4)), covariances)
 
     def predict(self, state: Mixture, elapsed_s: float) -> Mixture:
-        """Mix the models, and move them forward in time."""
+        """Run the IMM prediction step: mix the states of the motion models, then propagate each forward in time."""
         count = len(state.weights)
         # Within the time, the model is either kept or drawn anew from all.
         stay = np.exp(-elapsed_s / self.switching_s)
@@ -120,7 +123,10 @@ class ImmFilter:
 
 
 def _moments(shares: Array, means: Array, covariances: Array) -> tuple[Array, Array]:
-    """Return the means (K, 4) and covariances (K, 4, 4) of K mixtures of M models with weights (K, M)."""
+    """Return the overall means (K, 4) and covariances (K, 4, 4) of K Gaussian mixtures.
+
+    Each mixture combines the M motion models, using one row of the weights (K, M).
+    """
     mixed = shares @ means
     apart = means - mixed[:, np.newaxis]
     return mixed, np.einsum("km,mij->kij", shares, covariances) + np.einsum("km,kmi,kmj->kij", shares, apart, apart)

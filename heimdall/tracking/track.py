@@ -18,15 +18,17 @@ from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 _HISTORY: Final = 16
 """Number of recent fixes kept so that a late one can be inserted in order. It covers 3 s at five fixes a second."""
 _LATE_IN_A_ROW: Final = 8
-"""Number of consecutive late fixes after which the source's time is assumed to have jumped back.
+"""Number of consecutive out-of-order fixes after which their timestamps are assumed to have jumped backwards.
 
-This happens when a recording is replayed. The value is half the number of stored fixes. A few redelivered jobs do not
-reach it, yet at five fixes a second a jump is recognised within 2 s.
+Such a jump happens when a recording is replayed. The value is half the length of the fix history (`_HISTORY`). It is
+high enough that a few redelivered jobs are not mistaken for a jump, and low enough to detect a jump within 2 s at five
+fixes per second.
 """
 GAP_S: Final = 600.0
-"""Default time without a fix after which a track restarts.
+"""Default time without a fix after which a track restarts, in seconds.
 
-The filter expects the motion to change every 1,000 s, so a velocity this old says little.
+The filter assumes that a transmitter changes its kind of motion about every 1,000 s. After a gap of comparable length,
+the last velocity estimate is of little use.
 """
 _OUTLIER_SIGMAS: Final = 5.0
 """Mahalanobis distance from the prediction beyond which a fix is an outlier.
@@ -38,9 +40,10 @@ _ESTABLISHED: Final = 3
 _UNKNOWNS: Final = 3
 """Number of unknowns in a fix: east, north and transmit time. Receivers beyond this number add redundancy."""
 _DOUBT_IF_CONFIRMED: Final = 1e-5
-"""Factor on the outlier probability of a fix that redundant receivers have confirmed.
+"""Factor that lowers a fix's prior outlier probability if more receivers than necessary agree on the fix.
 
-With this value, a sudden move after a long rest is accepted, but a physically impossible jump is not.
+With this value, the track follows a transmitter that suddenly moves after a long rest, but still rejects a physically
+impossible jump.
 """
 _KNOWN_SIGMAS: Final = 3.0
 """Number of standard deviations by which the speed must exceed zero for the course to count as known.
@@ -48,11 +51,17 @@ _KNOWN_SIGMAS: Final = 3.0
 The course then has a standard deviation of at most 1/3 rad, or about 20°.
 """
 _KNOWN_M_S: Final = 1.0
-"""Speed sigma below which the speed counts as known, even near zero. It distinguishes walking from driving."""
+"""Standard deviation of the speed, in m/s, below which even a speed near zero is reported as known.
+
+This accuracy is enough to distinguish walking from driving.
+"""
 _LEAST_VARIANCE_M2: Final = 1e-6
 """Floor on a fix's variance, which keeps its covariance invertible. No radio fix is as good as this 1 mm²."""
 _LEAST_VARIANCE_RATIO: Final = 1e-10
-"""Floor on the ratio of a covariance's eigenvalues. Inverting it then keeps six of float64's sixteen digits."""
+"""Minimum ratio of a covariance matrix's smallest eigenvalue to its largest.
+
+Inverting such a matrix loses at most ten of float64's sixteen significant digits.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +123,7 @@ class _Step(NamedTuple):
 
     @property
     def shown(self) -> TrackPoint:
-        """The point to report. The first two fixes are reported unfiltered, since they cannot reveal an outlier."""
+        """The track point to report. The first two fixes are unfiltered, as detecting an outlier takes three."""
         if self.point.fixes >= _ESTABLISHED:
             return self.point
         fix = self.fix

@@ -10,9 +10,12 @@ from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
 
 _MOST_TRACKS: Final = 1000
-"""Default limit on the number of tracks. It keeps memory to tens of megabytes however many sessions appear."""
+"""Default limit on the number of tracks. It keeps memory to tens of megabytes for any number of transmitters."""
 _REMEMBERED_JOBS: Final = 128
-"""Number of job ids remembered per source to detect redelivery. A worker may have four batches of 32 in flight."""
+"""Number of recent job ids remembered per transmitter, in order to detect redelivered jobs.
+
+The value covers all the jobs that a worker may have in flight: four batches of 32.
+"""
 
 
 @dataclass(slots=True)
@@ -23,7 +26,7 @@ class _Source:
 
 
 class Tracks:
-    """Keeps one track for each combination of publisher and session.
+    """Keeps one transmitter track for each combination of publishing user and `session_id`.
 
     Args:
         limit: maximum number of tracks. Beyond it, the least recently updated track is evicted.
@@ -47,9 +50,9 @@ class Tracks:
         self._sources.pop((publisher, session_id), None)
 
     def update(self, result: LocalizationResult | SampleResult) -> TrackPoint | None:
-        """Add a fix to its source's track, and return that track's latest point.
+        """Add a fix to its transmitter's track, and return that track's latest point.
 
-        Returns None for a fix without a session, because such fixes need not be of one transmitter.
+        Return None if the fix has no `session_id`, because such fixes may come from different transmitters.
         """
         if result.session_id is None:
             return None

@@ -10,13 +10,13 @@ from heimdall.files.spans import ENOUGH_RECEIVERS
 _SHARED: Final = 0.25
 """Minimum overlap in time for two files to be located together, as a fraction of the shorter file.
 
-Synchronised recorders differ by tenths of a second, so a file slightly overlaps another receiver's next file. The
-threshold is above that overlap. It is below one third, which the files of three unsynchronised recorders still have in
-common.
+Even synchronised recorders start their files tenths of a second apart, so a file slightly overlaps another receiver's
+next file. The threshold is high enough to ignore that overlap. It must also stay below one third: if three
+unsynchronised recorders are evenly staggered, their files have only a third of their length in common.
 """
 _MINUTE_NS: Final = 60 * 10**9
 _REMEMBERED: Final = 1000
-"""Number of past groups with which a late file can still be matched. With files of 30 s, this covers hours."""
+"""Number of past file groups remembered for matching files that arrive late. With 30 s files, this covers hours."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,10 @@ class Group:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the group has been released for locating. With too few receivers, it stays open for late files."""
+        """Whether this group of files has been handed over for locating and accepts no more files.
+
+        A group with too few receivers stays open, so that late files can still join it.
+        """
         return self.changed_s is None and self.is_enough
 
     @property
@@ -134,7 +137,7 @@ class Grouper:
         return True
 
     def close(self, files: Iterable[Delivery]) -> None:
-        """Register files that an earlier run has already processed as one group."""
+        """Register a group of files that was already processed before the program restarted."""
         group = Group({file.path: file for file in files})
         self._index(group)
         self._remember(group)

@@ -33,13 +33,19 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 WAIT_S: Final = 10.0
-"""Default wait for missing receivers. It outlasts a stalled connection, but is short compared with a 30 s file."""
+"""Default time to wait for the files of missing receivers, in seconds.
+
+The wait is long enough for a stalled connection to recover, but short compared with a 30 s recording.
+"""
 _DIGITS: Final = 16
 """Number of hexadecimal digits (64 bits) of a hash that are stored in the journal."""
 _UNNAMED: Final = "files of unknown receivers"
 
 Scene = Sequence[Source]
-"""Simultaneous recordings: the time spans common to a group of files, or the captures of a multi-receiver file."""
+"""Recordings that several receivers made simultaneously.
+
+Each element is either a time span that a group of files has in common, or one capture of a multi-receiver file.
+"""
 
 
 class SceneWatcher:
@@ -75,7 +81,7 @@ class SceneWatcher:
         self._unnamed: set[Path] = set()
         """Files that are on hold because their receiver is not known yet."""
         self._partial: dict[int | None, tuple[float, list[Delivery]]] = {}
-        """Journalled groups that still lack files after a restart, each with the time it was first seen."""
+        """File groups from before a restart that still lack some files, each with the time it was first seen."""
         self._patience_s = max(wait_s, settled_s)
 
     def look(self) -> Iterator[Scene]:
@@ -134,7 +140,7 @@ class SceneWatcher:
         return next((found for name in names if (found := named_in([name], self._receivers)[0])), None)
 
     def _resumed(self, files: Sequence[Delivery]) -> Iterator[Scene]:
-        """Yield the file groups that the journal has from an earlier run, and pass all other files to the grouper."""
+        """Yield the file groups that the journal recorded before a restart. Pass all other files to `Grouper`."""
         earlier: dict[int | None, list[Delivery]] = defaultdict(list)
         for file in files:
             earlier[self._journal.number_of(_key(file))].append(file)

@@ -1,7 +1,7 @@
 """A claim check: a reference to a dataset that is too large for a message.
 
-It is JSON text in the header `claim`, and the body is empty. The fetched dataset must have the size and digest of the
-claim, so that a job's input cannot change after publishing.
+The reference is sent as JSON in the `claim` header, and the message body is empty. The fetched dataset must match the
+size and digest given in the reference, so that a job's input cannot change after publishing.
 """
 
 import re
@@ -13,7 +13,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, TypeAdapter, 
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 MAX_CLAIM_URL: Final = 1100
-"""Maximum length of a claim's URL. An S3 bucket name has at most 63 characters, and a key at most 1024 bytes."""
+"""Maximum length of a referenced dataset's URL. It fits an S3 bucket name (63 bytes) and key (1024 bytes)."""
 MAX_CLAIM_HEADER_BYTES: Final = 32 * 1024
 """Maximum size of the `claim` header. Together with the SigMF header, it fits the broker's limit on headers."""
 
@@ -54,7 +54,7 @@ class Claim(BaseModel):
 
     @property
     def digest(self) -> bytes:
-        """The dataset's SHA-256 or, if the claim has no checksum, the SHA-256 of its URL."""
+        """The referenced dataset's SHA-256 or, if no checksum was given, the SHA-256 of the dataset's URL."""
         return sha256(self.url.encode()).digest() if self.sha256 is None else bytes.fromhex(self.sha256)
 
 
@@ -64,12 +64,15 @@ CLAIM_HEADER: Final[TypeAdapter[ClaimHeader]] = TypeAdapter(ClaimHeader)
 
 
 def claims_of(header: ClaimHeader) -> tuple[Claim, ...]:
-    """Return the claims in a `claim` header as a tuple, even if there is only one."""
+    """Return the dataset references in a `claim` header as a tuple, even if there is only one."""
     return (header,) if isinstance(header, Claim) else header
 
 
 def claimed_digest(header: ClaimHeader) -> bytes:
-    """Return the digest that stands in for the job body's. For several claims, it is the SHA-256 of their digests."""
+    """Return the digest of a job's referenced datasets, which is used in place of a digest of the message body.
+
+    For several datasets, the result is the SHA-256 of their individual digests.
+    """
     if isinstance(header, Claim):
         return header.digest
     return sha256(b"".join(claim.digest for claim in header)).digest()

@@ -10,7 +10,10 @@ from heimdall.wire.sigmf import SampleRange
 TRUTH: Final = "heimdall:truth"
 TRUTH_SIGMA: Final = "heimdall:truth_sigma_m"
 TRUTH_SIGMA_HEADER: Final = "heimdall-truth-sigma-m"
-"""The header for the ground truth's uncertainty. It is separate, as older workers reject extra fields in `truth`."""
+"""Name of the job header that gives the uncertainty of the ground-truth position, in metres.
+
+A separate header is needed because older workers reject extra fields in the `truth` header.
+"""
 MAX_TRUTH_SIGMA_M: Final = 1e7
 """The largest accepted ground-truth uncertainty: a quarter of the Earth's circumference."""
 BLOCK: Final = "heimdall:block"
@@ -18,7 +21,7 @@ KEPT: Final = "heimdall:kept"
 """The SigMF global field that marks a recording as saved by a worker. Its value is the format version."""
 KEPT_VERSION: Final = 1
 WITHIN: Final = "heimdall:within"
-"""The SigMF global field in which a worker saves a job's `within` header along with its recording."""
+"""The SigMF global field that holds a job's search area (`within` header) in a recording saved by a worker."""
 
 
 class Annotation(BaseModel):

@@ -1,4 +1,7 @@
-"""A hook through which result models reach the display code without importing it. `heimdall` registers it."""
+"""A hook that lets result classes call the display code without importing it.
+
+The `heimdall` package registers the display code with this hook.
+"""
 
 from collections.abc import Callable
 from typing import Any, Protocol

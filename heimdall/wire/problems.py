@@ -64,7 +64,7 @@ class Disposition(StrEnum):
     DEAD = "dead"
     """A copy goes to `heimdall.dead`, then the job is acknowledged."""
     ANSWERED = "answered"
-    """The job is acknowledged; only the reply, the event and the stored outcome remain."""
+    """The failed job is acknowledged without being dead-lettered. Its error is still stored and sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class ErrorRow:
     title: str
     remedy: str
     retriable: bool = field(default=False, kw_only=True)
-    """Whether the same input may succeed later. A retry needs a new job id, since the old id keeps its outcome."""
+    """Whether the same input may succeed later. A retry needs a new job id, as the old id returns the stored error."""
     disposition: Disposition = field(default=Disposition.DEAD, kw_only=True)
 
 

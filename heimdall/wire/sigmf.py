@@ -250,7 +250,10 @@ class SigmfMetadata(BaseModel):
         return (stated or Transmitter()).model_copy(update={"band_hz": band})
 
     def _annotated_band(self) -> tuple[float, float] | None:
-        """Return the annotated band relative to the centre frequency, or None if there is none or they are disjoint."""
+        """Return the frequency band given by the SigMF annotations, relative to the centre frequency.
+
+        Return None if no annotation gives a band, or if the annotated bands do not all overlap.
+        """
         half, bands = self.global_.sample_rate / 2, []
         for annotation in self.annotations:
             low, high = annotation.get("core:freq_lower_edge"), annotation.get("core:freq_upper_edge")

@@ -1,6 +1,7 @@
 """Parse broker and Redis URLs without leaking passwords, and name the Redis keys for model information.
 
-Error messages never quote the URL. They are written to follow a subject such as "the broker's URL".
+Error messages never quote the URL. Each message is a sentence fragment, which the caller prefixes with words such as
+"the broker's URL".
 """
 
 import re
@@ -53,10 +54,10 @@ def model_pages_key(routing_key: str) -> str:
 
 
 def split_urls(text: str) -> list[str]:
-    """Split the URLs of a broker's nodes at white space, which may follow a comma or a semicolon.
+    """Split a whitespace-separated list of broker URLs. A comma or semicolon may precede the whitespace.
 
     Raises:
-        ValueError: they are joined in another way, so that a password would be read as part of a path.
+        ValueError: the URLs are separated in another way, so a password could be mistaken for part of a URL's path.
     """
     urls = _BEFORE_NEXT_URL.split(text.strip())
     if any(map(_SECOND_LOGIN.search, urls)):

@@ -13,8 +13,8 @@ _INTERNAL: Final = re.compile(r"(?:constrained|function|lax|json|is|tagged)-[\w-
 _SHAPE: Final = frozenset({"too_long", "too_short"})
 """The pydantic error types for a wrong length, which are reported last.
 
-If a field accepts tuples of several lengths, all but one alternative fail on their length. The remaining error is the
-informative one.
+If a field is a union of tuples of different lengths, pydantic reports a length error for each alternative that does not
+match the input. The error from the alternative with the right length is more useful, so it comes first.
 """
 _TYPE: Final = "_type"
 _PATTERN: Final = "string_pattern_mismatch"

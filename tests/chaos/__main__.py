@@ -19,9 +19,10 @@ from tests.chaos.world import Scale
 
 OUT: Final = Path("out/chaos")
 SMALL: Final = Scale(jobs=400, rate=100.0, quick=True, soak_minutes=24.0)
-"""The scale of a `--quick` run.
+"""The job count, job rate and soak test duration used with `--quick`.
 
-A much shorter soak test would mistake the allocator's normal growth, in steps of a few MiB, for a leak.
+The soak test cannot be much shorter. The memory allocator normally grows in steps of a few MiB, and in a very short
+test such a step would look like a leak.
 """
 
 

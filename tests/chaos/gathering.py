@@ -1,4 +1,4 @@
-"""Wait until every job has an outcome, and collect the outcomes."""
+"""Wait until every job has a result or an error, and collect them."""
 
 import asyncio
 import signal
@@ -64,7 +64,7 @@ def until_recorded(journals: Sequence[Path]) -> None:
 
 
 def stored(redis_url: str, bodies: Bodies, jobs: Iterable[str]) -> dict[str, Answer]:
-    """Read outcomes from Redis."""
+    """Read the jobs' stored results and errors from Redis."""
     return asyncio.run(_stored(redis_url, bodies, sorted(jobs)))
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 from tests.chaos import frames
 
 ITEMS: Final = "HEIMDALL_CHAOS_ITEMS"
-"""Environment variable naming a file to which each model run appends the number of job items it processed."""
+"""Environment variable naming a file to which each inference run appends the number of job inputs it processed."""
 ARMED: Final = "HEIMDALL_CHAOS_ARMED"
 """Environment variable naming a file that holds the `Point` at which the worker should crash.
 
@@ -104,9 +104,9 @@ def install(environ: Mapping[str, str]) -> None:
 
 
 def job_items(feed: Feed) -> int:
-    """Count the rows of a model input that belong to real jobs.
+    """Count the rows of a model input batch that come from jobs rather than from model validation or warm-up.
 
-    Rows are told apart by their receiver count: one for jobs, two for golden vectors, and none for warm-up inputs.
+    In the chaos tests, a job has one receiver, a golden vector has two, and a warm-up input has none.
     """
     return int((feed["mask"].sum(axis=1) == 1).sum())
 
@@ -155,9 +155,10 @@ def _watch_store(death: Death) -> None:
 
 
 def store_answers(command: bytes | Iterable[bytes]) -> int:
-    """Return the number of Redis replies to wait for before the job outcomes in `command` are known to be stored.
+    """Return how many Redis replies must arrive before the job results written by `command` are known to be stored.
 
-    Each SET NX counts as one reply, and so does a script. Commands that store no outcome give 0.
+    `command` holds one or more encoded Redis commands. Redis sends one reply per SET NX, or one for a Lua script.
+    Return 0 if `command` stores no job result or error.
     """
     packed = command if isinstance(command, bytes) else b"".join(command)
     if _STORE not in packed:

@@ -14,11 +14,11 @@ from typing import Any, Final
 LONGITUDE_DEG: Final = 7.6
 TOLERANCE_DEG: Final = 2e-4
 _STAMPED: Final = tuple(8 * sample + 1 for sample in (128, 256, 384))
-"""Byte offsets at which the job number is embedded in a body.
+"""Byte offsets at which the job number is embedded in a job's IQ data, to make each job unique.
 
-Each is the second-lowest byte of a sample's real part, so the value changes by less than 1 %. The samples lie in the
-middle of an STFT frame. At a frame's edge the window would erase the change, and the cache would treat different jobs
-as equal.
+Each offset is the second-lowest byte of an IQ sample's real part, so the sample changes by less than 1 %. The chosen
+samples lie in the middle of an STFT frame. At a frame's edge, the window function would suppress the change, and the
+worker's cache would treat different jobs as equal.
 """
 
 

@@ -1,7 +1,7 @@
-"""Test oracle that decides from recorded evidence what happened to every confirmed job.
+"""Test oracle that decides from recorded evidence what happened to every job that the broker confirmed.
 
-A job is lost if the broker confirmed it but it has no outcome in Redis, no reply and no dead letter, unless the
-scenario excludes it.
+A confirmed job counts as lost if it has no result or error in Redis, no reply and no dead letter. A chaos scenario can
+exempt specific jobs from this check.
 """
 
 from bisect import bisect_left

@@ -82,7 +82,7 @@ class Proxy:
         self.black_hole, self.bytes_per_s, self.delay_s, self.cut = False, None, 0.0, None
 
     def take_cut(self) -> Cut | None:
-        """Remove and return the pending cut request, which the caller must then carry out."""
+        """Return and clear the pending request to cut a connection. The caller must then cut the connection."""
         cut, self.cut = self.cut, None
         return cut
 

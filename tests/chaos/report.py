@@ -21,7 +21,7 @@ _ROUTINE: Final = {
     "tasks that ended",
     "batches that crashed",
 }
-"""Checks that most scenarios make. The table lists them only if they fail."""
+"""Names of the checks that most chaos scenarios make. The report lists these checks only if they fail."""
 _INCIDENTAL: Final = re.compile(r"(?:/[\w.-]+)+/heimdall(?:-[\w-]*|$)|(?<=sha256:[0-9a-f]{8})[0-9a-f]+")
 """Pattern for text omitted from the report: temporary paths, and all but the start of each digest."""
 

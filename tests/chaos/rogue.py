@@ -54,7 +54,7 @@ def _faulty() -> tuple[bytes, dict[str, Any]]:
 
 
 def _varied(number: int) -> tuple[bytes, dict[str, Any]]:
-    """Build a job with a unique session and receiver, and a random length that stresses the allocator."""
+    """Build a job with a unique session id and receiver, and a random length that stresses the memory allocator."""
     document = metadata()
     document["global"]["heimdall:receivers"][0]["id"] = f"receiver-{number}"
     length = random.Random(number).randint(_SHORT, _LONG // 8)

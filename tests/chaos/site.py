@@ -1,4 +1,4 @@
-"""The servers, the registry and the job bodies that scenarios share."""
+"""The servers, model registry and job bodies that all chaos scenarios share."""
 
 import base64
 import json

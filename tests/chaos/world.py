@@ -106,12 +106,12 @@ class World:
 
     @property
     def items(self) -> Path:
-        """The file in which workers log the number of job items in each model run."""
+        """The file in which workers log the number of job inputs in each inference run."""
         return self.directory / "items"
 
     @property
     def tracking_uri(self) -> str:
-        """URI of the scenario's own registry."""
+        """URI of this chaos scenario's private MLflow model registry."""
         return f"sqlite:///{self.directory}/mlflow.db"
 
     def inferred(self) -> int:
@@ -152,7 +152,7 @@ class World:
     ) -> Iterator[OwnedProcess]:
         """Publish jobs for the duration of the `with` block.
 
-        On exit, keep publishing until enough jobs are confirmed, and then wait for all outcomes.
+        On exit, keep publishing until the broker has confirmed enough jobs, then wait for every job's result or error.
         """
         name = f"load{len(self.journals)}"
         directory = self.directory / name
@@ -218,14 +218,14 @@ class World:
         self.check(what, took is not None and took <= limit_s, shown, f"≤ {limit_s:g} s")
 
     def stored(self, jobs: Iterable[str]) -> dict[str, Answer]:
-        """Read outcomes from Redis."""
+        """Read the jobs' stored results and errors from Redis."""
         return gathering.stored(self.redis_url, Bodies.read(self.site.bodies), jobs)
 
     def _has_end(self, jobs: set[str]) -> set[str]:
         return self.stored(jobs).keys() | self.excluded
 
     def settle(self) -> Verdict:
-        """Drain the workers, collect the evidence and check it against the delivery guarantees."""
+        """Shut the workers down gracefully, then check what happened to each job against the delivery guarantees."""
         codes = [code for fleet in self.fleets for code in fleet.drain(GRACE_S + 5.0)]
         self.check("workers drain and exit with 0", codes == [0] * len(codes), codes, "all 0")
         gathering.until_recorded(self.journals)
@@ -254,7 +254,7 @@ class World:
         return self.verdict
 
     def _check_promises(self, verdict: Verdict) -> None:
-        """Record checks for the delivery guarantees that the summary line does not cover."""
+        """Check the delivery guarantees that are not counted in the chaos report's one-line summary."""
         for what, jobs in (
             ("answered, not stored", verdict.unstored),
             ("stored, not answered", verdict.unanswered),

@@ -1,4 +1,4 @@
-"""Valid model contracts to be mutated."""
+"""Generators of valid model contracts, which the fuzzer then mutates."""
 
 from random import Random
 from typing import Any
@@ -37,7 +37,7 @@ def recording_contract(rng: Random | None = None) -> dict[str, Any]:
 
 
 def slots_contract(rng: Random | None = None) -> dict[str, Any]:
-    """Build a contract for three fixed receivers, with values per receiver and a polygonal area."""
+    """Build a model contract for three fixed receivers, with per-receiver values and a polygonal coverage area."""
     rng = rng or Random(0)
     ring = [[5.0, 43.0], [10.0, 43.0], [10.0, 47.0], [5.0, 47.0], [5.0, 43.0]]
     slots = [

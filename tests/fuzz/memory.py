@@ -1,6 +1,6 @@
-"""An in-memory broker and store with the interface that the worker's components use.
+"""In-memory fakes of RabbitMQ and the Redis result store, for use by the worker's components.
 
-Like RabbitMQ, the broker keeps its own record of unacknowledged messages, and closes the channel on an unknown tag.
+Like RabbitMQ, the fake broker tracks unacknowledged messages, and closes the channel on an unknown delivery tag.
 """
 
 import asyncio
@@ -140,7 +140,7 @@ class MemoryBroker:
         self._requeue(session.unacked.pop(tag))
 
     def on_lost(self, session):
-        """Return messages to the queue in order, and start the next session."""
+        """Simulate a reconnect: return messages to the queue in order, and start a new AMQP session."""
         for tag in sorted(session.unacked, reverse=True):
             self._requeue(session.unacked.pop(tag))
         self.session = MemorySession(self, session.number + 1)
@@ -162,7 +162,7 @@ class MemoryBroker:
 
 
 class MemoryStore:
-    """An in-memory outcome store that can simulate outages, and raises an error for job ids starting `bug-`."""
+    """An in-memory fake of the Redis result store. It can simulate outages, and raises for job ids starting `bug-`."""
 
     def __init__(self):
         self.outcomes: dict[str, bytes] = {}
@@ -170,7 +170,7 @@ class MemoryStore:
         self.away = 0
 
     async def lookup(self, job_ids: Sequence[str]) -> dict[str, bytes]:
-        """Return the stored outcomes of these keys."""
+        """Return the job results or errors stored under these keys."""
         await self._answer()
         return {job_id: self.outcomes[job_id] for job_id in job_ids if job_id in self.outcomes}
 
@@ -189,12 +189,12 @@ class MemoryStore:
         return self.suspects[job_id]
 
     async def clear_suspects(self, job_ids: Sequence[str]) -> None:
-        """Delete the attempt counts of the given jobs."""
+        """Delete the poison-message attempt counters of the given jobs."""
         for job_id in job_ids:
             self.suspects.pop(job_id, None)
 
     async def forgive_suspects(self, job_ids: Sequence[str]) -> None:
-        """Decrement the attempt counts of the given jobs."""
+        """Decrement the poison-message attempt counters of the given jobs."""
         self.suspects.subtract(job_ids)
 
     async def _answer(self) -> None:

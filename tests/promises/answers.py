@@ -1,4 +1,4 @@
-"""Run a corpus of ordinary inputs and summarise the parts of each answer that client programs rely on.
+"""Run typical inputs for the backward compatibility tests, and summarise the output that clients rely on.
 
 This module uses only interfaces that every recorded release has, so it can both record an old release and check the
 current code.
@@ -96,7 +96,10 @@ async def _reply(amqp_url, headers):
 
 
 def record(folder):
-    """Save the imported release's answers and stored data in `folder`. Server URLs come from the environment."""
+    """Run the compatibility cases on the currently imported Heimdall release.
+
+    The release's output and stored data are saved in `folder`. Server URLs come from the environment.
+    """
     succeed("model golden model/model.onnx scene.sigmf-meta -o model/contract.json")
     succeed("calibrate --receivers receivers.csv --arrivals references.csv --out clocks.csv")
     env = {name: value for name, value in os.environ.items() if name.startswith(("HEIMDALL_", "PYTHONPATH"))}

@@ -19,14 +19,14 @@ RELEASED = Path(__file__).with_name("released")
 
 
 def lay_out_corpus(release, folder):
-    """Copy the corpus into a folder, with a release's built-in model as `model/model.onnx`."""
+    """Copy the compatibility test inputs into a folder, and add a release's built-in model as `model/model.onnx`."""
     shutil.copytree(CORPUS, folder, dirs_exist_ok=True)
     (folder / "model").mkdir()
     shutil.copy(release / "builtin.onnx", folder / "model/model.onnx")
 
 
 def record(commit):
-    """Record a commit's behaviour and return the output folder. An existing `surface.txt` is kept."""
+    """Record a commit's behaviour and return the output folder. An existing API listing (`surface.txt`) is kept."""
     release = RELEASED / _git("rev-parse", "--verify", f"{commit}^{{commit}}").decode()[:7]
     (release / "corpus").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as source, TemporaryDirectory() as work, rabbitmq() as broker, redis() as store:

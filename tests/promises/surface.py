@@ -256,7 +256,10 @@ def log() -> Iterator[str]:
 
 
 def schema_node(path: str, node: Any, root: dict[str, Any], seen: frozenset[str]) -> Iterator[str]:
-    """Describe a JSON Schema node recursively by document path, so that renaming a `$defs` entry has no effect."""
+    """Describe a JSON Schema node and its children as lines of text.
+
+    Fields are identified by their path in the JSON document, so renaming a `$defs` entry does not change the lines.
+    """
     if not isinstance(node, dict):
         return
     if (ref := node.get("$ref", "")).startswith("#/$defs/") and ref not in seen:

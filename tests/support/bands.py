@@ -26,13 +26,13 @@ STATIONS = [
 
 
 def scene(*stations: Station, setting: Setting = SETTING, seed: int = 1) -> Scene:
-    """Simulate a band containing the given stations, plus receiver spurs and image signals."""
+    """Simulate a wideband recording of the given transmitters, plus receiver spurs and image signals."""
     return simulate(setting, np.random.default_rng(seed), stations)
 
 
 @cache
 def busy() -> Scene:
-    """Return a cached simulated band that contains `STATIONS` (listed strongest first) and `DECOYS`."""
+    """Return a cached wideband simulation of the transmitters in `STATIONS` (strongest first) and of `DECOYS`."""
     return scene(*STATIONS, *DECOYS)
 
 

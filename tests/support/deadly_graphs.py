@@ -9,7 +9,7 @@ _WIDE = 25_000_000_000
 
 
 def endless(model: onnx.ModelProto) -> None:
-    """Add an infinite loop before the output."""
+    """Add an infinite loop to the ONNX graph, so that inference hangs."""
     value, after = (helper.make_tensor_value_info(name, onnx.TensorProto.FLOAT, None) for name in ("value", "after"))
     before, still = (helper.make_tensor_value_info(name, onnx.TensorProto.BOOL, []) for name in ("before", "still"))
     trip = helper.make_tensor_value_info("trip", onnx.TensorProto.INT64, [])
@@ -21,7 +21,7 @@ def endless(model: onnx.ModelProto) -> None:
 
 
 def greedy(model: onnx.ModelProto) -> None:
-    """Add a tensor of 100 GB before the output."""
+    """Add a 100 GB intermediate tensor to the ONNX graph, so that inference runs out of memory."""
     add_constants(model, wide=np.array([_WIDE], np.int64))
     mean = _column(model).input[0]
     before_column(
@@ -40,7 +40,10 @@ def add_constants(model: onnx.ModelProto, **values: np.generic | np.ndarray) -> 
 
 
 def before_column(model: onnx.ModelProto, *nodes: onnx.NodeProto, answer: str) -> None:
-    """Insert nodes into the test graph, and connect their output tensor `answer` to the existing `column` node."""
+    """Insert nodes into the test ONNX graph, ahead of the existing node that outputs the tensor "column".
+
+    `answer` is the name of the new nodes' output tensor, which becomes the existing node's input.
+    """
     column = _column(model)
     index = list(model.graph.node).index(column)
     column.input[0] = answer

@@ -7,9 +7,9 @@ import onnx
 from tests.support.models import write_model
 
 LOUD, LOUD_DB = 300.0, 5.0
-"""A signal amplitude that triggers the model faults, and the trigger threshold in dB.
+"""The signal amplitude that tests use to make these models fail, and the level in dB above which they fail.
 
-Warm-up inputs and golden vectors stay below the threshold.
+Warm-up inputs and golden vectors stay below that level, so the models pass validation.
 """
 
 

@@ -120,9 +120,9 @@ def graph(shape: Shape = LINEAR) -> onnx.ModelProto:
 
 
 def _failing(shape: Shape, constants: dict[str, Any]) -> list[onnx.NodeProto]:
-    """Return nodes that copy the tensor `mean` to the tensor `safe`.
+    """Return ONNX nodes that make inference fail with an index error under the conditions set in `shape`.
 
-    The nodes raise an index error under the failure conditions configured in `shape`.
+    When those conditions are not met, the nodes just copy the tensor named `mean` to the tensor named `safe`.
     """
     if shape.fails_above is not None:
         constants |= {"limit": np.float32(shape.fails_above), "table": np.zeros(1, np.float32)}
@@ -267,7 +267,7 @@ def write(directory: Path, shape: Shape = LINEAR, *, inside: Any = None, beside:
 
 
 def record(digest: str | None, **changes: Any) -> VersionRecord:
-    """Build the registry record of a version."""
+    """Build the model registry's record of a model version."""
     plain = VersionRecord(
         name="heimdall",
         version="7",

@@ -79,7 +79,10 @@ class Terminal:
             process.wait()
 
     def shows_a_fix(self, output: str) -> bool:
-        """Return whether `output` contains a position. If not, submit the example recording to be located."""
+        """Return whether a running command's `output` contains a position yet.
+
+        If it does not, submit the example recording as a job, so that the command has a result to show.
+        """
         if "lat" in output:
             return True
         scene = ["heimdall", "locate", "examples/scene.sigmf-meta"]

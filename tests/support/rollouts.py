@@ -134,10 +134,10 @@ class _Disk:
         self.known = rollout
 
     def confirm(self) -> None:
-        """Do nothing, because this fake keeps no timestamps."""
+        """Do nothing, because this fake model cache does not record when the registry last confirmed its content."""
 
     def confirmed_within(self, _age_s: float) -> bool:
-        """Return False, because this fake keeps no timestamps."""
+        """Return False, because this fake model cache does not record when the registry last confirmed its content."""
         return False
 
     def last_known(self) -> Rollout[VersionRecord]:
@@ -171,7 +171,7 @@ class Worker:
 
     @property
     def serving(self) -> dict[str, str]:
-        """The version that this worker serves in each role (production, canary or shadow)."""
+        """The model version that this worker serves in each role (production, canary or shadow)."""
         current = self.models.current
         return {part: version.label for part, version in current.parts.items()} if current else {}
 
@@ -182,7 +182,7 @@ class Worker:
         self.note()
 
     def note(self) -> None:
-        """Add this worker's current production version to the set of versions that have been served."""
+        """Add this worker's current production model version to the set of all versions served so far."""
         if "production" in self.serving:
             self.site.served.add(self.serving["production"])
 

@@ -17,12 +17,12 @@ def delivered(message, session=None):
 
 
 def admitted(version, *messages, caching=False):
-    """Run the admission checks and return an `AdmittedJob` or a `RefusedJob` for each message."""
+    """Parse and validate each job message, and return an `AdmittedJob` or a `RefusedJob` for each."""
     return [admit(delivered(message), Rollout(version), AdmissionRules(caching)) for message in messages]
 
 
 def filled_runs(jobs, max_batch_size=8):
-    """Group the admitted jobs into model runs and compute each run's input features."""
+    """Group validated jobs into inference runs, and compute the model's input features for each run."""
     groups = plan([job for job in jobs if isinstance(job, AdmittedJob)], (), ComputeLimits(max_batch_size))
     runs = [Run.allocate(planned.version.model, planned.samples) for group in groups for planned in group.runs]
     for run in runs:
@@ -31,7 +31,7 @@ def filled_runs(jobs, max_batch_size=8):
 
 
 def computed(jobs):
-    """Run the model on the admitted jobs and return them with their fixes."""
+    """Run the model on validated jobs, and return the jobs with their fixes."""
     outputs = {}
     for run in filled_runs(jobs):
         outputs |= run.errors
@@ -42,13 +42,13 @@ def computed(jobs):
 
 
 def answers_to(jobs):
-    """Return the answer to each job, which is an error for a rejected job."""
+    """Return the worker's reply to each job. A rejected job gets an error reply."""
     results = iter(encode_answers(computed(jobs), STALE_AFTER_S))
     return [next(results) if isinstance(job, AdmittedJob) else error_answer(job, job.error) for job in jobs]
 
 
 def located(version, *messages):
-    """Process messages from admission to encoding, and return the answer to each."""
+    """Validate and locate job messages as a worker does, and return the encoded reply to each."""
     return answers_to(admitted(version, *messages))
 
 

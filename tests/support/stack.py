@@ -1,7 +1,10 @@
-"""Fixtures for RabbitMQ and Redis: one broker per run and one Redis per process, a vhost and a database per test.
+"""Fixtures for RabbitMQ and Redis.
 
-A test that stops, pauses or configures a server opens `rabbitmq()` or `redis()` for itself. It is skipped where the
-servers are given by URL or run in containers.
+All tests share one broker, and each pytest process has one Redis server. Each test gets its own virtual host and Redis
+database.
+
+A test that stops, pauses or configures a server starts a private one with `rabbitmq()` or `redis()`. Such a test is
+skipped if the servers are external (given by URL) or run in containers.
 """
 
 import base64

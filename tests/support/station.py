@@ -23,7 +23,7 @@ from worker.stack import ServiceProcess
 
 PATIENCE_S = 120.0
 STATE = "state"
-"""Name of the directory next to the registry database that holds a prepared worker state."""
+"""Name of the pre-filled worker state directory, which lies next to the model registry's database."""
 AS_IN_SERVICE = {"COVERAGE_PROCESS_CONFIG": "", "HEIMDALL_LOG_LEVEL": "INFO"}
 """Worker settings that disable code coverage and debug logging, since each costs more time than the job itself."""
 
@@ -56,7 +56,10 @@ class Station:
         return self.workers[-1]
 
     def patient_worker(self, *, argv: Sequence[str] | None = None, **settings: str) -> ServiceProcess:
-        """Start a worker with very long timeouts, since its low-priority registry query is slow on a busy machine."""
+        """Start a worker with very long timeouts.
+
+        A worker queries the model registry at low priority, which can be slow on a busy machine.
+        """
         settings |= {"HEIMDALL_REGISTRY_TIMEOUT_S": str(PATIENCE_S * 10)}
         worker = self.unready_worker(argv=argv, **settings)
         self._running.callback(worker.close)
@@ -77,9 +80,9 @@ class Station:
         return ServiceProcess(argv or self.argv, env | self._kept_state() | self.settings | settings)
 
     def _kept_state(self) -> dict[str, str]:
-        """Copy the prepared worker state, if any, and return the environment variable that points to the copy.
+        """Copy the pre-filled worker state directory, if any, and return an environment that selects the copy.
 
-        With this state, a worker can skip validating the first model version.
+        The directory holds the first model version already validated, so the worker can skip validating it.
         """
         kept = Path(self.tracking_uri.removeprefix("sqlite:///")).with_name(STATE)
         if not kept.is_dir():

@@ -137,7 +137,7 @@ def _address(rng: Random) -> str:
 
 
 def _rightful(address: str) -> bool:
-    """Return whether docs/wire.md allows the user `guest` this reply address.
+    """Return whether the broker user `guest` is allowed to use this reply address, according to docs/wire.md.
 
     The rule is implemented here independently of the worker's code.
     """

@@ -12,7 +12,10 @@ _PATIENCE_S = 600.0
 
 
 def terminal(folder: Path) -> dict[str, str]:
-    """Return environment variables that make commands use the `heimdall up` whose data is under `folder`."""
+    """Return environment variables that connect commands to a local deployment started by `heimdall up`.
+
+    `folder` is the directory that contains the deployment's data.
+    """
     return {
         **os.environ,
         "HEIMDALL_UP_DIR": str(folder / "up"),

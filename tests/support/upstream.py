@@ -109,7 +109,10 @@ class Upstream(Family):
     """A test model that mimics one of the upstream project's models. It needs at least 200 ms of samples."""
 
     def document(self) -> dict[str, Any]:
-        """Return the contract with one golden vector per amplitude scale. One vector has a silent receiver."""
+        """Return the model contract with a golden vector for each IQ scaling (full scale, and square roots of watts).
+
+        In one of the vectors, a receiver has no signal.
+        """
         first, second = LEVELS
         scenes = [
             recording(101, NETWORK[1:3], first, seconds=0.25),

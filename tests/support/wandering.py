@@ -18,8 +18,8 @@ RATE, FREQUENCY_HZ, LENGTH_S, BURST_S = 100_000, 433e6, 0.8, (0.02, 0.18)
 KNOTS_S, WANDER_NS = (0, 0.2, 0.4, 0.6, 0.8, 9), (0, 500, 3000, 2000, 0, 0)
 """The clock error of the receiver "birch" over time, as the knots of a piecewise linear curve.
 
-The error changes by about 3 µs between the burst and the middle of the recording, so using the wrong time would move
-the fix by hundreds of metres.
+The error changes by about 3 µs between the time of the simulated transmission and the middle of the recording.
+Evaluating the clock correction at the wrong one of these times would move the fix by hundreds of metres.
 """
 DOUBT = "left out oak"
 _LATE_NS = {"oak": 6000}

@@ -22,9 +22,10 @@ from worker.stack import BrokerServer, RedisServer
 
 @pytest.fixture(scope="session")
 def registry_file(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> Path:
-    """Return a registry database with version 1 in production, next to a prepared worker state directory.
+    """Return a model registry database in which version 1 is the production model.
 
-    Both are created once for all test processes, because creating the tables and validating the model takes seconds.
+    A pre-filled worker state directory lies next to the database. Both are created once for all test processes, because
+    creating the tables and validating the model takes seconds.
     """
     base = tmp_path_factory.getbasetemp()
     directory = (base if worker_id == "master" else base.parent) / "registry"

@@ -1,4 +1,4 @@
-"""Keep a session with the broker open: consume, and reconnect when the session is lost."""
+"""Stay connected to RabbitMQ and consume jobs, reconnecting whenever the connection is lost."""
 
 import asyncio
 import math
@@ -41,7 +41,7 @@ A cancelled consumer needs no time to clean up, because its connection is closed
 
 @dataclass(frozen=True, slots=True)
 class SessionEnd:
-    """How a session ended.
+    """How a session with the broker ended.
 
     Attributes:
         lasted_s: duration of the session, seconds.
@@ -57,7 +57,7 @@ class SessionEnd:
 
 
 class ReconnectPolicy:
-    """Policy that chooses the delay before reconnecting, and how many jobs the next session takes at once.
+    """Chooses the delay before reconnecting to the broker, and how many jobs to prefetch afterwards.
 
     Losing a session raises the delivery count of every unacknowledged job, so healthy jobs would reach the delivery
     limit together with a poison message. If a job may have ended the session, the next session therefore takes jobs one
@@ -70,17 +70,17 @@ class ReconnectPolicy:
     def __init__(self, prefetch_count: int) -> None:
         self._prefetch_count = prefetch_count
         self._undeliverable = 0
-        """Number of consecutive sessions that ended on an undeliverable message without acknowledging any job."""
+        """Number of consecutive broker sessions ended by an undeliverable message before any job was acknowledged."""
         self._unproductive = 0
-        """Number of failed sessions since the last productive session.
+        """Number of failed broker sessions since the last session that made progress.
 
-        A session has failed if the broker closed a channel, or if it received jobs but acknowledged none.
+        A session counts as failed if the broker closed a channel, or if the worker received jobs but acknowledged none.
         """
         self.one_by_one = 0
         """Number of jobs to process one at a time before the normal prefetch count is restored."""
 
     def after(self, end: SessionEnd) -> float:
-        """Record how a session ended, and return the delay before reconnecting, in seconds and without jitter."""
+        """Record how a broker session ended, and return the seconds to wait before reconnecting, without jitter."""
         self._undeliverable = self._undeliverable + 1 if end.undeliverable and not end.settled else 0
         if end.undeliverable:
             # The message at fault was one of the prefetched messages, which are redelivered first.
@@ -129,18 +129,18 @@ class Broker:
 
     @property
     def connected(self) -> bool:
-        """Whether a session is open."""
+        """Whether the worker is connected to the broker."""
         session = self.session  # Read once, because other threads read this property too.
         return session is not None and not session.lost.is_set()
 
     @property
     def held(self) -> int:
-        """Number of unsettled deliveries."""
+        """Number of delivered messages that have been neither acknowledged nor requeued."""
         session = self.session
         return session.held if session else 0
 
     async def run(self) -> None:
-        """Keep a session open until cancelled, then close it."""
+        """Stay connected to the broker until cancelled, then disconnect."""
         loop = asyncio.get_running_loop()
         while True:
             session: AmqpSession = await self._retrying()(self._open_session)

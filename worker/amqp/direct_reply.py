@@ -30,9 +30,10 @@ _PROCESS: Final = re.compile(rb"\x83Xv(..)([a-z]+@\d{1,10}).{12}", re.DOTALL)
 
 @lru_cache(maxsize=1024)
 def node_of(address: str) -> str | None:
-    """Return the cluster node in a direct reply-to address, such as `reply@40583287`, or None if it is malformed.
+    """Extract the cluster node, such as `reply@40583287`, from a direct reply-to address.
 
-    The address contains a process id and a key, both in base64. In the process id, a hash replaces the node's name.
+    The address consists of an Erlang process id and a key, both in base64. The process id identifies the node by a hash
+    of its name. Return None if the address is malformed.
     """
     match = _ADDRESS.fullmatch(address)
     if match is None or len(match[1]) % 4:
@@ -70,9 +71,10 @@ class ReplyNodes:
         ]
 
     async def _reaches(self, address: str) -> bool:
-        """Return whether the address's node is reachable, by sending a probe on a separate connection.
+        """Return whether the cluster node in a direct reply-to address is reachable.
 
-        The probe is a reply with a wrong key, which the requester's channel ignores.
+        A probe is published on a separate connection. The key part of its address is deliberately wrong, so that the
+        requesting client never receives the probe.
         """
         try:
             connection = await self._connect()

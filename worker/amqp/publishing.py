@@ -54,10 +54,10 @@ _FRAME_OVERHEAD: Final = FRAME.size + len(FRAME_END)
 _CONTENT_TYPE, _CONTENT_ENCODING, _HEADERS, _MODE = 1 << 15, 1 << 14, 1 << 13, 1 << 12
 _CORRELATION_ID, _MESSAGE_ID = 1 << 10, 1 << 7
 PATIENCE_S: Final = 3.0
-"""Period at the start of a session during which nacked messages are retried.
+"""Number of seconds after connecting to the broker during which nacked messages are published again.
 
-An early nack may mean that a quorum queue is still electing its leader. A later nack means that a queue is full, and is
-not retried: one client's full queue must not delay other jobs or end the session.
+A nack in this period may mean that a quorum queue is still electing its leader. A later nack means that a queue is
+full. That message is not retried, because one client's full queue must not delay other jobs or force a reconnect.
 """
 _PAUSE_S: Final = 0.2
 
@@ -101,7 +101,7 @@ class Publisher:
         self._name = uuid4().hex
         self._tag = 0
         self._open: dict[int, tuple[_Confirms, int]] = {}
-        """Maps the tag of each unconfirmed message to its batch and its index there. Tags are in ascending order."""
+        """Maps each unconfirmed message's delivery tag to (batch, index in the batch), in ascending order of tags."""
         self._returned: set[int] = set()
         channel.closing.add_done_callback(self._on_closed)
         connection.reader.intercept(channel.number, (ACK, NACK, RETURN), self._on_method)
@@ -288,7 +288,7 @@ class NackRetry:
         self._connection = connection
         self._until = time.monotonic() + PATIENCE_S
         self._has_succeeded = False
-        """Whether a retry on a fresh channel has ever succeeded in this session."""
+        """Whether republishing a nacked message on a new channel has ever succeeded on this connection."""
 
     async def publish(self, publications: Sequence[Publication], confirms: list[Confirm]) -> None:
         """Retry the nacked messages on fresh channels, and update `confirms` in place for each success.

@@ -2,7 +2,7 @@
 
 Two connections are needed because the broker blocks publishing connections during a resource alarm. If either is lost,
 the session ends. A lost session needs no recovery: the broker redelivers the unacknowledged messages, and the worker
-finds any outcome that it has already computed in the store.
+finds any outcome that it has already computed in Redis.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from worker.errors import Unavailable
 log = structlog.get_logger(__name__)
 
 TOPOLOGY_CHECK_S: Final = 5.0
-"""Interval in seconds at which a session checks for deleted exchanges."""
+"""Interval in seconds at which the worker checks the broker for deleted exchanges."""
 
 
 class AmqpSession:
@@ -53,7 +53,7 @@ class AmqpSession:
         """Flags for how the broker ended the session, as described in `worker.amqp.broker.SessionEnd`."""
         self.lost = asyncio.Event()
         self.reason = ""
-        """Why the session was lost."""
+        """Why the connection to the broker was lost."""
         self.missing: list[str] = []
         """Exchanges and bindings that were missing at the last topology check and could not be declared."""
         self.recurring: list[TopologyStep] = []
@@ -77,7 +77,7 @@ class AmqpSession:
         self._prefetch_count = 1
         self._one_by_one = 0
         self._full_prefetch = asyncio.Event()
-        """Event that is set once the session may use its full prefetch count instead of one job at a time."""
+        """Event that is set once the consumer may use its full prefetch count instead of taking one job at a time."""
 
     async def prepare(self, topology: Topology, prefetch_count: int) -> None:
         """Set up the topology, check the permission to publish, and open the channels."""
@@ -225,11 +225,11 @@ class AmqpSession:
 
     @property
     def held(self) -> int:
-        """Number of unsettled messages."""
+        """Number of delivered messages that have been neither acknowledged nor requeued."""
         return len(self._ledger)
 
     async def close(self) -> None:
-        """Close both connections, within `CLOSE_TIMEOUT_S`."""
+        """Close the consuming and publishing connections, taking at most `CLOSE_TIMEOUT_S` seconds."""
         self.lose("closed by this worker")
         await asyncio.gather(close(self.consumer), close(self.publisher))
 
@@ -275,7 +275,7 @@ class AmqpSession:
 async def open_session(
     url: str, topology: Topology, *, prefetch_count: int, confirm_timeout: float, name: str
 ) -> AmqpSession:
-    """Open both connections and prepare the session.
+    """Open the consuming and publishing connections to the broker, and return a session that is ready for use.
 
     Raises:
         Unavailable: the broker cannot be reached, or refuses. The message contains no secrets.

@@ -36,7 +36,7 @@ The limit is a last resort. The worker itself dead-letters a poison message much
 """
 
 BINDING: Final = "binding"
-"""The word with which a binding step's description starts. Other steps start with `exchange` or `queue`."""
+"""First word of `TopologyStep.what` for a queue binding. Other steps start with `exchange` or `queue`."""
 
 _USED_EXCHANGES: Final = (job.EXCHANGE, DEAD, events.EXCHANGE, control.EXCHANGE)
 _NO_QUEUE: Final = "heimdall.no-queue"
@@ -113,7 +113,7 @@ async def prove_may_declare(kind: str, name: str, channel: AbstractChannel) -> N
 
 
 async def _nothing(_: aiormq.abc.DeliveredMessage) -> None:
-    """Do nothing. This placeholder is the callback of a consumer that the broker always rejects."""
+    """Do nothing. This is a placeholder callback for the consume permission check, which receives no messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,9 +233,10 @@ def _bounded(max_bytes: int) -> dict[str, Any]:
 
 
 def published_routes(*, events_enabled: bool) -> tuple[Route, ...]:
-    """Return the routes on which to check publish permission: dead letters, replies and, if enabled, events.
+    """Return the (exchange, routing key) pairs that are used to check the worker's permission to publish.
 
-    Only the events route can have a queue bound to it.
+    There is a pair for dead letters, one for replies and, if events are enabled, one for events. Only the pair for
+    events can have a queue bound to it.
     """
     routes = (Route(DEAD, _NO_QUEUE), Route("", _NO_QUEUE))
     return (*routes, Route(events.EXCHANGE, events.COMPLETE)) if events_enabled else routes

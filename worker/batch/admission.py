@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 @record
 class CanaryAttempt:
-    """The canary model's per-sample results for a job that was then retried on the production model."""
+    """The canary model's result for each item of a job that was then retried on the production model."""
 
     version: ModelVersion
     results: Sequence[LocatedSample | JobError]
@@ -40,7 +40,7 @@ class AdmittedJob:
     """A job that has been parsed and has passed its model version's input checks.
 
     Attributes:
-        front_keys: each sample's cache key, derived from its raw input. Empty if the cache is not used.
+        front_keys: each batch item's cache key, derived from its raw input. Empty if the cache is not used.
         canary_attempt: the canary's results, if the job went to the canary first and failed there.
     """
 
@@ -55,7 +55,7 @@ class AdmittedJob:
 
     @property
     def identity(self) -> JobIdentity:
-        """The fields that identify the job in its outcome."""
+        """The fields that identify the job in its result or error."""
         return self.spec.identity
 
 
@@ -81,7 +81,7 @@ class AdmissionRules:
 
     Attributes:
         caching: whether the worker has a cache.
-        max_overlap: maximum ratio of the total length of a job's samples to the length of its dataset.
+        max_overlap: maximum ratio of the total length of a job's batch items to the length of its dataset.
     """
 
     caching: bool = False
@@ -93,7 +93,7 @@ def admit(
 ) -> AdmittedJob | RefusedJob:
     """Decompress, hash, parse and validate a job.
 
-    A job that the canary rejects falls back to production. Errors are returned as a `RefusedJob`, never raised.
+    If the canary model rejects the job, the production model is used. Errors are returned as a `RefusedJob`.
 
     Args:
         canary_error: the error that ended an earlier attempt at this job. If given, the job bypasses the canary.
@@ -143,7 +143,7 @@ def _bypass_canary(
 def refuse(delivery: Delivery, error: JobError) -> RefusedJob:
     """Reject a job without parsing it.
 
-    The input digest is still computed, so that the job can be matched with a stored outcome.
+    The digest of the job's input is still computed, so that it can be compared with any result already stored in Redis.
     """
     _, digest = _digests(delivery, delivery.decompressed()[0])
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
@@ -208,7 +208,7 @@ def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes
 
 
 def _check_overlap(recording: JobDataset, limit: float) -> None:
-    """Raise `TooLarge` if a job's sample ranges overlap so much that their total length far exceeds the dataset's."""
+    """Raise `TooLarge` if a batch job's items overlap so much that their total length far exceeds the recording's."""
     if recording.datatype is None:
         return
     frame = recording.datatype.sample_bytes * recording.channels

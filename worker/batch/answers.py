@@ -36,7 +36,7 @@ No ADC produces larger values, even unscaled. They occur when other data is misl
 
 @record
 class ComputedJob:
-    """A job after inference, with a fix or an error for each sample.
+    """A job after inference, with a fix or an error for each of its items (transmissions).
 
     Attributes:
         error: the error that fails the whole job, if there is one.
@@ -51,18 +51,18 @@ class ComputedJob:
 
     @classmethod
     def of_refusal(cls, refused: RefusedJob) -> Self:
-        """Build the result for a job that its model version rejected, repeating the error for each sample."""
+        """Build a `ComputedJob` for a job that a model version rejected. Every item of the job gets the same error."""
         assert refused.parsed is not None, "a version has refused it"
         return cls(refused.parsed, [refused.error] * len(refused.parsed.spec.recording.ranges), refused.error)
 
     @property
     def fixes(self) -> int:
-        """Number of samples that were located."""
+        """Number of the job's items (transmissions) that were located."""
         return sum([not isinstance(result, JobError) for result in self.results])
 
     @property
     def rescued(self) -> list[tuple[JobError, LocatedSample]]:
-        """For each sample that only the production model located, the canary's error paired with that fix."""
+        """(Canary model's error, production model's fix) for each job item on which only the canary failed."""
         if self.job.canary_attempt is None or self.error is not None:
             return []
         pairs = zip(self.job.canary_attempt.results, self.results, strict=True)
@@ -70,7 +70,7 @@ class ComputedJob:
 
     @property
     def model_failures(self) -> int:
-        """Number of samples on which the model failed."""
+        """Number of the job's items (transmissions) on which the model failed."""
         return sum([isinstance(result, InferenceFailed) for result in self.results])
 
 
@@ -83,9 +83,9 @@ class Outcome:
         error: error code, or None for a result.
         detail: human-readable description of the error.
         reason: machine-readable cause of the error, more specific than its code.
-        fresh: whether the outcome was just computed, rather than read from the store.
+        fresh: whether the outcome was just computed, rather than read from Redis.
         storable: False for errors that must not replace a stored outcome, or have no job id.
-        batch: whether it holds one prediction per sample of a batch job.
+        batch: whether it holds one prediction per item of a batch job.
     """
 
     body: bytes
@@ -123,7 +123,7 @@ class Answer:
 
 
 def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput | Exception]) -> list[ComputedJob]:
-    """Convert raw model outputs into fixes. `outputs` must hold an output or an error for every sample."""
+    """Convert raw model outputs into fixes. `outputs` must hold an output or an error for every item of every job."""
     started = time.perf_counter()
     results: dict[Sample, LocatedSample | JobError] = {}
     by_version: dict[ModelVersion, dict[Sample, RawOutput]] = {}
@@ -204,9 +204,9 @@ def refusal_answer(job: RefusedJob) -> Answer:
 
 
 def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer:
-    """Build the answer for a duplicate job from the outcome stored under its ID.
+    """Build the reply to a duplicate job from the result or error that Redis holds under its job id.
 
-    If the stored outcome belongs to different input, the answer is a `JobIdConflict` error instead.
+    If that id was first used for different input, the reply is a `JobIdConflict` error instead.
     """
     try:
         document = orjson.loads(body)
@@ -223,7 +223,7 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
 
 
 def _was_sent_by_earlier_release(delivery: Delivery, stored_digest: object) -> bool:
-    """Return whether the stored digest belongs to this same job, as a client older than 0.5.0 would have encoded it."""
+    """Return whether the stored input digest matches this job when the job is encoded as clients did before 0.5.0."""
     if delivery.content_type != JSON_CONTENT_TYPE or delivery.headers.within is not None:
         return False
     return str(stored_digest) in earlier_digests(delivery.publisher, delivery.message.body)

@@ -218,7 +218,8 @@ def check_no_dead_task(world: World, *workers: Worker) -> None:
 def check_flat(world: World, what: str, series: list[int], *, slack: int) -> None:
     """Check that a series of measurements grows by at most `slack`.
 
-    The minima of its first and last quarters are compared, because load causes temporary peaks.
+    Growth is the minimum of the series' last quarter minus the minimum of its first quarter. Using minima ignores the
+    temporary peaks caused by load.
     """
     part = max(1, len(series) // 4)
     first, last = min(series[:part]), min(series[-part:])

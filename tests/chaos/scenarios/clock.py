@@ -39,7 +39,7 @@ def clock_jumps(world: World) -> None:
 
 
 def _ahead_s(world: World) -> float:
-    """Return how many seconds the latest outcome's timestamp is ahead of the real time."""
+    """Return the number of seconds by which the timestamp of the worker's latest result is ahead of the real time."""
     stored = journal.confirmed(*world.journals)
     with redis.Redis.from_url(world.redis_url) as client:
         for job in reversed(stored):

@@ -28,7 +28,7 @@ _SMALL: Final = {
     "HEIMDALL_MEMORY_BUDGET_BYTES": str(_BUDGET),
     "HEIMDALL_MAX_OVERLAP": "100",
 }
-"""Worker settings with 256 KiB job bodies and the smallest memory budget that allows them."""
+"""Worker settings that limit job bodies to 256 KiB, with the smallest memory budget that is valid for that limit."""
 _MAPPED: Final = 128 * MIB
 """Allowance for mapped but unused memory, such as thread stacks, which counts for RLIMIT_DATA but not RSS."""
 _DONE_S: Final = 1800.0
@@ -100,7 +100,7 @@ def fills_the_store(world: World) -> None:
 
 
 def no_two_alike(world: World) -> None:
-    """Check that the worker accumulates no state when jobs differ in length, session and receiver (scenario 36)."""
+    """Check that a worker accumulates no state when jobs differ in length, session id and receiver (scenario 36)."""
     first, more = world.scale.pick(300, 10_000), world.scale.pick(600, 90_000)
     (worker,) = world.fleet(1)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
@@ -167,7 +167,7 @@ def rogue(world: World, kind: str, *, jobs: int, rate: float = 1e6, url: str = "
 
 
 def _ends(world: World, jobs: int) -> Counter[str]:
-    """Count the outcomes of the hostile `overlap` jobs by error code, with successes under `result`."""
+    """Count the hostile jobs with overlapping sample ranges by error code. Successful jobs use the key `result`."""
     with redis.Redis.from_url(world.redis_url) as client:
         stored: list[Any] = client.mget([f"{RESULT_KEY_PREFIX}rogue-overlap-{number}" for number in range(jobs)])
     return Counter(orjson.loads(outcome).get("code", "result") for outcome in stored if outcome)

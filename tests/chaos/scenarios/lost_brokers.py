@@ -24,7 +24,10 @@ from worker.rollout.registry.client import Registry
 _CLIENT_JOBS: Final = 100
 _PATIENCE_S: Final = 90.0
 _MAX_RATE: Final = 100.0
-"""Maximum job rate per second. Three brokers on two cores sustain about 300 jobs/s before queued jobs expire."""
+"""Maximum publishing rate in this scenario, in jobs per second.
+
+Three brokers on two CPU cores can handle about 300 jobs per second. At higher rates, jobs expire in the queue.
+"""
 
 
 def each_broker_killed(world: World) -> None:

@@ -24,7 +24,7 @@ _ROUND_MINUTES: Final = 3.0
 """Length in minutes of one round, which contains one model swap and one reconnect."""
 _WINDOW_S: Final = 10.0
 _SETTLED: Final = 0.2
-"""Fraction of the run treated as allocator warm-up and excluded from the memory growth estimate."""
+"""Initial fraction of the soak test that the memory growth estimate ignores, while the allocator warms up."""
 _UNBOUNDED: Final = 100_000.0
 _SAMPLE_S: Final = 1.0
 
@@ -96,7 +96,11 @@ def soak(world: World) -> None:
 
 
 def _swap(world: World) -> None:
-    """Deploy a new model version. Only its output latitude differs, and the result check ignores latitude."""
+    """Deploy a new model version during the soak test.
+
+    The new version differs only in the latitude that it outputs. Its results still pass, because only longitude is
+    checked.
+    """
     model = write_model(world.directory / "next.onnx", latitude=LATITUDE + world.rng.random())
     Registry(world.tracking_uri, "heimdall").register(model)
     broker_side.command(world.amqp_url, "reload", timeout=90.0)
@@ -115,9 +119,10 @@ def _check_memory(world: World, samples: Samples) -> None:
 
 
 def _check_latency(world: World, waits: Sequence[float], windows: int) -> None:
-    """Check that the p99 latency grows little between the first and last third of the run.
+    """Check that the 99th percentile latency grows little between the first and last third of the soak test.
 
-    The p99 is computed per short window. The median of the windows is compared, so that reconnects have little effect.
+    The percentile is computed over short time windows. Each third is represented by the median over its windows, so
+    that latency spikes from reconnects have little effect.
     """
     p99s = [1000 * np.percentile(part, 99) for part in np.array_split(waits, max(3, windows))]
     first, _, last = (float(np.median(third)) for third in np.array_split(p99s, 3))

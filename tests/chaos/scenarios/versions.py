@@ -35,7 +35,7 @@ def cold_start_of_five(world: World) -> None:
 
 
 def deleted_version(world: World) -> None:
-    """Delete the production version from the registry while a worker serves it (scenario 33).
+    """Delete the production model version from the registry while a worker serves it (scenario 33).
 
     The worker must keep serving the version, and a reload must report the error.
     """

@@ -106,12 +106,12 @@ def _check_settling(job: Delivery) -> None:
 
 
 def valid(rng: Random) -> bytes:
-    """Generate properties of a job with a valid envelope."""
+    """Generate valid AMQP properties and headers for a job."""
     return wire.content(properties(rng, headers(rng)))
 
 
 def make(rng: Random) -> bytes:
-    """Generate valid properties, or ones with unusual headers, properties or bytes."""
+    """Generate a job's AMQP properties, either valid or with unusual headers, unusual values or corrupted bytes."""
     match rng.randrange(6):
         case 0:
             return valid(rng)

@@ -1,4 +1,4 @@
-"""Fuzz target for parsing model contracts and deriving their feature plans and admission rules."""
+"""Fuzz target for parsing a model contract, and setting up feature extraction and job validation from it."""
 
 import json
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ class _Graph:
 
 
 def run(data: bytes) -> str:
-    """Read the contract as from a model file, then build its features and its admission rules."""
+    """Parse the input as a model file's contract, then set up feature extraction and job validation from it."""
     graph = _Graph({METADATA_KEY: data.decode(errors="replace")})
     try:
         contract, _ = read_contract(_NOWHERE, cast("OnnxSession", graph))

@@ -45,7 +45,7 @@ _SHOWN_EACH: Final = 50
 
 
 def run(data: bytes) -> str:
-    """Parse and display a dead letter and build its replay. Return `REFUSED` if it cannot be replayed."""
+    """Parse and display a dead letter, and prepare to republish it. Return `REFUSED` if it cannot be republished."""
     try:
         message = amqp.delivered(data)
     except InvalidFrameError:

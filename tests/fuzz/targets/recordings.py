@@ -41,7 +41,7 @@ def check_refusal(error: JobError) -> None:
 
 
 def check_recording(recording: JobDataset) -> None:
-    """Check that a parsed recording is consistent, and that admission and decoding raise only `JobError`."""
+    """Check that a parsed recording is consistent, and that validating and decoding it raise only `JobError`."""
     assert 1 <= len(recording.ranges) <= MAX_SAMPLES_PER_JOB
     assert 1 <= recording.channels <= MAX_CHANNELS
     assert len(recording.receivers) in {0, recording.channels}

@@ -39,7 +39,7 @@ FAMILIES = (*SET_FAMILIES, "slot_net")
 
 @cache
 def family(name: str) -> Family:
-    """Build the model family with the given name."""
+    """Build the test model and reference implementation for the named model architecture."""
     return {
         "localization_net": localization_net,
         "triangulation_model": triangulation_model,

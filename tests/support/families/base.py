@@ -143,7 +143,7 @@ class Family:
     in_dbm: bool = False
 
     def kept(self, heard: Scene) -> list[int]:
-        """Return the row indices of the strongest `capacity` receivers, in their original order."""
+        """Return the row indices of the strongest receivers, at most `capacity` of them, in their original order."""
         level = np.mean(np.abs(heard.iq.astype(np.complex128)) ** 2, axis=1)
         if self.in_dbm:
             level = level * [10 ** (place.full_scale_dbm / 10) for place in heard.places]
@@ -169,7 +169,7 @@ class Family:
         return replace(self, contract=self.contract | changes)
 
     def document(self) -> dict[str, Any]:
-        """Return the contract with two golden vectors: one with two receivers, and one with the maximum number."""
+        """Return the model contract with two golden vectors, which use two receivers and the most receivers allowed."""
         many = self.capacity or len(NETWORK)
         scenes = [scene(101, NETWORK[1:3], 5000), scene(102, EVERYBODY[:many], 2100)]
         return self.contract | {"golden": [self.golden(heard) for heard in scenes]}

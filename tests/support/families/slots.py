@@ -20,7 +20,8 @@ _LEVEL_MEAN, _LEVEL_STD = -60.0, 20.0
 def slot_net() -> Family:
     """Build the test model for seven fixed receivers, in which absent receivers are masked.
 
-    Besides the position, it outputs a confidence and a Cholesky factor in kilometres, which the contract rescales.
+    The model outputs a position, a confidence, and the Cholesky factor of the position's covariance in kilometres. Its
+    contract rescales that factor.
     """
     inputs = {
         "spectrogram": {
@@ -91,7 +92,10 @@ def _slotted(heard: Scene) -> Raw:
 
 
 def band_levels(iq: NDArray[np.complex64]) -> Array:
-    """Compute standardised dB levels in 32 equal bands from -fs/2 to +fs/2, padding with the last frame."""
+    """Compute a standardised dB spectrogram with 32 equal bands from -fs/2 to +fs/2.
+
+    A spectrogram that is too short is padded by repeating its last frame.
+    """
     frames = frames_of(iq.astype(np.complex128), 256, 128)
     power = np.fft.fftshift(np.abs(np.fft.fft(frames)) ** 2, axes=1) / 256
     corners = np.linspace(-RATE / 2, RATE / 2, _BANDS + 2)

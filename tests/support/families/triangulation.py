@@ -56,7 +56,7 @@ def triangulation_model() -> Family:
 
 
 def triangulation_graph(factors: NDArray[np.float32], axes: list[str | int]) -> onnx.ModelProto:
-    """Build the graph from a (6, 3) weight matrix. `axes` gives the batch and receiver dimensions."""
+    """Build the test model's ONNX graph from a (6, 3) weight matrix. `axes` gives the batch and receiver dimensions."""
     net = Net()
     present = net.column(net.op("Cast", net.op("Not", "signal_mask"), to=TensorProto.FLOAT))
     mean = masked_mean(net, "receiver_features", present)

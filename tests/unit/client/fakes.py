@@ -64,7 +64,7 @@ def result(job_id: str, **changes: Any) -> LocalizationResult:
 
 
 def batch_result(job_id: str, samples: int) -> BatchResult:
-    """Build a valid batch result with a failed last sample."""
+    """Build a valid result for a batch job whose last item failed."""
     located = [{"sample": index, **FIX} for index in range(samples - 1)]
     failed = problem(job_id, ErrorCode.NON_FINITE_IQ).model_copy(update={"sample": samples - 1})
     total = {"total_time_ms": 5.0, "samples_per_second": 200.0}
@@ -116,7 +116,7 @@ class FakeWorker:
     async def reply(
         self, message: AbstractIncomingMessage, outcome: LocalizationResult | BatchResult | Problem
     ) -> None:
-        """Send an outcome to the reply address of a delivery."""
+        """Send a result or error to the reply address of a delivered job."""
         reply = aio_pika.Message(
             outcome.model_dump_json().encode(),
             content_type=PROBLEM_CONTENT_TYPE if isinstance(outcome, Problem) else JSON_CONTENT_TYPE,
@@ -211,5 +211,5 @@ class Proxy:
 
 
 def describe_result(name, answer, *, verbose=False):
-    """Render a result as the commands print it, with one entry per sample for a batch job."""
+    """Render a result as the commands print it. A batch job gives one entry per batch item."""
     return Group(*(describe_entry(entry, verbose=verbose) for entry in entries_of(name, answer)))

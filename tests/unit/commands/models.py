@@ -23,7 +23,10 @@ Change = Callable[[onnx.ModelProto], Any]
 
 
 def proven(shape: Shape = LINEAR, **changes: Any) -> dict[str, Any]:
-    """Build a contract with an IQ and a tensor golden vector that the `shape` test model reproduces."""
+    """Build a model contract whose golden vectors match the test model described by `shape`.
+
+    One golden vector has IQ input, and the other has tensor input.
+    """
     document = contract(**changes)
     document["golden"] = [iq_golden(document, shape) | ABSOLUTE, tensor_golden(shape) | ABSOLUTE]
     return document
@@ -69,14 +72,14 @@ def failures(report: Report) -> list[tuple[str, str]]:
 
 
 def only(report: Report, check: str) -> Finding:
-    """Return the only finding of a check."""
+    """Return the single finding that the named check produced in a model check report."""
     found = [finding for finding in report.findings if finding.what == check]
     assert len(found) == 1, found
     return found[0]
 
 
 def statuses(report: Report) -> dict[str, str]:
-    """Map each check to the status of its last finding."""
+    """Map the name of each check in a model check report to the status of its last finding."""
     return {finding.what: STATUS[finding.state] for finding in report.findings}
 
 
@@ -111,7 +114,7 @@ def unknown_operator(model: onnx.ModelProto) -> None:
 
 
 def one_item_only(model: onnx.ModelProto) -> None:
-    """Fix the batch size of the first input, like an export without dynamic axes."""
+    """Give the model's first input a constant batch size, as in an ONNX export without dynamic axes."""
     model.graph.input[0].type.tensor_type.shape.dim[0].dim_value = 1
 
 

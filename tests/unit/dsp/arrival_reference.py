@@ -25,9 +25,10 @@ def spectra_in_bands(iq: Complex, sample_rate_hz: float, spec: ArrivalSpec) -> t
 
 
 def lag_and_noise(x: Complex, reference: Complex, frequency_hz: Floats, spec: ArrivalSpec) -> tuple[float, Floats]:
-    """Return the lag of the correlation peak of two spectra (K,), and each bin's contribution to its error.
+    """Estimate the delay between two signals from their spectra, each of shape (K,).
 
-    The lag is a scalar in seconds, and the contributions have shape (K,).
+    Returns:
+        The lag of the cross-correlation peak in seconds, and each frequency bin's contribution to the lag error (K,).
     """
     cross = x * reference.conj()
     if spec.weighting == "phat":

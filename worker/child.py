@@ -41,7 +41,10 @@ START_S: Final = 300.0
 Importing usually takes seconds, but can take minutes at low priority if all cores are busy.
 """
 _END: Final = "ended"
-"""JSON key that marks the last line of a response. Its value is the error that ended the work, or null."""
+"""JSON key that marks the last line of a child process's response.
+
+The value under this key is an error message, or null if the work succeeded.
+"""
 _MEBIBYTE: Final = 1 << 20
 _SHARE: Final = 0.1
 """Fraction of a core that a low-priority child gets when it competes with a process of normal priority."""
@@ -52,9 +55,9 @@ _NICENESS: Final = 10
 """Nice value of a low-priority child process. At the maximum of 19, it could starve for over a minute."""
 _PR_SET_PDEATHSIG: Final = 1
 _WATCH_INTERVAL_S: Final = 0.05
-"""Interval at which a busy child's deadline and priority are checked.
+"""Interval in seconds at which the parent checks whether to kill a busy child process or lower its priority.
 
-The interval is a tenth of the latency target, so that a child cannot delay jobs for long.
+The interval is a tenth of the target latency of a job, so that a child cannot delay jobs for long.
 """
 
 _serving_checks: list[Callable[[], bool]] = []

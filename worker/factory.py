@@ -163,7 +163,7 @@ def topology_of(settings: Settings) -> Topology:
 
 
 def session_opener(settings: Settings) -> Callable[[], Awaitable[AmqpSession]]:
-    """Return a function that opens a session on any reachable broker node. That function may raise `Unavailable`."""
+    """Return a function that opens an AMQP session on any reachable broker node, or raises `Unavailable`."""
     on_node = partial(
         open_session,
         topology=topology_of(settings),

@@ -16,7 +16,10 @@ BASE_BYTES: Final = 512 * 1024 * 1024
 """Memory of a worker without jobs: interpreter, libraries, a small model."""
 
 DELAY_S: Final = 1.0
-"""Delay between retiring a model version and collecting garbage, so that the version's last batch is freed too."""
+"""Seconds to wait before collecting garbage after a model version is unloaded.
+
+The delay lets the same collection also free the last batch that used the model.
+"""
 _COLLECT_AFTER: Final = 20_000
 """Number of new objects between garbage collections.
 

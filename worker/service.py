@@ -230,7 +230,10 @@ class Service:
         return self._readiness.can_compute and self._broker.connected and self._broker.held > 0
 
     def _last_errors(self) -> dict[str, str]:
-        """Return the last error of each dependency, keyed by the corresponding reason for not being ready."""
+        """Return the last error messages from model loading, Redis and RabbitMQ.
+
+        Each message is keyed by the text that the readiness probe shows for that problem, such as "no valid model".
+        """
         return {
             OBSTACLES["model"]: self._swapper.trouble,
             OBSTACLES["store"]: self._store.trouble,

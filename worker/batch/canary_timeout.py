@@ -14,10 +14,10 @@ _PRODUCTION_BATCHES: Final = 16
 Up to four batches may queue for the canary, and the canary may be four times as slow, which gives a factor of 16.
 """
 _CLEARLY_FASTER: Final = 0.25
-"""Threshold for blaming a timeout on the canary, as a fraction of the timeout.
+"""Fraction of the canary model's timeout within which the production model must finish a retried job.
 
-The canary is blamed only if the production model finishes the same job within this time. If both models are slow, the
-cause may be a long recording or a busy machine.
+A job that times out on the canary is retried on the production model. The timeout counts against the canary only if the
+retry is this fast. If both models are slow, the cause may be a long recording or a busy machine.
 """
 
 
@@ -48,5 +48,8 @@ class CanaryRunner:
         raise self.timeout
 
     def excuses(self, error: JobError, production_s: float) -> bool:
-        """Return whether `error` is a canary timeout to be ignored because the production model was also slow."""
+        """Return whether `error` is a timeout that should not count against the canary model.
+
+        A timeout is excused if the production model, which needed `production_s` seconds, was also slow.
+        """
         return error is self.timeout and production_s > _CLEARLY_FASTER * self._limit_s

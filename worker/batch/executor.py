@@ -50,7 +50,7 @@ class FilledRun:
         return self.run.model.session.full_batch_s <= SMALL_RUN_S
 
     def part(self, rows: Iterable[int]) -> "FilledRun":
-        """Return a new run that contains only the samples at the given rows."""
+        """Return a copy of this inference run that contains only the batch items at the given row indices."""
         return FilledRun(self.planned, self.run.part(rows))
 
 
@@ -81,7 +81,7 @@ class Executor:
         """Monotonic time at which feature computation or inference last finished."""
 
     async def recall(self, jobs: Sequence[AdmittedJob], outputs: BatchOutputs) -> None:
-        """Look up the jobs' samples in the cache by input digest, and add the hits to `outputs`."""
+        """Look up cached model outputs by the digest of each job's raw input, and add the hits to `outputs`."""
         keys = [key for job in jobs for key in job.front_keys]
         if self._cache is None or not keys:
             return
@@ -99,9 +99,10 @@ class Executor:
                     outputs.row_keys[sample] = entry.row_key
 
     async def fill(self, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
-        """Compute the input features of the planned runs.
+        """Compute the model's input features for the planned inference runs.
 
-        If a sample fails, its error is recorded in `outputs` and it is excluded from the returned runs.
+        A batch item whose features cannot be computed is left out of the returned runs, and its error is recorded in
+        `outputs`.
         """
         started = time.perf_counter()
         filled = []
@@ -121,14 +122,14 @@ class Executor:
         return filled
 
     async def infer(self, runs: Sequence[FilledRun], outputs: BatchOutputs, canary: CanaryRunner | None = None) -> None:
-        """Run inference, and record each sample's raw output or error in `outputs`.
+        """Run inference, and record each batch item's raw model output or error in `outputs`.
 
-        Runs for the canary version go through `canary`, which enforces its timeout.
+        The canary model is run through the `canary` argument, which enforces a timeout.
         """
         await all_of([self._infer(filled, outputs, canary) for filled in runs])
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
-        """Cache the raw outputs of the samples that were located successfully."""
+        """Cache the raw model outputs of the batch items that produced a position fix."""
         if self._cache is None:
             return
         fronts, rows = {}, {}
@@ -176,7 +177,7 @@ class Executor:
             times.inference += elapsed_s
 
     async def _recall_rows(self, cache: OutputCache, filled: FilledRun, outputs: BatchOutputs) -> FilledRun:
-        """Look up cached outputs by feature digest, and return an inference run with only the uncached samples."""
+        """Look up model outputs in the cache by feature digest. Return an inference run for the cache misses."""
         run = filled.run
         keys = {sample: outputs.row_keys[sample] for sample in run.samples if sample in outputs.row_keys}
         rows = await cache.rows(list(keys.values()))
@@ -188,7 +189,7 @@ class Executor:
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
     async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
-        """Run the model. On failure, retry each half of the samples recursively to isolate the faulty sample."""
+        """Run the model on a batch. If it fails, retry each half recursively to isolate the faulty batch item."""
         samples = filled.run.samples
         try:
             with tracing.stage("inference"):
@@ -226,7 +227,7 @@ class Executor:
             self._compute([filled])
 
     def _pop_mergeable(self, filled: FilledRun) -> list[FilledRun]:
-        """Remove and return the waiting runs that can be merged with `filled`."""
+        """Dequeue and return the waiting inference runs that can share one model call with the run `filled`."""
         planned = filled.planned
         size = len(filled.run.samples)
         others = []

@@ -91,7 +91,7 @@ class Intake:
         await self._batcher.cancel()
 
     def drop_lost(self) -> None:
-        """Discard waiting jobs whose session was lost; the broker redelivers them."""
+        """Discard the waiting jobs whose AMQP session has been lost. The broker will redeliver them."""
         self._claims.forget(self._batcher.drop(lambda delivery: not delivery.held))
 
     def close(self) -> None:

@@ -38,7 +38,7 @@ An ID has up to 128 characters, and the broker closes the connection if the head
 """
 _LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
 _JOB_FIELDS: Final = tuple(JobFields.model_fields)
-"""Names of the job-level JSON fields that are copied into each sample's event."""
+"""Names of the JSON fields that describe a whole job, and are copied into the event for each of its batch items."""
 # Headers that are dropped in this order if a dead letter's headers do not fit into one frame.
 _SHED: Final = (
     "heimdall-reason",
@@ -82,7 +82,7 @@ def event_publications(answer: Answer) -> list[Publication]:
 
 
 def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
-    """Yield the routing key and body of one event for each sample in an outcome."""
+    """Yield an event's routing key and body for each batch item in a job's result or error."""
     timestamp = format_datetime_ns(time.time_ns())
     if not outcome.batch:
         key = events.FAILED if outcome.error else events.COMPLETE
@@ -165,10 +165,10 @@ def _version(name: str) -> str:
 
 
 def _should_publish(answer: Answer) -> bool:
-    """Return whether to publish events and a dead letter for this answer.
+    """Return whether to publish a finished job's events and, if it needs one, its dead letter.
 
-    A new outcome is always published. A stored outcome is published again only if the message was redelivered, because
-    the first attempt may have been interrupted.
+    They are always published for a newly computed job. If the job's result or error was already in Redis, they are
+    published only for a redelivered message, because the first attempt may have been interrupted.
     """
     return answer.outcome.fresh or answer.delivery.message.redelivered
 

@@ -52,7 +52,10 @@ _MAX_SOLO_CRASHES: Final = 2
 Only crashes while the job ran alone count. A single crash may be a coincidence.
 """
 _LARGE_AT_ONCE: Final = 2
-"""Maximum number of concurrent inference runs for large jobs: one computing features, and one in the model."""
+"""Maximum number of inference runs of large jobs that may be in progress at once.
+
+With two, one run can compute its features while the model processes the other.
+"""
 
 
 @dataclass(slots=True)
@@ -217,7 +220,7 @@ class Pipeline:
         return jobs, answers
 
     async def _early_rejections(self, batch: _Batch) -> list[JobError | None]:
-        """For each delivery, return the error with which to reject it unparsed, or None if it can proceed.
+        """Check which jobs must be rejected before parsing. Return an error or None for each delivery.
 
         A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
         """

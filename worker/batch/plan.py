@@ -30,7 +30,7 @@ _RUNS_AT_ONCE: Final = 4
 _IQ_COUNT: Final = attrgetter("iq_count")
 
 RunKind = tuple[ModelVersion, tuple[int, ...]]
-"""The model version and feature shape, which all samples in one inference run must share."""
+"""Key for grouping batch items into inference runs: the model version and the shape of the input features."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ class ComputeLimits:
 
 @record
 class PlannedRun:
-    """A set of samples to be computed in one ONNX run.
+    """A group of batch items that will go through the ONNX model in a single call.
 
     Attributes:
         shape: shape of the features. Runs with the same version and shape can be merged, up to `capacity` samples.
@@ -140,7 +140,7 @@ class JobGroup:
 
 
 def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> list[JobGroup]:
-    """Group the jobs and plan ONNX runs for their uncached samples.
+    """Split jobs into groups, and plan the ONNX inference runs for the batch items that are not cached.
 
     Large jobs get groups of their own, so that small jobs do not wait for them.
     """
@@ -148,7 +148,10 @@ def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: Compute
 
 
 def _pack_jobs(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[AdmittedJob]]:
-    """Split the jobs into groups that each fit into one time slice. A larger job forms a group by itself."""
+    """Group jobs so that each group has at most `max_samples` batch items and `TURN_IQ` IQ values.
+
+    A job that exceeds either limit forms a group by itself.
+    """
     group: list[AdmittedJob] = []
     samples = iq = 0
     for job in jobs:
@@ -186,9 +189,10 @@ def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: 
 
 
 def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
-    """Split samples that share a model version and feature shape into inference runs.
+    """Split batch items that have the same model version and feature shape into inference runs.
 
-    Each run fits into one time slice, and leaves enough memory for other runs.
+    The size of a run is limited by `TURN_IQ`, so that other jobs do not wait long, and by the memory that must remain
+    for concurrent runs.
     """
     version, shape = kind
     iq_counts = list(map(_IQ_COUNT, samples))

@@ -45,7 +45,7 @@ class AnswerPolicy:
 
 
 class Settler:
-    """Stores outcomes, publishes answers, and acknowledges jobs.
+    """Completes jobs: stores each result or error in Redis, publishes it, and acknowledges the job's message.
 
     Args:
         performance: records latencies by model version.
@@ -67,20 +67,20 @@ class Settler:
         self.policy = policy
 
     async def count_start(self, suspect: Delivery) -> int:
-        """Record in Redis an attempt at a suspected poison message, and return how often it has crashed a worker.
+        """Count a processing attempt for a suspected poison message. Return how often it has crashed a worker.
 
-        The record survives if the job crashes the worker.
+        The counter is kept in Redis, so it survives if this attempt crashes the worker too.
         """
         starts = await self._outcomes.count_suspect(suspect.job_id or "")
         log.warning("job.suspect", job_id=suspect.job_id, starts=starts)
         return starts - 1
 
     async def clear_suspects(self, deliveries: Sequence[Delivery]) -> None:
-        """Undo `count_start` for jobs that were interrupted, so that the attempt does not count as a crash."""
+        """Decrement the poison-message attempt counters of interrupted jobs, so that no crash is counted."""
         await self._outcomes.forgive_suspects(_suspect_ids(deliveries))
 
     async def look_up(self, deliveries: Sequence[Delivery]) -> dict[str, bytes]:
-        """Return the outcomes already stored for these deliveries, keyed by job ID.
+        """Return the results or errors that Redis already holds for these jobs, keyed by job ID.
 
         Raises:
             Unavailable: Redis does not answer.
@@ -88,7 +88,7 @@ class Settler:
         return await self._outcomes.lookup([delivery.job_id for delivery in deliveries if delivery.job_id])
 
     async def settle(self, answers: Sequence[Answer], batch: Sequence[Delivery]) -> list[Answer]:
-        """Store, send and acknowledge answers. Returns them as they were sent.
+        """Store and publish the jobs' results or errors, then acknowledge the jobs. Return the answers sent.
 
         Args:
             answers: the answers for some or all jobs of a micro-batch.
@@ -121,7 +121,10 @@ class Settler:
         await self.clear_suspects(deliveries)
 
     def _enforce_size_limits(self, answer: Answer) -> Answer:
-        """Return the answer unchanged, or an error answer if it exceeds the size limit or the publisher's quota."""
+        """Replace a job's answer with an error if it exceeds the size limit or the publisher's storage quota.
+
+        An answer within both limits is returned unchanged.
+        """
         if answer.computed is None:
             return answer
         size, limit = len(answer.outcome.body), self.policy.max_outcome_bytes
@@ -134,7 +137,10 @@ class Settler:
         return answer
 
     async def _store(self, answers: list[Answer]) -> tuple[list[Answer], list[Stored]]:
-        """Store newly computed outcomes. If another worker stored a job's outcome first, use that outcome instead."""
+        """Save newly computed results and errors in Redis.
+
+        If another worker has already saved an outcome for the same job, that outcome replaces this worker's.
+        """
         fresh = {
             index: answer for index, answer in enumerate(answers) if answer.outcome.fresh and answer.outcome.storable
         }

@@ -41,7 +41,10 @@ class Shadow:
         self._task: asyncio.Task[None] | None = None
 
     def offer(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
-        """Start comparing these finished jobs in the background, unless the shadow or the worker is busy."""
+        """Start rerunning finished jobs on the shadow model in the background, to compare the fixes.
+
+        The jobs are skipped if the shadow model or the worker is busy.
+        """
         located = [job for job in jobs if any(isinstance(result, LocatedSample) for result in job.results)]
         if not located:
             return

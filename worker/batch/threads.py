@@ -21,9 +21,9 @@ SMALL_BYTES: Final = 1 << 20
 SMALL_IQ: Final = 200_000
 """Maximum number of IQ values for which features are computed in one step on the event loop."""
 SMALL_RUN_S: Final = 0.002
-"""A model runs directly on the event loop if a full batch takes at most this many seconds."""
+"""Longest inference time per full batch, in seconds, for which a model runs on the event loop, not in a thread."""
 SMALL_SAMPLES: Final = 32
-"""Maximum number of samples whose fixes are derived and encoded in one step on the event loop."""
+"""Maximum number of batch items whose fixes are computed and serialised without yielding to the event loop."""
 _BACKGROUND_LIMIT_S: Final = 120.0
 """Default timeout for background inference. It is far longer than a batch takes on any usable model."""
 _WAITS: Final = 20
@@ -81,7 +81,10 @@ class Stage(Lane):
 
 
 class LowPriority(Lane):
-    """Submits low-priority tasks to a stage one at a time, so that normal work waits behind at most one such task."""
+    """Submits low-priority tasks to a pipeline thread, one at a time.
+
+    Normal work on that thread therefore never waits for more than one low-priority task.
+    """
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage

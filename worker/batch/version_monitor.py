@@ -125,7 +125,7 @@ class VersionMonitor:
         self._production_watches.pop(version, None)
 
     async def close(self) -> None:
-        """Cancel running rollbacks, and close the shadow."""
+        """Cancel any rollbacks in progress, and stop the shadow model's thread."""
         for task in self._failing.values():
             task.cancel()
         await asyncio.gather(*self._failing.values(), return_exceptions=True)
@@ -133,7 +133,7 @@ class VersionMonitor:
 
 
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """Return the canary's errors on samples that the production model located.
+    """Return the canary model's errors on the batch items for which the production model found a fix.
 
     A "no usable signal" error counts only if the production model also checked for a signal and found one. Some models
     return a position even for pure noise, so without this rule a quiet channel would roll back the better model.
@@ -152,5 +152,8 @@ def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
 
 
 def _count_samples_with_signal(jobs: Sequence[ComputedJob]) -> int:
-    """Count the samples used for a model's failure rate, skipping any in which the receivers share no signal."""
+    """Return the number of batch items over which a model's failure rate is computed.
+
+    Items in which the receivers detected no common signal are excluded.
+    """
     return sum([not isinstance(result, NoCommonSignal) for job in jobs for result in job.results])

@@ -19,7 +19,7 @@ COMPOSED: Final = {
     "amqp_url": ("RABBITMQ_HOST", "RABBITMQ_PORT", "RABBITMQ_USER", "RABBITMQ_PASSWORD", "RABBITMQ_VHOST"),
     "redis_url": ("REDIS_HOST", "REDIS_PORT", "REDIS_USERNAME", "REDIS_PASSWORD", "REDIS_DB"),
 }
-"""Variables from which each URL setting can be assembled: host, port, user, password and path.
+"""Environment variables for the parts of each connection URL: host, port, user, password and path.
 
 They are ignored unless the host variable is set.
 """

@@ -43,7 +43,7 @@ WAITING_BYTES: Final = 128 << 20
 
 _Waiting = tuple[ComputedJob, Truths]
 _Fixes = Mapping[tuple[int, int], tuple[Estimate, Annotation]]
-"""One version's fixes paired with their ground truth, keyed by (job index, sample index)."""
+"""One model version's fixes with their ground truth, keyed by (job index, index of the batch item in the job)."""
 
 
 @dataclass
@@ -124,7 +124,10 @@ class Accuracy:
         self.metrics.truth_jobs.labels("repeated").inc(len(batch) - sum(wanted))
 
     def _locate(self, batch: Sequence[_Waiting], chosen: Sequence[bool], version: ModelVersion) -> _Fixes:
-        """Return a model version's fixes for the chosen jobs, recomputing any job that another version handled."""
+        """Return the fixes that a given model version produces for the selected jobs.
+
+        Jobs that were originally answered by a different version are recomputed with the given version.
+        """
         jobs = dict(compress(enumerate(job for job, _ in batch), chosen))
         others = {number: computed for number, computed in jobs.items() if computed.job.version is not version}
         recomputed = dict(zip(others, locate_each(list(others.values()), version, self.limits), strict=True))
@@ -139,11 +142,10 @@ class Accuracy:
 
 
 def _judge(pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, str | None]:
-    """Update the stored canary comparison with pairs of canary and production fixes.
+    """Add pairs of fixes to the statistical test that compares the canary model with the production model.
 
-    Returns the new state, and the reason for a rollback or None.
-
-    A rollback clears the state, so that the comparison starts afresh if the version is tried again.
+    Return the test's new state, and the reason to roll the canary back (None if there is no reason). A rollback clears
+    the state, so that the test starts afresh if the version is deployed again.
     """
     comparison = Comparison(**orjson.loads(stored or b"{}"))
     reason = next(filter(None, map(comparison.observe, pairs)), None)
@@ -155,7 +157,10 @@ def _offset_m(fix: Estimate, truth: Point) -> tuple[float, ...]:
 
 
 def _score(fix: Estimate, annotation: Annotation) -> Score:
-    """Score a fix against the ground truth. Their errors are independent, so the covariances are added."""
+    """Measure the accuracy of a fix against the ground-truth position.
+
+    The ground truth has its own uncertainty, which is independent of the fix's, so the two covariances are added.
+    """
     assert annotation.truth is not None
     offset = np.array(_offset_m(fix, annotation.truth))
     covariance_m2 = np.array(fix.covariance_m2) + annotation.truth_sigma_m**2 * np.eye(2)

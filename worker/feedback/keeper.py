@@ -21,9 +21,9 @@ from worker.telemetry.metrics import Metrics
 log = structlog.get_logger(__name__)
 
 _WITHOUT_TRUTH: Final = 0.8
-"""Fraction of the memory limit and daily quota that jobs without ground truth may use.
+"""Fraction of the capacity for saving training data that is open to jobs without ground truth.
 
-The remainder is reserved for jobs with ground truth.
+The fraction applies to both the memory limit and the daily quota. The remainder is reserved for jobs with ground truth.
 """
 _CLOSE_S: Final = 1.0
 
@@ -45,7 +45,10 @@ class KeepPolicy:
 
 
 class Keeper:
-    """Saves jobs in a daemon thread, so that a hanging store delays neither job processing nor shutdown."""
+    """Saves finished jobs as training data.
+
+    A daemon thread does the writing, so that unresponsive storage delays neither job processing nor shutdown.
+    """
 
     def __init__(self, policy: KeepPolicy, metrics: Metrics) -> None:
         self._policy = policy

@@ -14,7 +14,7 @@ from worker.batch.admission import AdmittedJob
 from worker.jobs.delivery import Delivery
 
 Truths = Sequence[Annotation]
-"""The ground truth of each sample of a job. Empty if the job has none."""
+"""The true transmitter position for each batch item of a job. Empty if the job has no ground truth."""
 
 _HEADER: Final[TypeAdapter[Point | None]] = TypeAdapter(Point | None)
 
@@ -28,7 +28,7 @@ def states_truth(delivery: Delivery) -> bool:
 
 
 def truths_of(job: AdmittedJob) -> Truths:
-    """Return each sample's ground truth, from the `truth` header or else from the SigMF annotations.
+    """Return the ground truth of each batch item, from the job's `truth` header or else its SigMF annotations.
 
     Raises:
         ValueError: the ground truth is invalid, or a sample does not have exactly one true position.

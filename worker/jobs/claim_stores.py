@@ -211,7 +211,7 @@ class ClaimStores:
 
     @classmethod
     def of(cls, sources: Sequence[str], immutable: Sequence[str] = ()) -> "ClaimStores":
-        """Create the stores for an allow-list."""
+        """Create the file and S3 backends needed to read datasets from the allowed URL prefixes."""
         prefixes = tuple(plain_url(source_prefix(source)) for source in sources)
         folders = [prefix.removeprefix(FILE).partition(USER)[0] for prefix in prefixes if prefix.startswith(FILE)]
         return cls(
@@ -264,7 +264,7 @@ class ClaimStores:
         return self.stores[scheme]
 
     def read(self, claim: Claim, user: str | None, ends: float) -> bytes:
-        """Read the dataset that a claim refers to, and verify its size and digest.
+        """Read a dataset that a job refers to by URL, and verify its size and digest.
 
         Args:
             claim: the claim, whose size must be set and already checked against the limit.
@@ -281,7 +281,7 @@ class ClaimStores:
 
 
 def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:
-    """Return the prefixes with `{user}` replaced by the publisher's name.
+    """Return the allowed dataset URL prefixes, with the placeholder `{user}` replaced by the publisher's name.
 
     Per-user prefixes are omitted if the name is missing or unsafe. For example, a name that contains a slash
     could give access to another user's datasets.

@@ -28,9 +28,10 @@ log = structlog.get_logger(__name__)
 
 FETCHES_AT_ONCE: Final = 4
 _MARGIN_S: Final = 1.0
-"""Extra time added to the fetch timeout, so that the fetching thread normally times out first.
+"""Seconds by which the event loop's timeout for a dataset download exceeds the download thread's own timeout.
 
-The thread gives a more precise error message, but cannot time out while it is blocked in a call to the store.
+The thread should time out first, because its error message is more precise. The event loop's timeout is still needed,
+since the thread cannot time out while it is blocked in a storage call.
 """
 
 
@@ -93,7 +94,7 @@ class Claims:
         return withdrawn
 
     def close(self) -> None:
-        """Stop the threads."""
+        """Stop the threads that fetch external datasets."""
         for threads in (self._threads, self._files):
             threads.shutdown(wait=False, cancel_futures=True)
 
@@ -130,7 +131,7 @@ class Claims:
         return dataset
 
     async def _in_thread(self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]) -> Value:
-        """Access a store in a thread. The time limit does not include the wait for a free thread.
+        """Run a blocking file or S3 call in a thread, with a timeout that starts once a thread is free.
 
         Args:
             ask: called with the time at which to give up, monotonic seconds.

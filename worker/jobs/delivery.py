@@ -170,9 +170,10 @@ def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -
 
 
 def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float) -> str:
-    """Return text that explains why a job arrived after its deadline.
+    """Return the explanation for the error message of a job that arrived after its deadline.
 
-    The worker cannot distinguish a long wait in the queue from a slow publisher clock, so the text may name both.
+    The job may have waited too long in the queue, or the publisher's clock may be behind. The worker cannot tell these
+    causes apart, so the text may mention both.
     """
     if published is None:
         return ", and before it arrived: the publisher's clock is behind the worker's, or the job waited in the queue"
@@ -261,7 +262,10 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
 
 
 def _lenient_headers(raw: dict[str, Any]) -> dict[str, Any]:
-    """Parse the headers in `LENIENT_HEADERS`. Each invalid header becomes a warning under the key `unparsed`."""
+    """Parse the headers whose invalid values do not fail a job (`LENIENT_HEADERS`).
+
+    The result lists a warning for each invalid header under the key `unparsed`.
+    """
     values: dict[str, Any] = {"unparsed": []}
     for name in filter(raw.__contains__, LENIENT_HEADERS):
         try:
@@ -296,10 +300,11 @@ def _plain(name: str, value: Any) -> Any:
 
 
 def _unrounded(value: float) -> float:
-    """Undo the rounding of a header value that was sent as float32.
+    """Compensate for the rounding of a numeric header that a client sent as float32.
 
-    A short decimal such as 0.9 is restored exactly. A value above 2**24 must be a deadline timestamp, and has lost
-    precision for good. It is raised to the latest time that rounds to the same float32, so that no job expires early.
+    A short decimal such as 0.9 is restored exactly. Above 2**24, float32 cannot represent every integer, so the
+    original value cannot be recovered. Only deadline timestamps are that large. For these, return the latest time that
+    rounds to the same float32, so that no job expires early.
     """
     if not abs(value) <= _LARGEST_SINGLE or struct.unpack("f", struct.pack("f", value))[0] != value:
         return value

@@ -92,7 +92,7 @@ class Control:
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
 
     async def listen(self, session: AmqpSession) -> None:
-        """Start consuming commands from a temporary queue that lasts as long as the session."""
+        """Start consuming control commands from a temporary queue, which is deleted when the AMQP session ends."""
         queue = await bind_control_queue(session.control, self._instance)
         session.recurring.append(_binding(queue.name, self._instance))
 

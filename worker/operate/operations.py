@@ -67,7 +67,10 @@ class Operations:
         return await self._swapper.prove(version)
 
     def named(self) -> dict[str, str] | None:
-        """Return the version that the registry assigned to each role at the last poll, or None before the first."""
+        """Return the model version for each role (production, canary, shadow), as last read from the registry.
+
+        Return None if the registry has not been read yet.
+        """
         return self._swapper.named
 
     def rollbacks(self) -> list[Rollback]:
@@ -97,8 +100,8 @@ class Operations:
     async def drain(self, *, fleet: bool) -> str:
         """Stop consuming jobs, and wait until all jobs in progress have finished.
 
-        The worker then stays paused until `resume` is called. The exception is a fleet-wide drain while the registry's
-        pause tag is set: that pause ends when the tag is removed.
+        The worker normally stays paused until `resume` is called. If the command was sent to all workers and the model
+        registry has a tag that pauses them, the worker resumes when that tag is removed.
         """
         self._readiness.pause()
         if fleet:
@@ -107,7 +110,9 @@ class Operations:
         return "nothing is held"
 
     async def _follow_tag(self) -> None:
-        """Poll the registry, so that its pause tag decides from now on whether this worker is paused.
+        """Poll the model registry. If its `heimdall.paused` tag is set, tie this worker's pause to that tag.
+
+        The worker then resumes when the tag is removed, even if it misses the `resume` command.
 
         If the poll takes longer than `LOOK_S`, it continues in the background.
         """

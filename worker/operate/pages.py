@@ -147,11 +147,11 @@ class SharedPages:
         self._due = asyncio.Event()
 
     def refresh(self) -> None:
-        """Trigger an immediate update of the responses in Redis."""
+        """Trigger an immediate update of the `/model/*` responses that the gateway reads from Redis."""
         self._due.set()
 
     async def run(self) -> None:
-        """Write the responses to Redis periodically while a model is serving, until cancelled.
+        """Periodically write the `/model/*` responses to Redis while a model is serving, until cancelled.
 
         Failures do not affect jobs, and only the first is logged.
         """

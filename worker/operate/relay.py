@@ -22,7 +22,10 @@ from worker.store.fleet import FleetBoard
 log = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 0.5
-"""Interval at which rollback notices are posted and read. A rollback reaches other workers within two intervals."""
+"""Interval in seconds at which a worker writes and reads model rollback notices in Redis.
+
+Writing and reading each take up to one interval, so a rollback reaches the other workers within two.
+"""
 
 
 class RollbackRelay:
@@ -75,7 +78,10 @@ class RollbackRelay:
                 self._readiness.on_serving()
 
     def _watched(self) -> list[str]:
-        """Return the versions to check for rollback notices: serving, being loaded, or recently rolled back."""
+        """Return the model versions for which this worker looks up rollback notices in Redis.
+
+        These are the versions that are serving, are being loaded, or were recently rolled back.
+        """
         rollout = self._models.current
         serving = [version.label for version in rollout.versions] if rollout else []
         named = (self._swapper.named or {}).values()

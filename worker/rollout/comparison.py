@@ -24,21 +24,25 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 ODDS: Final = 1000
-"""E-value at which a check rejects the canary.
+"""Evidence threshold (e-value) at which a sequential test rejects the canary model.
 
-Each check rejects a good canary with a probability of at most 1/1000, so the four checks together stay within 0.4 %.
+By Ville's inequality, a good canary reaches this threshold with a probability of at most 1/1000. There are four tests,
+so the total false-alarm probability is at most 0.4 %.
 """
 PLACES: Final = 256
 """Maximum number of distinct transmitter positions that are remembered."""
 CLEARLY: Final = 2.0
-"""The canary counts as clearly worse if its error or ellipse exceeds the production model's by this factor.
+"""Ratio of canary to production model, in position error or ellipse size, above which the canary is clearly worse.
 
 Smaller differences are left to the operator's judgement.
 """
 _LARGER_MEAN: Final = 1.25
-"""The canary's mean error is reported as larger only if it exceeds the production model's by this factor."""
+"""Factor by which the canary model's mean position error must exceed the production model's to count as larger."""
 _MORE_MISSES: Final = 0.1
-"""How much lower the canary's ellipse coverage may be than the production model's (0.1 is 10 percentage points)."""
+"""Tolerated drop in ellipse coverage from the production model to the canary model (0.1 is 10 percentage points).
+
+Coverage is the fraction of fixes whose 95 % ellipse contains the true position.
+"""
 _TOLERATED: Final = 0.3
 """Tolerated fraction of the canary's fixes that are gross errors.
 
@@ -46,18 +50,20 @@ In simulations with independent fixes, a canary as good as the production model 
 the size of the ellipses.
 """
 _FAR_BEYOND: Final = 4.0**2
-"""Threshold for a gross canary error in cases where the production model's ellipse also misses the true position.
+"""Ratio of squared Mahalanobis distances (canary to production model) above which a canary fix is a gross error.
 
-The canary's Mahalanobis distance must then be four times the production model's. The factor is squared because squared
-distances are compared. Such a large margin adds few false alarms, even with heavy-tailed errors.
+The ratio applies if the production model's ellipse also misses the true position. The canary's distance from the true
+position must then be four times the production model's. Such a large margin adds few false alarms, even with
+heavy-tailed errors.
 """
 # The squared Mahalanobis distance of a calibrated fix stays below -2 ln(1 - p) with probability p.
 _ELLIPSE_20, _ELLIPSE_80, _ELLIPSE_95, _ELLIPSE_99 = (-2 * math.log1p(-p) for p in (0.2, 0.8, 0.95, 0.99))
 _SCATTER_SIGMAS: Final = 1.2
-"""Distance, in standard deviations, above which two successive fixes of a beacon count as randomly scattered.
+"""Distance between successive fixes of a beacon, in standard deviations, that indicates noise rather than bias.
 
-Two independent fixes are further apart than d with probability exp(-d²/4), which is 70 % for d = 1.2. If a constant
-bias accounts for 90 % of the error variance, the probability drops to 3 %.
+If the errors are pure noise, two fixes are more than d standard deviations apart with probability exp(-d²/4), which is
+70 % for d = 1.2. A constant bias shifts both fixes equally, so it does not separate them. If bias accounts for 90 % of
+the error variance, only a tenth is noise, and the probability drops to exp(-10 d²/4), or 3 %.
 """
 
 
@@ -81,7 +87,7 @@ class Score(NamedTuple):
 
 
 class Pair(NamedTuple):
-    """The accuracy of the production model and of the canary model on the same sample.
+    """The accuracy of the production model's fix and the canary model's fix for the same transmission.
 
     Attributes:
         place_m: the true position, in Cartesian coordinates.
@@ -142,10 +148,10 @@ def _covers_less(totals: "Comparison") -> bool:
 
 
 def _covers_less_without_erring_less(totals: "Comparison") -> bool:
-    """Return whether the canary has lower ellipse coverage than the production model and is not far more accurate.
+    """Return whether the canary model's ellipses miss the true position more often than the production model's.
 
-    A far more accurate canary is exempt, because its small ellipses would always miss a beacon whose surveyed position
-    is slightly off.
+    Return False if the canary's position errors are far smaller. Such a model has small ellipses, which would always
+    miss a beacon whose surveyed position is slightly off.
     """
     return _covers_less(totals) and CLEARLY * totals.errors_m[0] >= totals.errors_m[1]
 

@@ -112,7 +112,10 @@ def warm_up(model: Model, max_batch_size: int) -> None:
 
 
 def _fastest_run_s(model: Model, tensors: Tensors) -> float:
-    """Return the shortest time of several runs. Under load, any single run may wait for a core or the GIL."""
+    """Time several inference calls, and return the shortest duration in seconds.
+
+    A single measurement is unreliable under load, because the call may wait for a core or the GIL.
+    """
     durations: list[float] = []
     while len(durations) < _TIMED_RUNS and sum(durations) < _TIMING_S:
         started = time.perf_counter()

@@ -62,7 +62,10 @@ def _shapes(item: Tensors) -> tuple[tuple[str, tuple[int, ...]], ...]:
 
 
 def _perturbed(item: Tensors, rng: np.random.Generator) -> Tensors:
-    """Return a noisy copy of an item. Leakage between batch items is detectable only if the items differ."""
+    """Return a copy of a batch item's input tensors with noise added.
+
+    A model that mixes data between batch items can be detected only if the items differ.
+    """
     return {
         name: (np.multiply(values, 0.9) + 0.1 * rng.standard_normal(values.shape)).astype(values.dtype)
         if np.issubdtype(values.dtype, np.floating)

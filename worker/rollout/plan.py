@@ -20,7 +20,10 @@ WEIGHT_TAG: Final = "heimdall.canary_weight"
 PREVIOUS_TAG: Final = "heimdall.previous"
 """Tag on the production version that names its predecessor."""
 SERVED_TAG: Final = "heimdall.served"
-"""Tag on each version that has been in production. Its value is a sequence number, highest for the latest."""
+"""Registry tag that records the order in which model versions were in production.
+
+The value is a sequence number. The most recent production version has the highest number.
+"""
 FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
 ROLLBACK_TAG: Final = "heimdall.rollback.v1"
@@ -58,7 +61,10 @@ class Rollout(Generic[Version]):
     shadow: Version | None = None
 
     def choose(self, key: str) -> Version:
-        """Return the version that serves a session ID or job ID. Within a rollout, the choice is deterministic."""
+        """Choose the canary or the production model for a job, based on its session ID or job ID.
+
+        The same ID gets the same model version as long as the rollout is unchanged.
+        """
         if self.canary is not None and share_of(key) < self.canary_weight:
             return self.canary
         return self.primary
@@ -109,9 +115,10 @@ class VersionRecord:
 
     @property
     def training_run(self) -> str | None:
-        """ID of the MLflow run that trained the version, if known.
+        """ID of the MLflow run that trained this model version, if known.
 
-        For a version registered by Heimdall, `run_id` is only the upload run, so the ID is taken from a tag.
+        Heimdall creates a separate MLflow run to upload a model, and `run_id` then refers to that upload. For such
+        versions, the training run's ID is read from a tag.
         """
         return self.tags.get(TRAINING_RUN_TAG) or (None if self.digest else self.run_id)
 
@@ -146,7 +153,10 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
 
 
 def planned_parts(view: RegistryView) -> dict[str, str]:
-    """Return the version that should serve in each role, or an empty dict if no version can serve."""
+    """Map each role (production, canary, shadow) to the model version that should fill it.
+
+    The dict is empty if the registry has no usable production version.
+    """
     try:
         return {role: record.version for role, record in plan_rollout(view).parts.items()}
     except ModelRejected:

@@ -54,9 +54,9 @@ class Installer:
         self._failures = failures
         self._remembered: Rollout[VersionRecord] | None = None
         self.at_fault = False
-        """Whether the production version has failed and no rollout has been installed since then.
+        """Whether the production model has failed and is still waiting to be replaced.
 
-        While this is set, even an unchanged rollout is installed afresh.
+        While this is True, the next set of model versions is installed even if it equals the current set.
         """
 
     async def install(self, plan: Rollout[VersionRecord]) -> Refused:
@@ -92,9 +92,9 @@ class Installer:
         return failed
 
     async def install_last_known(self, *, otherwise: VersionRecord | None = None) -> None:
-        """Install a fallback at start-up, when the registry's versions cannot be served.
+        """Load fallback models at start-up, when the versions that the registry specifies are unavailable.
 
-        The last saved rollout is tried first, followed by the version passed as `otherwise`.
+        The versions last saved to disk are tried first. The argument `otherwise` is the version to try if that fails.
         """
         for plan in (await self._last_known(), Rollout(otherwise) if otherwise else None):
             if plan is None:
@@ -130,9 +130,10 @@ class Installer:
             return None
 
     async def _remember(self, served: Rollout[VersionRecord]) -> None:
-        """Save the serving rollout to disk if it differs from the last one saved.
+        """Save the current set of model versions to disk, unless the saved copy is up to date.
 
-        The two can differ even without a model swap, if an earlier write failed or a canary was dropped.
+        The saved copy can be outdated even without a model swap, if an earlier write failed or a canary model was
+        removed.
         """
         if self._remembered != served:
             await asyncio.to_thread(self._source.cache.remember, served)
@@ -177,7 +178,10 @@ class Swapper:
 
     @property
     def named(self) -> dict[str, str] | None:
-        """The version that the registry assigned to each role at the last poll. None before the first poll."""
+        """The model version for each role (production, canary, shadow), as last read from the registry.
+
+        None until the registry has been read.
+        """
         return self._named
 
     @property
@@ -217,7 +221,10 @@ class Swapper:
         return self._models.current is not None
 
     async def _stay_paused(self) -> None:
-        """Apply the fleet's cached pause state if the registry has been unreachable since start-up."""
+        """Keep a restarted worker paused if the cached registry snapshot says that all workers are paused.
+
+        The snapshot is used only if the registry has been unreachable since start-up.
+        """
         if self._named is not None:
             return
         cached_view = await asyncio.to_thread(self._source.registry.last_view)

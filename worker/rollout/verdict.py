@@ -6,17 +6,18 @@ from typing import Final
 
 CANARY_WINDOW: Final = 100
 CANARY_FAILURES: Final = 5
-"""A canary is rolled back once it has failed on this many of its last 100 samples.
+"""Number of failures among a canary model's last 100 batch items that triggers its rollback.
 
-A failure counts only if the production model could locate the same sample.
+A failure counts only if the production model found a fix for the same item.
 """
 
 MOSTLY: Final = 0.5
 FAULTY_BATCHES: Final = 3
 FAULTY_ITEMS: Final = 8
-"""Thresholds that trigger a fault check of the production model.
+"""Thresholds at which repeated inference failures trigger a check of the production model.
 
-Most samples must fail in `FAULTY_BATCHES` consecutive batches, with at least `FAULTY_ITEMS` failures in total.
+The check starts when most items have failed in each of `FAULTY_BATCHES` consecutive batches, and at least
+`FAULTY_ITEMS` items have failed in total.
 """
 
 
@@ -27,7 +28,7 @@ class CanaryWatch:
     _items: deque[bool] = field(default_factory=lambda: deque(maxlen=CANARY_WINDOW))
 
     def observe(self, items: int, failed: int) -> str | None:
-        """Record how many samples of a batch the canary processed, and how many of them failed.
+        """Record how many items of a batch the canary model processed, and how many of them failed.
 
         Returns:
             The reason if the canary has failed, else None.
@@ -53,7 +54,7 @@ class ProductionWatch:
     _failed: int = 0
 
     def observe(self, items: int, failed: int) -> str | None:
-        """Record how many samples of a batch the production model processed, and how many of them failed.
+        """Record how many items of a batch the production model processed, and how many of them failed.
 
         Returns:
             The reason if the version may be at fault, else None.

@@ -65,7 +65,10 @@ class VersionSource:
         return self._prepared
 
     def release(self, *, at_once: bool = True) -> None:
-        """Drop the preloaded version. If `at_once` is false, drop it only once it is older than `READY_S`."""
+        """Unload the model version that was preloaded for a promotion.
+
+        Unless `at_once` is set, the version is kept if it has been waiting for less than `READY_S` seconds.
+        """
         if at_once or time.monotonic() - self._prepared_at > READY_S:
             self._prepared = None
 
@@ -95,7 +98,10 @@ class VersionSource:
         return version
 
     def _find_loaded(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion | None:
-        """Return the already loaded version that matches `record`, relabelled with the record's role, or None."""
+        """Return the model version that a registry record describes if it is already loaded, or else None.
+
+        The returned version takes its role (production, canary or shadow) from `record`.
+        """
         matches = [
             loaded
             for loaded in (*(current.versions if current else ()), self._prepared)

@@ -116,10 +116,10 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
 
 
 def _preferred(home: Home | None) -> Source | None:
-    """Return how the previous run obtained RabbitMQ (installed, Docker or conda-forge), if known.
+    """Return where the last `heimdall up` got RabbitMQ from (installed, Docker or conda-forge), if known.
 
-    Data folders of format 1 do not record this. For them, conda-forge is assumed if the queues were written by the
-    RabbitMQ version that Heimdall used to download.
+    Old data folders (format version 1) do not record the source. If their queues were written by the RabbitMQ version
+    that Heimdall 0.3.0 downloaded, the source is assumed to be conda-forge.
     """
     if last := last_source(home):
         return last

@@ -131,11 +131,12 @@ class ContainerControls(Controls):
 
 
 def volume_name(directory: Path, password: str | None) -> str:
-    """Return the name of the Docker volume that replaces a server's data folder.
+    """Return the name of the Docker volume in which a containerised server keeps its data.
 
-    A bind mount is avoided because its files would belong to another user. The name depends on the server's
-    password, because deleting the folder does not delete the volume. A recreated folder has a new password, and so gets
-    a new volume.
+    The data folder is not bind-mounted, because the container's files would belong to another user.
+
+    Deleting the data folder should reset the server, but does not delete the volume. The volume's name therefore
+    depends on the server's password. A recreated folder has a new password, and so gets a new, empty volume.
     """
     return f"heimdall-{directory.name}-{hashlib.sha256(bytes(directory) + (password or '').encode()).hexdigest()[:12]}"
 

@@ -32,7 +32,10 @@ from worker.stack.store import redis
 _HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall.cli")
 _SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI")
 _LOCK_TIMEOUT_S: Final = 0.5
-"""Timeout for acquiring the folder lock. Other commands hold the lock briefly to test whether `up` is running."""
+"""Timeout in seconds for locking the data folder.
+
+A short wait is needed because other commands take the lock briefly to test whether `heimdall up` is running.
+"""
 _STAYS_UP_S: Final = 60.0
 """Minimum time between restarts of a server. A server that dies again sooner is not restarted, to avoid a loop."""
 _FREE: Final = {"disk": "disk space", "memory": "memory"}
@@ -244,7 +247,7 @@ def _describe_other(folder: Path) -> str:
 
 
 def _last_ports(folder: Path) -> dict[str, int]:
-    """Return the previous run's ports, which are reused so that bookmarks and running clients keep working."""
+    """Return the ports that `heimdall up` used last time. Reusing them keeps bookmarks and clients working."""
     try:
         return {name: int(port) for name, port in json.loads((folder / "ports.json").read_bytes()).items()}
     except (OSError, ValueError, TypeError, AttributeError):

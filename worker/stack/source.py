@@ -22,10 +22,10 @@ class Source(StrEnum):
 
 
 def choose(package: str, *, installed: bool, forced: Source | None = None, preferred: Source | None = None) -> Source:
-    """Choose where to get a server from.
+    """Choose whether to run a server from installed programs, Docker or conda-forge.
 
-    A source given in `forced` or `HEIMDALL_TEST_SERVERS` is always used. The next choice is `preferred`, if it is
-    available. The last resort is the first available source.
+    A source given in the `forced` argument or in `HEIMDALL_TEST_SERVERS` is always used. Without one, the `preferred`
+    source is used if it is available, or else the first source that is available.
 
     Raises:
         MissingProgram: the forced source is not available.
@@ -45,7 +45,10 @@ def choose(package: str, *, installed: bool, forced: Source | None = None, prefe
 
 
 def last_source(home: Home | None) -> Source | None:
-    """Return how the previous run obtained the server, if recorded. That installation can open the existing data."""
+    """Return where the server came from at its last start (installed, Docker or conda-forge), if recorded.
+
+    A server from the same source can open the existing data.
+    """
     with suppress(OSError, ValueError):
         return Source((home.directory / _LAST).read_text()) if home else None
     return None

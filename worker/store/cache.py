@@ -29,12 +29,12 @@ log = structlog.get_logger(__name__)
 Row = dict[str, NDArray[np.generic]]
 Entry = TypeVar("Entry")
 _CROWDED: Final = 1 / 3
-"""Caching stops while Redis uses more than this fraction of its `maxmemory`."""
+"""Fraction of Redis's `maxmemory` in use above which no more model outputs are cached."""
 
 
 @dataclass(frozen=True, slots=True)
 class FrontEntry:
-    """Cache entry that links a sample's raw input to its cached model output.
+    """Cache entry that links a batch item's raw input to its cached model output.
 
     Attributes:
         row_key: key of its output row.
@@ -50,7 +50,7 @@ class FrontEntry:
 
 
 def front_key(scope: bytes, body_digest: bytes, description: bytes, sample: tuple[int, int], index: int) -> bytes:
-    """Return the cache key for one sample of a job, derived from its raw input."""
+    """Return the cache key for one batch item of a job, derived from the job's raw input."""
     place = orjson.dumps([*sample, index])
     return KEY_PREFIX + b"f:" + blake3(b"\0".join((scope, body_digest, description, place))).digest()
 
@@ -80,7 +80,10 @@ class OutputCache:
         return await self._read(keys, _read_row)
 
     async def store(self, fronts: Mapping[bytes, FrontEntry], rows: Mapping[bytes, Row]) -> None:
-        """Write entries to the cache, unless Redis is over a third full. The remaining memory is kept for outcomes."""
+        """Write entries to the cache, unless Redis is more than a third full.
+
+        The other two thirds are reserved for the jobs' results and errors.
+        """
         if self._connection.usage > _CROWDED:
             return
         entries = {key: _write_front(entry) for key, entry in fronts.items()}

@@ -56,7 +56,10 @@ def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
 
 
 def _risk(info: dict[str, Any]) -> tuple[bool, float]:
-    """Return a sort key that ranks a Redis primary by risk: first whether it evicts keys, then how full it is."""
+    """Return a sort key that ranks the primary nodes of a Redis cluster by their risk of losing data.
+
+    Nodes are compared first by whether they evict keys, and then by how full they are.
+    """
     limit = info.get("maxmemory", 0)
     return info.get("maxmemory_policy", _NO_EVICTION) != _NO_EVICTION, info.get(
         "used_memory", 0
@@ -186,8 +189,9 @@ class StoreConnection:
     async def info(self, section: str) -> dict[str, str]:
         """Return a section of Redis's `INFO`, or an empty dict if the command is forbidden or renamed.
 
-        For a cluster, the section comes from the fullest primary, and its memory values are multiplied by the number of
-        primaries. Keys are spread evenly, so the cluster is full as soon as one primary is.
+        A cluster spreads keys evenly, so it is full as soon as one primary node is full. For a cluster, the section is
+        therefore taken from the fullest primary. Its memory values are multiplied by the number of primaries to
+        represent the whole cluster.
         """
         try:
             primaries = await self.commands.on_primaries("INFO", section)

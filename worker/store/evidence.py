@@ -32,7 +32,10 @@ class EvidenceStore:
         self._counted_ttl_s = counted_ttl_s
 
     async def are_new(self, digests: Sequence[str]) -> list[bool]:
-        """Mark job digests as scored, and return for each whether it was previously unseen."""
+        """Record in Redis that these jobs have been scored against ground truth.
+
+        Return one flag per job digest, which is True if the job had not been recorded before.
+        """
         keys = [f"{KEY_PREFIX}counted:{digest}" for digest in digests]
         marks = [("SET", key, "", "NX", "EX", self._counted_ttl_s) for key in keys]
         return list(map(bool, await self._commands.pipeline(marks)))

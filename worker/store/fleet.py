@@ -12,7 +12,10 @@ KEY_PREFIX: Final = "heimdall:probe:fleet:1:"
 The keys are under `heimdall:probe:*` because the Redis ACL of every release lets workers write there.
 """
 _REPORT_TTL_S: Final = 10
-"""TTL of a process's statistics report. A process drops out of the totals after missing five reports."""
+"""TTL in seconds of the statistics that each worker process publishes in Redis.
+
+The TTL spans five reporting intervals. A process that is silent for longer drops out of the fleet-wide totals.
+"""
 NOTICE_TTL_S: Final = 5
 """TTL of a rollback notice, long enough for a busy worker to see it. After that, workers rely on the registry."""
 
@@ -26,10 +29,10 @@ class FleetBoard:
         self._process = token_hex(8)
 
     async def exchange_reports(self, own: bytes) -> list[bytes]:
-        """Publish this process's report, and return the reports of all processes including this one.
+        """Write this process's statistics to Redis, and return the statistics of all worker processes, itself included.
 
-        Workers have no permission to list keys, so they maintain a roster. If two processes join at the same time, one
-        may be missing from the roster until its next call.
+        Workers have no permission to list Redis keys, so they find each other through a shared list of processes. If
+        two processes add themselves at the same time, one may be missing from that list until its next call.
         """
         roster = f"{self._prefix}processes"
         publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", _REPORT_TTL_S)

@@ -1,4 +1,4 @@
-"""Tell the operator when outcomes are kept for less than the configured time."""
+"""Report in logs and metrics when storage quotas shorten the TTL of job results and errors in Redis."""
 
 import time
 from typing import Final, NamedTuple
@@ -8,7 +8,10 @@ import structlog
 log = structlog.get_logger(__name__)
 
 REMEMBERED_S: Final = 60.0
-"""Seconds for which the metrics keep reporting a shortened TTL after it was last applied, so no scrape misses it."""
+"""Seconds for which a shortened result TTL stays visible in the metrics after its last use.
+
+Without this delay, a brief reduction of the TTL could fall between two Prometheus scrapes.
+"""
 
 
 class _Shortened(NamedTuple):
@@ -18,7 +21,7 @@ class _Shortened(NamedTuple):
 
 
 class LifetimeReport:
-    """Tracks the publishers whose outcomes were recently stored with a TTL below `full_life_s` seconds."""
+    """Tracks the publishers whose job results were recently stored with less than the normal TTL, `full_life_s`."""
 
     def __init__(self, full_life_s: int) -> None:
         self._full_life_s = full_life_s
@@ -30,7 +33,10 @@ class LifetimeReport:
         return min((entry.life_s for entry in entries), default=self._full_life_s)
 
     def shortened(self, publisher: str | None, life_s: int, usage: float) -> None:
-        """Record that a publisher's TTL was shortened. Log it the first time, and again whenever the TTL halves."""
+        """Record that a publisher's job results are being stored with a shortened TTL.
+
+        The first reduction is logged, and so is each further halving of the TTL.
+        """
         known = self._publishers.get(publisher)
         if known is not None and life_s > known.logged_life_s / 2:
             self._publishers[publisher] = known._replace(life_s=life_s, at=time.monotonic())

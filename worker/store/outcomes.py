@@ -36,7 +36,7 @@ class OutcomeStore:
         connection.prove = self._prove
 
     async def lookup(self, job_ids: Sequence[str]) -> dict[str, bytes]:
-        """Return the stored outcomes by job ID, omitting jobs that have none."""
+        """Return each job's stored result or error, keyed by job ID. Jobs with nothing stored are omitted."""
         if not job_ids:
             return {}
         keys = [RESULT_KEY_PREFIX + job_id for job_id in job_ids]
@@ -44,7 +44,7 @@ class OutcomeStore:
         return {job_id: stored for job_id, stored in zip(job_ids, values, strict=True) if stored is not None}
 
     async def save(self, outcomes: Sequence[tuple[str, bytes]], lives_s: Sequence[int] = ()) -> list[bytes]:
-        """Store outcomes. An outcome that is already stored is kept.
+        """Store the jobs' results or errors in Redis, without overwriting existing entries.
 
         Args:
             outcomes: pairs of job id and outcome.
@@ -80,7 +80,7 @@ class OutcomeStore:
         return int(count)
 
     async def count_suspect(self, job_id: str) -> int:
-        """Record that an attempt at a suspected poison message is starting.
+        """Increment the Redis counter of processing attempts for a suspected poison message.
 
         Returns:
             Number of starts, including this one.

@@ -42,28 +42,36 @@ log = structlog.get_logger(__name__)
 
 KEY_PREFIX: Final = "heimdall:publisher:"
 SHORTEST_LIFE_S: Final = 10
-"""Minimum TTL of an outcome. A job that is redelivered after a lost connection must still find its outcome."""
+"""Minimum TTL of a job's result or error in Redis, in seconds.
+
+The entry must still exist if the broker redelivers the job after a lost connection.
+"""
 SMALL_BYTES: Final = 16_384
 """Maximum size of a "small" result, such as a single fix. As Redis fills up, small results are rejected last."""
 OVERHEAD_BYTES: Final = 300
 """Memory that Redis needs for a key and its entry, without the value."""
 FULL_LIFE_USAGE: Final = 0.5
-"""Every outcome gets the full TTL while Redis uses at most this fraction of its `maxmemory`."""
+"""Fraction of Redis's `maxmemory` in use up to which all job results and errors get the full TTL."""
 _BORROWING: Final = (FULL_LIFE_USAGE, 0.6)
-"""Range of Redis memory use, as fractions of `maxmemory`, over which over-quota TTLs fall to the minimum.
+"""Range of Redis memory use in which publishers that exceed their quota get shorter TTLs.
 
-Memory above this range is reserved for publishers within their quota.
+Both ends are fractions of `maxmemory`. The TTL of such a publisher's results falls from its full value at the lower end
+to the minimum at the upper end. Memory above this range is reserved for publishers within their quota.
 """
 _REFUSES_LARGE: Final = 0.7
 _REFUSES_SMALL: Final = 0.85
-"""Fractions of `maxmemory` above which over-quota results are rejected: first large results, then small ones too.
+"""Fractions of Redis's `maxmemory` above which results are rejected if their publisher is over its quota.
 
-The remaining memory is needed for error outcomes, which are always stored.
+The lower threshold applies to large results, and the higher one to small results. The remaining memory is needed for
+the errors of failed jobs, which are always stored.
 """
 _SHORTENING: Final = (1.0, 1.5)
-"""Range of a publisher's usage, in multiples of its quota, over which the TTL falls to the minimum."""
+"""Range of a publisher's Redis memory use, in multiples of its quota, in which its results get shorter TTLs.
+
+The TTL falls from its full value at the lower end of the range to the minimum at the upper end.
+"""
 _FULL: Final = 2.0
-"""Usage, in multiples of the quota, above which a publisher's results may be rejected."""
+"""Multiple of its Redis storage quota above which a publisher may have its results rejected."""
 _SHRINKING: Final = (_REFUSES_LARGE, 0.8)
 """Range of Redis memory use, as fractions of `maxmemory`, over which all publishers' quotas shrink."""
 _SMALLEST: Final = 0.05
@@ -71,9 +79,12 @@ _SMALLEST: Final = 0.05
 _CHECK_AFTER: Final = 0.01
 """Fraction of `maxmemory` that a worker may write before it queries Redis's memory use again."""
 _MARGIN_S: Final = 1.0
-"""Seconds to wait after an outcome expires before reading its key. The read makes Redis free the memory."""
+"""Seconds to wait after a stored result or error expires before reading its key to free the memory.
+
+Redis deletes expired keys lazily, but deletes an expired key at once when it is read.
+"""
 _CLOSE_S: Final = 1.0
-"""Timeout for the final usage update at shutdown, so that an unresponsive Redis does not delay the exit."""
+"""Timeout for updating the quota counters at shutdown, so that an unresponsive Redis does not delay the exit."""
 _MAX_PUBLISHERS: Final = 10_000
 # ARGV: bytes, lifetime, now. If a worker's clock is up to a minute behind, nothing decays. A later time is from a clock
 # that was ahead: without the correction, nothing would decay until then.
@@ -89,7 +100,7 @@ return string.format('%.0f', level)
 
 
 class Stored(NamedTuple):
-    """An outcome that was stored, with its size in bytes and its lifetime in seconds."""
+    """A job's result or error that was stored in Redis, with its size in bytes and its TTL in seconds."""
 
     job_id: str
     publisher: str | None
@@ -127,7 +138,7 @@ class Shares:
         self._warned = False
 
     def life_s(self, publisher: str | None) -> int:
-        """Return the TTL in seconds for this publisher's next outcome."""
+        """Return the TTL in seconds with which to store this publisher's next job result or error."""
         usage = self._usage()
         if usage <= FULL_LIFE_USAGE:
             return self._life_s
@@ -139,9 +150,10 @@ class Shares:
         return round(max(by_quota, borrowed))
 
     def admits(self, publisher: str | None, size: int) -> bool:
-        """Return whether the publisher may store a result of this size.
+        """Return whether the publisher's Redis quota allows storing a result of this size.
 
-        An accepted result is added to the local usage estimate, until `fill` refreshes that estimate from Redis.
+        An accepted result counts at once towards this worker's estimate of the memory in use. The method `fill` later
+        refreshes the estimate from Redis.
         """
         if not self._connection.max_memory:
             return True
@@ -155,7 +167,10 @@ class Shares:
         return True
 
     async def fill(self, stored: Sequence[Stored]) -> None:
-        """Add stored outcomes to their publishers' usage. A Redis failure is logged once and otherwise ignored."""
+        """Charge newly stored results and errors to their publishers' quotas.
+
+        A Redis failure is logged once and otherwise ignored.
+        """
         if not self._connection.max_memory or not self._connection.up:
             return
         if len(self._levels) > _MAX_PUBLISHERS:
@@ -181,9 +196,10 @@ class Shares:
         return await self._check_memory()
 
     async def close(self) -> None:
-        """At shutdown, subtract this worker's remaining minimum-TTL outcomes from their publishers' usage.
+        """At shutdown, refund the publishers' quota for the results and errors stored with the minimum TTL.
 
-        They would normally be subtracted when they expire, but no other worker tracks them.
+        A worker normally refunds these short-lived entries when they expire. No other worker tracks them, so this
+        worker must do it before it exits.
         """
         if self._connection.up:
             with suppress(TimeoutError):
@@ -198,7 +214,7 @@ class Shares:
         return used_bytes
 
     async def _free_expired(self) -> None:
-        """Make Redis free expired short-lived outcomes, and subtract them from their publishers' usage."""
+        """Make Redis delete the expired entries that had the minimum TTL, and refund their publishers' quota."""
         now, due = time.monotonic(), []
         while self._connection.up and self._brief and self._brief[0][0] <= now:
             due.append(self._brief.popleft()[1])
@@ -217,12 +233,15 @@ class Shares:
         return self._share * self._connection.max_memory * max(_SMALLEST, _remaining(usage, *_SHRINKING))
 
     def _filled(self, name: str, now: float) -> float:
-        """Return a publisher's storage usage in bytes, after applying exponential decay up to the time `now`."""
+        """Estimate how many bytes a publisher's results and errors occupy in Redis at the time `now`.
+
+        The last recorded value is decayed exponentially, to account for entries that have expired since.
+        """
         known = self._levels.get(name)
         return 0.0 if known is None else known.filled * math.exp((known.at - now) / self._life_s)
 
     async def _count(self, outcomes: Iterable[Stored], sign: int) -> None:
-        """Add the outcomes' sizes to the usage counters in Redis, or subtract them if `sign` is -1."""
+        """Add the sizes of stored entries to their publishers' quota counters, or subtract them if `sign` is -1."""
         changes: defaultdict[str, int] = defaultdict(int)
         for outcome in outcomes:
             changes[outcome.publisher or ""] += sign * (outcome.size + OVERHEAD_BYTES)

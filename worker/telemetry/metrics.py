@@ -34,9 +34,10 @@ SECONDS: Final = _decades(-4, 2)
 QUEUE_SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *_decades(-1, 4))
 MILLISECONDS: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0, 30_000.0)
 SIZES: Final = (*range(1, 33), 40, 48, 64, 80, 96, 128, 160, 192, 256, 384, 512, 768, 1024)
-"""Histogram buckets for batch sizes.
+"""Bucket bounds of the batch size histograms.
 
-Each size up to 32 has its own bucket, so rounding an interpolated quantile up gives the exact batch size.
+Each size up to 32 has its own bucket. Prometheus interpolates quantiles within a bucket, so in this range the exact
+batch size is the reported quantile rounded up.
 """
 SQUARE_METRES: Final = _decades(-2, 11)
 METRES: Final = _decades(-1, 6, _FINE_STEPS)
@@ -267,7 +268,7 @@ class Metrics:
         self.missing.set(missing)
 
     def cache_result(self, hits: int, misses: int) -> None:
-        """Count samples by whether their result came from the cache."""
+        """Count cache hits and misses, one per batch item."""
         self._hits += hits
         self._misses += misses
         self.up_cache_hits.inc(hits)
@@ -285,19 +286,19 @@ class Metrics:
         return self._hits / max(self._hits + self._misses, 1)
 
     def delivered(self, *, redelivered: bool) -> None:
-        """Count a delivery."""
+        """Count a job message received from the broker."""
         self.deliveries.inc()
         self.up_requests.inc()
         if redelivered:
             self.redeliveries.inc()
 
     def ended(self, *, results: int, errors: int) -> None:
-        """Count jobs with a terminal outcome."""
+        """Count finished jobs, separately for results and errors."""
         self._outcomes["result"].inc(results)
         self._outcomes["error"].inc(errors)
 
     def located(self, version: str, totals_s: Sequence[float], steps: Iterable[tuple[str, Sequence[float]]]) -> None:
-        """Observe the durations of located jobs in seconds, in total and for each step."""
+        """Record the processing times of successful jobs in seconds, both in total and for each step."""
         self.job.labels(version).observe_all(totals_s)
         self.up_inference.observe_all([1000 * total_s for total_s in totals_s])
         self._stages["total"].observe_all(totals_s)
@@ -309,13 +310,13 @@ class Metrics:
         self.ellipse_area.labels(version).observe_all(areas_m2)
 
     def scored(self, version: str, errors_m: Sequence[float], covered: int, no_fixes: int) -> None:
-        """Record position errors, 95 % ellipse coverage and missed fixes for samples with ground truth."""
+        """Record accuracy against ground truth: position errors, 95 % ellipse coverage, and items that got no fix."""
         self.truth_no_fix.labels(version).inc(no_fixes)
         self.truth_error.labels(version).observe_all(errors_m)
         self.truth_covered.labels(version).inc(covered)
 
     def flagged(self, flags: Iterable[str]) -> None:
-        """Count the warning flags raised on located samples."""
+        """Count the warning flags attached to position fixes."""
         for flag, count in collections.Counter(flags).items():
             self.flags.labels(flag).inc(count)
 

@@ -50,13 +50,13 @@ class Performance:
         recorded.rescued += rescued
 
     def record(self, version: str, latencies_s: Iterable[float], samples: int) -> None:
-        """Record the latencies of successful jobs, and the total number of samples that they located."""
+        """Record the latencies of successful jobs, and the total number of fixes that these jobs produced."""
         recorded = self._versions[version]
         recorded.latencies_s.extend(latencies_s)
         recorded.samples += samples
 
     def record_truths(self, version: str, fixes: Sequence[Scored], no_fixes: int = 0) -> None:
-        """Record the accuracy on samples with ground truth, including how many of those samples got no fix."""
+        """Record a model version's accuracy on batch items with ground truth, and how many of them got no fix."""
         recorded = self._versions[version]
         recorded.scored.extend(fixes)
         recorded.truth_fixes += len(fixes)

@@ -133,7 +133,11 @@ _spans: _Spans | None = None
 
 
 def batch(jobs: Sequence[TracedJob], answers: Sequence[Any] = ()) -> AbstractContextManager[None]:
-    """Trace a micro-batch. The caller fills `answers` during the block, and they are recorded on exit."""
+    """Return a context manager that traces a micro-batch.
+
+    Inside the `with` block, the caller adds each job's answer to `answers`. The answers are recorded in the trace when
+    the block ends.
+    """
     return _NOTHING if _spans is None else _spans.batch(jobs, answers)
 
 

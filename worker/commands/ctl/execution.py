@@ -111,7 +111,10 @@ async def ask_willing(
 
 
 def _fields(status: OrderStatus) -> dict[str, str]:
-    """Return the command's extra message fields. Only `reload` has such a field: the expected production version."""
+    """Return the command-specific fields of a control message.
+
+    Only the `reload` command has such a field. It names the model version that is expected in production.
+    """
     parts = status.change.parts if status.change else {}
     return {"expect": parts[PRODUCTION]} if status.order.command == "reload" and PRODUCTION in parts else {}
 

@@ -21,7 +21,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The version chosen for production.
+    """The model version that a promotion or rollback will put into production.
 
     Attributes:
         served: whether workers have served this version before.

@@ -47,7 +47,10 @@ class UndoableRegistry(Registry):
         self._writes: list[_Write] = []
 
     def parts(self) -> dict[str, str]:
-        """Return the version that workers should serve in each role, or an empty dict if no version can serve."""
+        """Map each role (production, canary, shadow) to the model version that the registry assigns to it.
+
+        The dict is empty if the registry has no usable version.
+        """
         return planned_parts(self.view())
 
     def undo(self) -> Change:
@@ -156,17 +159,18 @@ class Rollouts(UndoableRegistry):
         return self._ask(lambda: Choice(version, SERVED_TAG in self._version(version).tags, self._production()))
 
     def rollback_choice(self, serving: str | None) -> Choice:
-        """Choose the version to roll back to.
+        """Choose the model version to roll back to.
 
-        If the workers never switched to the registry's production version, the version that they still serve is chosen.
-        Otherwise the choice is the most recently served version that has not failed.
+        Normally this is the most recent former production version that is not marked as failed. However, the workers
+        may never have switched to the version that the registry lists as production. In that case, the version that
+        they still run is chosen.
         """
         if (left := self._ask(self._production)) is None:
             raise ModelRejected(f"the registry names no version for {PRODUCTION}: there is nothing to roll back")
         return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
 
     def note_served(self, version: str) -> None:
-        """Record that workers now serve a version."""
+        """Record in the registry that the workers now run this model version in production."""
         self._ask(lambda: self._note_served(version))
 
     def shadow(self, version: str) -> Change:
@@ -178,7 +182,7 @@ class Rollouts(UndoableRegistry):
         self._ask(lambda: self._point(role, version))
 
     def end(self, part: str) -> Change:
-        """Remove the canary or the shadow."""
+        """Remove the canary model or the shadow model from the rollout."""
         return self._change(lambda: self._end(part))
 
     @_changing

@@ -63,7 +63,7 @@ class OrderStatus:
 
     @property
     def unproven(self) -> dict[str, str]:
-        """The reason why validation of the version failed or timed out, for each affected worker."""
+        """The workers on which the new model version failed validation or timed out, each with the reason."""
         if self.proofs is None:
             return {}
         silent = {name: "did not prove the version in time" for name in self.willing if name not in self.proofs}
@@ -151,7 +151,10 @@ def rollbacks_of(replies: Replies) -> list[Rollback]:
 
 
 def difference(reply: CommandReply) -> str | None:
-    """Describe how the versions a worker serves differ from those it last read in the registry, or return None."""
+    """Describe any mismatch between a worker's active model versions and the registry.
+
+    The comparison uses the registry's state as that worker last read it. Return None if they match.
+    """
     if reply.named is None or reply.named == parts_of(reply):
         return None
     return f"the registry names {listed(reply.named)}; it serves {listed(parts_of(reply))}"

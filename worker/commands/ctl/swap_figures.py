@@ -15,9 +15,9 @@ from heimdall.amqp.control import connect
 from heimdall.wire import events
 
 BASELINE_S: Final = 5.0
-"""Time over which latencies are measured before the promotion."""
+"""Duration in seconds of the baseline latency measurement that precedes a model promotion."""
 AFTERMATH_S: Final = 1.0
-"""Seconds after all workers have switched models during which jobs still count as affected by the swap."""
+"""Seconds for which job statistics are still collected after the last worker has switched models."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class LiveReport:
-    """Events seen before and during a promotion."""
+    """Collects job events before and during a model promotion, to measure its effect on errors and latency."""
 
     seen: list[Seen]
 
@@ -94,7 +94,7 @@ class LiveReport:
         return time.monotonic()
 
     async def figures(self, began: float, known: Collection[str]) -> SwapFigures:
-        """Wait for the last jobs, then compute the promotion's figures.
+        """Wait briefly for late job events, then compute error and latency statistics for the model promotion.
 
         Args:
             began: start of the promotion, `time.monotonic()`.

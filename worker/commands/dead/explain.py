@@ -21,7 +21,7 @@ from worker.rollout.registry.client import Registry
 _DATA_BYTES: Final = 4 * 1024**3
 _CRASHES: Final = "crashes_worker"
 _MODEL: Final = "model"
-"""Name of the first rerun step that needs the model."""
+"""Name of the step at which the local rerun of a failed job first needs the model."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,7 +111,10 @@ class Letter:
         return None if self.failed_ns is None else format_datetime_ns(self.failed_ns)
 
     def new_id(self) -> str:
-        """Return a new job ID for a replay. It is deterministic, so a second replay is recognised as a duplicate."""
+        """Derive a new job ID under which this dead letter can be replayed.
+
+        The same dead letter always gives the same ID, so workers recognise a second replay as a duplicate.
+        """
         kept = _UNFIT.sub("_", self.job_id or "job")[:_KEPT_OF_ID]
         seed = "\0".join((self.job_id or "", self.body_digest, str(self.headers.get("sigmf", ""))))
         return f"{kept}.replay-{blake3(seed.encode()).hexdigest()[:12]}"

@@ -44,7 +44,10 @@ _CONFIRM_TIMEOUT_S: Final = 30.0
 
 
 class StoredState(StrEnum):
-    """The state of a job ID in Redis: free for a replay, holding this job's result, or used by a different job."""
+    """What Redis holds under a dead letter's job ID.
+
+    The ID is either free for a replay, or has this job's result already, or is in use by a different job.
+    """
 
     FREE = "free"
     ANSWERED = "a result for the same input is already stored"
@@ -85,7 +88,7 @@ class StoredOutcomes:
         return StoredState.FREE
 
     async def restore_error(self, letter: Letter) -> None:
-        """Restore a deleted error with its remaining TTL, after the job could not be republished.
+        """Put a job's deleted error back into Redis, with its remaining TTL, because the replay failed.
 
         Raises:
             Unavailable: Redis does not answer.
@@ -106,9 +109,9 @@ class StoredOutcomes:
 
 
 def judge(stored: bytes, letter: Letter) -> StoredState:
-    """Classify the outcome stored under a dead letter's job ID.
+    """Decide whether the result or error that Redis holds under a dead letter's job ID allows a replay.
 
-    `FREE` means that the outcome is this job's own error, which a replay may delete.
+    Return `FREE` if Redis holds this job's own error, which a replay is allowed to delete.
     """
     try:
         document = orjson.loads(stored)

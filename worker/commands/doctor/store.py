@@ -25,14 +25,14 @@ CLOCK: Final = Part("clock")
 _NO_INFO: Final = "INFO is renamed or not permitted: release, eviction policy, memory and clock are unknown"
 _RELEASE: Final = "7.0"
 _RESTORES_FREELY: Final = "8.6"
-"""First Redis version that restores the append-only file regardless of the `default` user's permissions.
+"""First Redis version that can reload its append-only file even if the ACL user `default` cannot write.
 
-Earlier versions, and Valkey, replay the file's transactions as that user.
+Earlier versions, and Valkey, replay the file's transactions with the permissions of that user.
 """
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
 _BYTES_PER_JOB: Final = 12_000
-"""Approximate Redis memory used by a one-sample job, including its cache entries (see docs/scaling.md)."""
+"""Approximate bytes of Redis memory used by a job with one fix, including its cache entries (docs/scaling.md)."""
 _GRANT: Final = "grant the permissions of `worker` in deploy/redis/users.acl"
 _US_PER_S: Final = 1_000_000
 
@@ -120,9 +120,10 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
 
 
 def _refused(what: str, explained: str, otherwise: str) -> Finding:
-    """Build a failed check from a Redis error message.
+    """Convert a Redis error message into the finding of a failed check.
 
-    `explained` has the form "message - suggested fix". If it suggests no fix, the text in `otherwise` is suggested.
+    `explained` is the error message, optionally followed by " - " and advice for the user. `otherwise` is the advice to
+    show if the message includes none.
     """
     message, _, remedy = explained.partition(" - ")
     return STORE.wrong(what, message, remedy or otherwise)

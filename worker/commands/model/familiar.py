@@ -25,7 +25,7 @@ from worker.commands.model.inputs import (
 )
 
 ENOUGH: Final = 2000
-"""Number of held-out jobs needed for a reliable threshold.
+"""Number of held-out jobs needed to set a reliable threshold for out-of-distribution detection.
 
 With fewer, the threshold for a 1 % false-alarm rate depends on only a handful of jobs.
 """
@@ -89,7 +89,7 @@ def with_familiarity(document: Document, trained: Floats, held_out: Floats, fals
 
 
 def statistics_of(contract: ModelContract, recordings: Iterable[JobDataset]) -> Iterator[Floats]:
-    """Yield the signal statistics of each sample in the recordings.
+    """Yield the signal statistics for out-of-distribution detection, for each transmission in the recordings.
 
     The statistics cover the receivers that the model uses, on the contract's level scale (dBFS or dBm).
 

@@ -143,7 +143,7 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
 
 
 def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
-    """Return the bytes of the recording's first sample range. `samples` optionally limits its length."""
+    """Return the IQ bytes of a recording's first transmission, optionally cut to `samples` samples per receiver."""
     assert recording.datatype is not None, "SigMF recordings have a datatype"
     frame = recording.datatype.sample_bytes * recording.channels
     start, count = recording.ranges[0]

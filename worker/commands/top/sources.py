@@ -228,7 +228,7 @@ class Sources:
 
 
 def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:
-    """Merge replies and measurements into one row per worker."""
+    """Merge the workers' `info` replies and their `/metrics` statistics into one row per worker."""
     by_name = {rates.name: rates for rates in measured.values() if rates.name is not None}
     rows = [
         WorkerFigures(name, reply.state, parts_of(reply), by_name.get(name)) for name, reply in sorted(answered.items())

@@ -50,9 +50,10 @@ PARTS: Final = (PRODUCTION, CANARY, SHADOW)
 _STAGE: Final = "Production"
 _MAX_TEXT: Final = 300
 _MAX_REASON: Final = 800
-"""Maximum length of a rollback reason, in characters.
+"""Maximum length of the text that explains a model rollback, in characters.
 
-Even if JSON escapes every character, the tag stays within the 5,000 characters that every MLflow version stores.
+The text is stored as JSON in an MLflow tag, which some MLflow versions limit to 5,000 characters. The maximum leaves
+room for JSON escapes, such as the six characters of a Unicode escape.
 """
 _NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 
@@ -170,7 +171,7 @@ class Registry:
             yield Path(directory)
 
     def run_of_logged(self, source: str) -> str | None:
-        """Return the ID of the run that logged a model, if any. Raises the same errors as `find`."""
+        """Return the ID of the MLflow run that logged a model, if any. Raises the same errors as `find`."""
         return self._ask(lambda: run_of(self._client(), source))
 
     def metrics_of_logged(self, source: str) -> dict[str, float]:
@@ -296,7 +297,7 @@ class Registry:
         )
 
     def _metrics(self, run_id: str | None, source: str) -> dict[str, float]:
-        """Return a model's metrics for display, or an empty dict if its run is deleted or not readable."""
+        """Return a model's metrics for display, or an empty dict if its MLflow run is deleted or unreadable."""
         try:
             metrics = metrics_of(self._client(), run_id, source)
         except load_mlflow().exceptions.MlflowException as error:

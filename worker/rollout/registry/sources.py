@@ -87,7 +87,7 @@ def _logged_model_of(client: Any, source: str) -> Any:
 
 
 def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[Any]:
-    """Yield the models that a run has logged, newest first, optionally filtered by name."""
+    """Yield the models logged by an MLflow run, newest first, optionally filtered by name."""
     logged = all_pages(client.search_logged_models, [run.experiment_id])
     return (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
 

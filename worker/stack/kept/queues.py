@@ -27,7 +27,10 @@ _DATA_DIRECTORY: Final = re.compile(r'\bdata_dir =>\s*"(/[ -~]*)/data/heimdall@l
 _LOSS: Final = "That loses waiting jobs and dead letters, but no results or models."
 _STARTING: Final = re.compile(r"Starting RabbitMQ (\d+\.\d+\S*)")
 _UNKNOWN: Final = "0.0"
-"""Placeholder for an unknown RabbitMQ version. It counts as the oldest, so the data is backed up before use."""
+"""Version number assumed for a data folder that was written by an unknown RabbitMQ version.
+
+The number is lower than any real version, so the folder is backed up before use, as for an upgrade.
+"""
 
 Node = TypeVar("Node")
 

@@ -56,10 +56,10 @@ class Amqp10Receiver:
         self._incoming_id = 0
         """Id of the next transfer in this session."""
         self._delivery_count = 0
-        """The link's AMQP 1.0 delivery count.
+        """The link's `delivery-count`, which AMQP 1.0 uses for flow control.
 
-        It starts at the broker's initial value, and advances with each delivery and with any unused credit that is
-        drained.
+        The broker sets the initial value, and each delivered message adds one. When the link is drained, its unused
+        credit is added as well.
         """
 
     async def take(self, count: int) -> list[Received]:

@@ -39,7 +39,10 @@ A 95 % ellipse extends 2.45 standard deviations to each side, so a larger value 
 diameter of 12,742 km.
 """
 _FINE_M: Final = 2.0
-"""Position quantisation step, in metres, that is always accepted. Float32 latitudes and longitudes are finer."""
+"""Position resolution in metres that is always good enough for a model's output.
+
+Latitudes and longitudes in float32 have a finer resolution than this, so they always pass the check.
+"""
 # Rounding to steps adds an error of step/√12: at these steps, in sigmas, the true sigma is 1 % and 15 % larger.
 _NOTICEABLE_STEP: Final = 0.5
 _HARMFUL_STEP: Final = 2.0
@@ -232,7 +235,7 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
 
 
 def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, report: Report) -> None:
-    """Check that an item gets the same answer alone and in a batch."""
+    """Check that the model gives the same fix for a recording whether it is run alone or in a batch."""
     differences = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [])
     for row, label in enumerate(batch.labels):
         try:
@@ -261,7 +264,7 @@ _QUANTISATION_REMEDY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Differences:
-    """Differences between an item's answers alone and in a batch.
+    """Differences between the fixes that a model gives for recordings run singly and run as a batch.
 
     Attributes:
         shift_m: distance between the two positions in metres, (B,).

@@ -83,9 +83,10 @@ def _validate(document: dict[str, Any], where: str, report: Report) -> ModelCont
 
 
 def _report(document: dict[str, Any], error: ValidationError, report: Report) -> None:
-    """Add a contract's validation errors to the report.
+    """Add a model contract's validation errors to the report.
 
-    Unfilled values that belong to the same open question of a draft are merged into one finding.
+    A draft contract lists questions for the user, and one question may cover several empty fields. The errors for those
+    fields are merged into one finding.
     """
     questions = _questions(document.get("card"))
     open_: dict[str, list[str]] = {}
@@ -105,9 +106,10 @@ def _questions(card: Any) -> dict[str, str]:
 
 
 def _question(questions: dict[str, str], place: str) -> str:
-    """Return the JSON path of the open question that covers the path `place`.
+    """Find the question in a draft contract that asks the user for the field at the JSON path `place`.
 
-    That is `place` or its nearest ancestor with a question. If there is no such question, return `place` unchanged.
+    Return the question's JSON path, which is `place` or its nearest ancestor with a question. If no question covers the
+    field, return `place` unchanged.
     """
     holder = place
     while holder and holder not in questions:

@@ -87,7 +87,7 @@ def _recording(
 
 
 def _with_clocks(receivers: list[Receiver], rng: np.random.Generator) -> list[Receiver]:
-    """Add clock uncertainties to the receivers; one clock is exact."""
+    """Give every synthetic receiver except one a clock uncertainty."""
     exact, widest_ns = _CLOCKS_NS
     sigmas_ns = 10 ** rng.uniform(0, np.log10(widest_ns), len(receivers))
     sigmas_ns[rng.integers(0, len(receivers))] = exact
@@ -134,7 +134,10 @@ def _network(contract: ModelContract) -> list[Receiver]:
 
 
 def _known_ids(contract: ModelContract) -> list[str] | None:
-    """Return the receiver IDs that appear in all of the contract's ID tables, or None if any ID is accepted."""
+    """Return the receiver IDs that the model accepts, or None if it accepts any ID.
+
+    If the model contract has several tables of receiver IDs, an ID must appear in all of them.
+    """
     tables = [bound.known for bound in contract.inputs.values() if isinstance(bound, ReceiverIdsInput)]
     known = [table for table in tables if table is not None]
     return [name for name in known[0] if all(name in table for table in known)] if known else None

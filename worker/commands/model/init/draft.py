@@ -131,7 +131,10 @@ def _sorted(document: Document, questions: Questions) -> Draft:
 
 
 def _asks(document: Document, place: str) -> bool:
-    """Return whether the user must still be asked about a JSON path. Only a known input length is exempt."""
+    """Return whether the draft contract needs a question for the user about the field at a JSON path.
+
+    The result is False only for the length of a model input, if that length is already known.
+    """
     return not (place.endswith("/length") and isinstance(value_at(document, place), int))
 
 

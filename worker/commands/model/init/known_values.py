@@ -13,12 +13,12 @@ from worker.commands.model.init.guesses import Document, Questions
 
 _READ: Final = ("position", "uncertainty")
 _FIXED: Final = ("dtype", "n_mels", "length")
-"""Fields of a model input that are taken from the ONNX graph, if it specifies them, rather than from the template."""
+"""Contract fields of a model input for which a value in the ONNX graph overrides the `--like` template."""
 _ABSENT: Final = object()
 
 
 def apply_known_values(document: Document, questions: Questions, known: Mapping[str, Any], outputs: list[str]) -> None:
-    """Copy values and questions from a template into a draft contract, in place.
+    """Copy the values and open questions of the `--like` template into a draft model contract, in place.
 
     Args:
         document: the draft made from the graph.
@@ -116,7 +116,7 @@ def _members(node: Any) -> Mapping[str, Any]:
 
 
 def _drop_answered(document: Document, questions: Questions, known: Mapping[str, Any]) -> None:
-    """Remove the open questions that the template answers."""
+    """Remove a draft contract's questions about fields for which the `--like` template supplies a value."""
     for place in [place for place in questions if place.split("/")[0] in known]:
         if not _holds_null(value_at(document, place)):
             del questions[place]

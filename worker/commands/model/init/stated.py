@@ -86,7 +86,9 @@ def _parsed(text: str) -> Any:
 
 
 def apply_stated(document: Document, questions: Questions, stated: Stated) -> None:
-    """Write the command-line values into a draft, and remove the questions that they answer or make irrelevant.
+    """Write values from the command line into a draft model contract.
+
+    The draft's questions for the user are removed where these values answer them or make them irrelevant.
 
     Raises:
         NoSuchModel: the preset or a value matches no field of the draft.
@@ -152,9 +154,10 @@ def _places(document: Document, features: Mapping[str, str], key: str) -> list[s
 
 
 def _implied(document: Document, mels: list[str], preset: Preset | None, *, masked: bool) -> Iterator[tuple[str, Any]]:
-    """Yield (JSON path, value) pairs that can be derived from the draft, with None where nothing can be derived.
+    """Derive further fields of a draft model contract from those already set, and yield (JSON path, value) pairs.
 
-    The caller must apply each pair before requesting the next, because later values depend on earlier ones.
+    The value is None if it cannot be derived. The caller must write each value into the draft before requesting the
+    next, because later values depend on earlier ones.
     """
     known = partial(value_at, document)
     slots = known("receivers/slots")

@@ -180,7 +180,7 @@ class StoredCapture:
 
 
 def with_notes(recordings: Sequence[StoredCapture], notes: Iterable[str]) -> list[StoredCapture]:
-    """Attach user messages about a file to only the first recording in it, so that they are shown once."""
+    """Attach notes for the user to a file's first recording only, so that they are shown once."""
     first, *others = recordings
     return [replace(first, notes=(*first.notes, *notes)), *others]
 

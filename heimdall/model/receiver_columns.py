@@ -22,7 +22,7 @@ _DB_PER_KILO: Final = 30.0
 
 
 class ItemArrivals(NamedTuple):
-    """One item's time-of-arrival columns, and the measurement behind them (None if the job supplied the times)."""
+    """A transmission's times of arrival as model inputs, with measurement details if they came from IQ samples."""
 
     columns: Columns
     measurement: ArrivalMeasurement | None

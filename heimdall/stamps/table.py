@@ -104,7 +104,7 @@ class ArrivalsTable:
     def _index(self, numbers: Numbers) -> None:
         self._order = np.argsort(numbers, kind="stable")
         self._starts = np.cumsum(np.bincount(numbers + 1, minlength=1))
-        """The index in `_order` at which each transmission's rows start, followed by the total number of rows.
+        """Offsets into `_order`: the rows of transmission i lie between `_starts[i]` and `_starts[i + 1]`.
 
         Rows without a transmission name come before all transmissions.
         """

@@ -261,10 +261,11 @@ def _things_stack(event: dict[str, Any]) -> _Uplink | None:
 
 
 def _roaming_names(receptions: Sequence[Any]) -> list[list[str]]:
-    """Return the names of each reception's roaming gateway, or an empty list for a gateway of the home network.
+    """Return, for each reception, the alternative names by which a roaming gateway can be identified.
 
-    The Things Stack labels all roaming gateways `packetbroker`. A gateway id is unique only within its tenant. If a
-    network withholds both the id and the EUI, the gateway is named after its position.
+    The Things Stack calls every roaming gateway `packetbroker`, so a unique name must be built from other fields. These
+    are the gateway's id with its tenant, and its EUI. If both are withheld, the gateway's position serves as its name.
+    A gateway of the home network needs no such name, and gets an empty list.
     """
     owners: dict[str, set[tuple[str, ...]]] = {}
     forwarders = []

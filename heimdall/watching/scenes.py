@@ -181,7 +181,8 @@ class SceneWatcher:
     def _combined(self, files: Sequence[Delivery], journal_number: int | None) -> Scene:
         """Combine files into simultaneous recordings, and record a new group in the journal.
 
-        If `journal_number` is given and the files do not match it, the result is empty.
+        Pass `journal_number` to rebuild a group of files that was recorded before a restart. The result is empty if the
+        files no longer form that group.
         """
         by_id: dict[Hashable, tuple[Receiver, ...]] = {receiver.id: (receiver,) for receiver in self._receivers}
         opened = [

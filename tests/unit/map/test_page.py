@@ -37,7 +37,7 @@ class _Drawing:
         return True
 
     def __enter__(self) -> None:
-        """Do nothing. The real component is entered so that timers are attached to its page."""
+        """Let this fake be used in a `with` statement, like the real component."""
 
     def __exit__(self, *_: object) -> None:
         """Do nothing, as there is nothing to clean up."""

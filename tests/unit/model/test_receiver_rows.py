@@ -69,7 +69,7 @@ def test_powers_are_computed_only_if_channels_must_be_dropped():
 
 
 @given(st.lists(st.floats(0, 1e6), min_size=1, max_size=8))
-def test_assignment_can_be_restored_from_its_channel_list(powers):
+def test_assignment_of_receivers_to_tensor_rows_can_be_restored_from_channel_indices(powers):
     """A row assignment can be rebuilt from its channel indices without computing the powers again."""
     names = tuple(receiver(f"r{i}", 7.0 + i / 10, 45.0) for i in range(len(powers)))
     by_power = assigner(position=CENTROID)

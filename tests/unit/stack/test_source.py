@@ -68,7 +68,7 @@ async def install(records, prefix, cache_dir, **_):
 
 @pytest.fixture
 def downloading(tmp_path: Path, monkeypatch):
-    """Return a function that downloads Redis with a fake installer, which ends by running the given code."""
+    """Return a function that simulates a download of Redis. Its argument is code to run at the download's end."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")

@@ -90,7 +90,7 @@ def test_counts_of_a_dead_process_are_kept(sums):
 
 
 def test_series_of_a_retired_version_is_removed(sums):
-    """A series disappears once no live process has it, even if a dead process counted it."""
+    """The summed metrics omit a model version once no running process reports it."""
     metrics = counted(1)
     metrics.samples.labels("retired").inc(5)
     assert ("heimdall_samples_total", "retired") in read(sums.render({"a": sent(metrics, 1)}))

@@ -203,7 +203,7 @@ def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollo
     assert rollouts.rollback_choice("3").version == "1", "what most workers serve yet has failed"
 
 
-def test_rollback_falls_back_to_the_previous_tag_in_old_registries(rollouts: Rollouts) -> None:
+def test_rollback_works_in_old_registries_that_have_no_version_history(rollouts: Rollouts) -> None:
     """If the registry has no record of served versions, rollback uses the `heimdall.previous` tag."""
     rollouts._client().set_registered_model_alias("heimdall", "production", "2")
     rollouts._client().set_model_version_tag("heimdall", "2", PREVIOUS_TAG, "1")

@@ -199,7 +199,7 @@ def goes_away(*_):
     raise Unavailable("the registry does not answer")
 
 
-async def test_promotion_succeeds_even_if_it_cannot_be_recorded_as_served():
+async def test_promotion_succeeds_even_if_the_version_history_cannot_be_updated():
     """A promotion succeeds even if the new version cannot be marked as served in the registry.
 
     A warning tells the operator how to add the mark.

@@ -7,6 +7,7 @@ from functools import cache
 
 import numpy as np
 import pytest
+import redis
 from typer.testing import CliRunner
 
 from heimdall import Capture, HeimdallClient, LocalizationError, Locator, locate, locate_all
@@ -59,6 +60,18 @@ def test_garbage_detector_finds_a_deliberate_cycle():
     with cyclic_garbage() as garbage:
         leak()
     assert any(name.endswith(".again") for name in garbage)
+
+
+def test_garbage_detector_ignores_only_the_cycle_of_redis_info(redis_url):
+    """Polling Redis's `INFO` is not reported as garbage, and does not hide another cycle."""
+    with redis.Redis.from_url(redis_url) as connection:
+        connection.ping()
+        with cyclic_garbage() as garbage:
+            connection.info("memory")
+            cycle = ([],)
+            cycle[0].append(cycle)
+            del cycle
+    assert garbage == {"tuple": 1, "list": 1}
 
 
 def code_of(action, *arguments, **options):

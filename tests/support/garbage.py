@@ -6,6 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, FunctionType
 
+_REDIS_INFO_CYCLE = ("parse_info.<locals>.get_value", "tuple", "cell")
+"""The three small objects that redis-py leaves whenever it parses `INFO`: a recursive function and its closure.
+
+They refer to nothing else. A worker polls `INFO` on a timer, so they appear in any test that lasts long enough.
+"""
+
 
 @contextmanager
 def cyclic_garbage() -> Iterator[Counter[str]]:
@@ -21,6 +27,7 @@ def cyclic_garbage() -> Iterator[Counter[str]]:
         yield counts
         gc.collect()
         counts.update(map(_name, gc.garbage))
+        counts -= Counter(_REDIS_INFO_CYCLE * counts[_REDIS_INFO_CYCLE[0]])
     finally:
         gc.set_debug(0)
         gc.garbage.clear()

@@ -162,7 +162,7 @@ def _load_for_a_job(sources: Sequence[Source], options: ReadOptions, *, warn: bo
             )
         elif warn and isinstance(note, LeftOut):
             logger.warning("%s", printable(for_caller(note)))
-    return loaded
+    return replace(loaded, notes=tuple(map(for_caller, loaded.notes)))
 
 
 def _load(

@@ -21,6 +21,7 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.journal import Journal
 from heimdall.omissions import log_skipped
+from heimdall.option_names import for_caller
 from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.rows import Given
 from heimdall.stamps.stream import ArrivalsStream, open_arrivals
@@ -165,7 +166,7 @@ def read_recording(
         remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
     for note in loaded.notes:
-        logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
+        logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", for_caller(note))
     return transmission_of(loaded)
 
 

@@ -71,3 +71,18 @@ def test_every_translated_name_exists_in_the_python_api():
     for name in set(PARAMETERS.values()) - known - heimdall.JobOptions.__annotations__.keys() - {"arrivals"}:
         owner, attribute = name.split(".")
         assert hasattr(getattr(heimdall, owner, heimdall), attribute), name
+
+
+def test_notes_of_a_loaded_file_name_python_parameters(tmp_path):
+    """The notes that `load` returns give advice that a Python caller can follow."""
+    (file := tmp_path / "a.cf32").write_bytes(bytes(800))
+    notes = heimdall.load(file, heimdall.ReadOptions(sample_rate=48)).notes
+    assert any("48 kHz is ReadOptions.sample_rate 48e3" in note for note in notes)
+
+
+def test_notes_logged_by_locate_name_python_parameters(tmp_path, caplog):
+    """When `locate` reads the files itself, its warnings name parameters too."""
+    (file := tmp_path / "a.cf32").write_bytes(bytes(800))
+    with pytest.raises(heimdall.LocalizationError):
+        heimdall.locate(file, reading=heimdall.ReadOptions(sample_rate=48))
+    assert "48 kHz is ReadOptions.sample_rate 48e3" in caplog.text

@@ -15,7 +15,7 @@ from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
 from heimdall.files.folders import POLL_S, identity, slug
 from heimdall.files.load import load_scenes, load_sources
-from heimdall.files.notes import NotChosen, Routine, log_notes
+from heimdall.files.notes import LeftOut, NotChosen, Routine, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
@@ -52,8 +52,11 @@ class Recordings:
     job_id: str | None = None
     each_capture: bool = False
 
-    def read(self) -> list[Transmission]:
+    def read(self, *, is_repeat: bool = False) -> list[Transmission]:
         """Return one transmission for each set of simultaneous recordings in the files.
+
+        Args:
+            is_repeat: whether the files were read before. If so, skipped input is not reported and counted again.
 
         Raises:
             CaptureError: a file cannot be read.
@@ -74,7 +77,7 @@ class Recordings:
                 each_capture=self.each_capture,
             )
             for index, loaded in enumerate(scenes):
-                notes += loaded.notes
+                notes += [note for note in loaded.notes if not (is_repeat and isinstance(note, LeftOut))]
                 reread = None if STDIN in self.files else partial(read_again, index)
                 transmissions.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
@@ -114,7 +117,8 @@ class Recordings:
             time.sleep(POLL_S)
 
     def _at_rate(self, rate: float) -> list[Transmission]:
-        return replace(self, reading=replace(self.reading, resample=rate), job_id=resampled_id(self.job_id)).read()
+        resampling = replace(self, reading=replace(self.reading, resample=rate), job_id=resampled_id(self.job_id))
+        return resampling.read(is_repeat=True)
 
 
 def usable(

@@ -13,6 +13,7 @@ import heimdall
 from heimdall.files.combine import open_as_scene
 from heimdall.journal import Journal
 from heimdall.omissions import Omissions
+from heimdall.steps.read import Recordings
 from heimdall.watching.scenes import SceneWatcher
 from tests.support import rooftops, stamps, wandering
 from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
@@ -219,3 +220,17 @@ def test_watched_files_count_as_skipped_only_until_they_are_used(caplog):
         assert totals() == ["files other than recordings left out: 1", "files of unknown receivers left out: 5"]
         waiting.rename("in/receivers.csv")
         assert (len([*watcher.look(), *watcher.look()]), totals()) == (1, [])
+
+
+def test_skipped_captures_are_counted_once_if_a_recording_is_read_again(caplog):
+    """Reading the files again at the sample rate of the workers' model does not double the count."""
+    caplog.set_level(logging.INFO, "heimdall")
+    files, _ = interrupted("a file for each capture")
+    reading = heimdall.ReadOptions(receivers=heimdall.read_receivers(Path("rx.csv")))
+    (recording,) = Recordings(files, reading).read()
+    recording.reread(recording.job.sample_rate / 2)
+    omissions = Omissions()
+    for logged in caplog.records:
+        omissions.add_logged(logged)
+    (note,) = omissions.notes()
+    assert note.startswith("captures left out: 2;")

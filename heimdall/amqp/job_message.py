@@ -194,22 +194,16 @@ def check_job_options(job_id: str | None, session_id: str | None, confidence: fl
 def check_truth(text: str | None) -> None:
     """Raise CaptureError unless the text of `--truth` is a valid position, in either degrees or metres."""
     if text is not None and not MAY_BE_METRES.fullmatch(_split_sigma(text, "--truth")[0]):
-        truth_header(text, None)
-
-
-def truth_header(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> str | None:
-    """Convert a ground-truth position, given in the receivers' coordinate system, to the `truth` header.
-
-    Raises:
-        CaptureError: the position is invalid. The message refers to it as `what`.
-    """
-    return truth_headers(truth, frame, what).get("truth")
+        truth_headers(text, None)
 
 
 def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> dict[str, str]:
     """Return the message headers for a ground-truth position and its uncertainty.
 
     A position given as text may end with its standard deviation, as in `,sigma=50m`.
+
+    Raises:
+        CaptureError: the position is invalid. The message refers to it as `what`.
     """
     if truth is None:
         return {}

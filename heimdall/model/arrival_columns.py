@@ -84,7 +84,6 @@ class ArrivalMeasurement:
         columns: the timing feature columns by name, each a float64 array with one value per receiver.
         signal: the band and the time span that were used.
         second_transmitter: whether that band and span seem to contain more than one transmitter.
-        echo_ns: typical multipath error of an arrival, or 0 if none was detected. `arrival_sigma_ns` includes it.
         faults: the detected recording faults, by row.
         jump: where a receiver lost samples, if one did.
         late_s: for each row with `Fault.CLOCK_OFFSET`, its delay relative to the other receivers.
@@ -93,7 +92,6 @@ class ArrivalMeasurement:
     columns: Columns
     signal: Signal
     second_transmitter: Company = Company.NONE
-    echo_ns: float = 0.0
     faults: Mapping[int, Fault] = field(default_factory=dict)
     jump: Jump | None = None
     late_s: Mapping[int, float] = field(default_factory=dict)
@@ -163,9 +161,7 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(
-        columns, signal, found.second_transmitter, found.echo_s * _NS, found.faults, found.jump, found.late_s
-    )
+    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.faults, found.jump, found.late_s)
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:

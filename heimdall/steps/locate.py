@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
+from heimdall.amqp.job_message import check_job_id, new_job_id, truth_headers
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.loop_thread import LoopThread
@@ -61,7 +61,7 @@ def locate_batch(
     valid = [request for request in requests if request.error is None]
     if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
         for frame in {frame_of_job(request.transmission.job) for request in valid}:
-            truth_header(truth, frame)
+            truth_headers(truth, frame)
     return after_transport(requests, backend.answers(valid, options, progress or (lambda _: None)), review)
 
 

@@ -140,7 +140,7 @@ def test_multipath_increases_the_sigmas():
     error_ns, in_sigmas = np.concatenate([errors(*pair) for pair in found], axis=1)
     assert error_ns.std() > 1_000
     assert 0.5 < in_sigmas.std() < 1.3
-    assert all(measured.echo_ns > 500 and not measured.second_transmitter for measured, _ in found)
+    assert not any(measured.second_transmitter for measured, _ in found)
 
 
 def test_second_transmitter_is_detected():

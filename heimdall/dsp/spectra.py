@@ -5,12 +5,7 @@ import scipy.fft
 from numpy.typing import NDArray
 
 from heimdall.dsp.kernels import kernel
-
-
-def frames(samples: NDArray[np.complex64], size: int, hop: int) -> NDArray[np.complex64]:
-    """Return a view of one recording as complete frames of `size` samples, which start `hop` samples apart."""
-    shape, strides = ((len(samples) - size) // hop + 1, size), (hop * samples.itemsize, samples.itemsize)
-    return np.ndarray(shape, np.complex64, np.ascontiguousarray(samples), 0, strides)
+from heimdall.dsp.spectrogram.stft import frames_of
 
 
 @kernel
@@ -32,7 +27,7 @@ def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: in
     rows = ((iq.shape[1] - n_fft) // hop + 1) // pooled
     windowed = np.empty((len(iq), rows * pooled, 2 * n_fft), np.float32)
     for samples, out in zip(iq, windowed, strict=True):
-        np.multiply(frames(samples, n_fft, hop)[: len(out)].view(np.float32), for_both_parts, out=out)
+        np.multiply(frames_of(samples, n_fft, hop)[: len(out)].view(np.float32), for_both_parts, out=out)
     spectra = scipy.fft.fft(windowed.view(np.complex64), overwrite_x=True)
     if pooled == 1:
         magnitude: NDArray[np.float32] = np.abs(spectra)

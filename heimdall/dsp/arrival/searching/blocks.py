@@ -13,7 +13,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import Floats, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples
 from heimdall.dsp.kernels import kernel
-from heimdall.dsp.spectra import frames
+from heimdall.dsp.spectrogram.stft import frames_of
 
 _BLOCK_BINS: Final = 256
 """Target number of in-band frequency bins per time block, which gives 16 groups of 16 bins.
@@ -145,5 +145,5 @@ def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: 
     size = windows.shape[1]
     blocks = np.empty((len(iq), (len(iq[0]) - size) // hop + 1, size), np.complex64)
     for samples, window, out in zip(iq, windows, blocks, strict=True):
-        np.multiply(frames(samples, size, hop), window, out=out)
+        np.multiply(frames_of(samples, size, hop), window, out=out)
     return take_bins(scipy.fft.fft(blocks, overwrite_x=True), first_bin, bins)

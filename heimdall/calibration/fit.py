@@ -20,8 +20,7 @@ from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats, own_variances
 from heimdall.calibration.wander import fit_wander
 from heimdall.errors import CaptureError
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
-from heimdall.geo.sites import separations_m
+from heimdall.geo.sites import longest_baseline_ns
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.curves import Curve, sample_times
 from heimdall.wire.geo import Receiver
@@ -87,7 +86,7 @@ class _Sampled(NamedTuple):
 
 def usual_sigma_ns(receivers: Sequence[Receiver]) -> float:
     """Return the default standard deviation of a time of arrival, which is smaller for small networks."""
-    crossing_ns = max(separations_m(tuple(receivers)), default=0.0) / SPEED_IN_AIR_M_S * NANOSECONDS
+    crossing_ns = longest_baseline_ns(receivers)
     return min(SIGMA_NS, float(f"{_SIGMA_SHARE * crossing_ns:.2g}")) or SIGMA_NS
 
 

@@ -12,6 +12,7 @@ from heimdall.calibration.references import Reference
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
+from heimdall.geo.sites import coordinates_of
 from heimdall.receivers.clock import Clock
 from heimdall.wire.geo import Point, Receiver
 
@@ -178,10 +179,7 @@ def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: floa
     """
     if not receivers or (frequency_hz and frequency_hz < _SKY_WAVE_BELOW_HZ):
         return ""
-    points = [receiver.geolocation for receiver in receivers]
-    latitudes, longitudes, heights_m = np.array(
-        [(point.latitude, point.longitude, point.altitude_m) for point in points]
-    ).T
+    latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
     distances_m = path_length_m((place.latitude, place.longitude, 0), (latitudes, longitudes, 0))
     beyond_m = float(np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)))
     if beyond_m < _DOUBTFUL_BEYOND_M:

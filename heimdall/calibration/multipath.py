@@ -14,6 +14,7 @@ from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats
 from heimdall.dsp.arrival.searching.echoes import echo_variances
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.sites import coordinates_of
 from heimdall.wire.time import NANOSECONDS
 
 _CENTRING_ROUNDS: Final = 10
@@ -41,9 +42,9 @@ def lasting_variances_ns2(
     """
     cell_m = sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S
     placed = [(reference, place) for reference in references if (place := reference.place)]
-    degrees = np.reshape([(place.latitude, place.longitude, place.altitude_m) for _, place in placed], (-1, 3))
+    places_m = earth_centred_m(*coordinates_of(place for _, place in placed))
     by_cell: dict[Hashable, list[Reference]] = {}
-    for (reference, _), cell in zip(placed, (earth_centred_m(*degrees.T) / cell_m).round().tolist(), strict=True):
+    for (reference, _), cell in zip(placed, (places_m / cell_m).round().tolist(), strict=True):
         by_cell.setdefault(tuple(cell), []).append(reference)
     variances_ns2 = np.zeros(len(ids))
     for repeats in by_cell.values():

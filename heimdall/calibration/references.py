@@ -15,6 +15,7 @@ from scipy import fft
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import travel_time_s
+from heimdall.geo.sites import coordinates_of
 from heimdall.model.arrival_columns import TimingJob, measure_arrivals
 from heimdall.model.contract.timing import Timing
 from heimdall.receivers.clock import MOST_ERROR_NS
@@ -188,10 +189,7 @@ def _delays_ns(place: Point, receivers: Sequence[Receiver]) -> tuple[dict[str, f
     """
     if absurd := [receiver for receiver in receivers if abs(receiver.time_error_ns or 0.0) >= MOST_ERROR_NS]:
         raise CaptureError(f"{absurd[0].id}: no clock is off by {absurd[0].time_error_ns:g} ns (time_error_ns)")
-    points = [receiver.geolocation for receiver in receivers]
-    latitudes, longitudes, heights_m = np.array(
-        [(point.latitude, point.longitude, point.altitude_m) for point in points]
-    ).T
+    latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
     has_height = len(place.coordinates) > 2  # noqa: PLR2004 - the third coordinate
     transmitter = place.latitude, place.longitude, place.altitude_m if has_height else heights_m
     flights_s = travel_time_s(

@@ -1,16 +1,20 @@
 """Compute the receivers' pairwise distances and their centroid, and find co-located receivers.
 
-These run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
+Most run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import combinations, starmap
 from typing import Final
 
+import numpy as np
+from numpy.typing import NDArray
+
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.time import NANOSECONDS
 
 UNAMBIGUOUS_RECEIVERS: Final = 3
 """Minimum number of receivers needed to determine a position in the plane."""
@@ -38,6 +42,16 @@ def separations_m(receivers: tuple[Receiver, ...]) -> tuple[float, ...]:
     return tuple(
         starmap(math.dist, combinations([_point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
     )
+
+
+def longest_baseline_ns(receivers: Iterable[Receiver]) -> float:
+    """Return a signal's travel time between the two receivers that are furthest apart, or 0 without a pair."""
+    return max(separations_m(tuple(receivers)), default=0.0) / SPEED_IN_AIR_M_S * NANOSECONDS
+
+
+def coordinates_of(points: Iterable[Point]) -> NDArray[np.float64]:
+    """Return the latitudes and longitudes in degrees, and the altitudes in metres, of N points, shape (3, N)."""
+    return np.array([(point.latitude, point.longitude, point.altitude_m) for point in points]).reshape(-1, 3).T
 
 
 @lru_cache(maxsize=512)

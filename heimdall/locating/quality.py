@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, second_position, unit_vectors
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, count_sites, describe_sites, shared_sites
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, coordinates_of, count_sites, describe_sites, shared_sites
 from heimdall.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
@@ -339,10 +339,8 @@ class _Evidence:
         If a timestamp was excluded before the solver ran, its residual is computed here.
         """
         height_m = self._row[self._height].item(0) if self._height else self._prior.height_m
-        places = [
-            (point.latitude, point.longitude, point.altitude_m) for point in (r.geolocation for r in self._receivers)
-        ]
-        travel_s = travel_time_s((*fix[:2], height_m), tuple(np.array(places).T), self._prior.propagation)
+        places = coordinates_of(receiver.geolocation for receiver in self._receivers)
+        travel_s = travel_time_s((*fix[:2], height_m), tuple(places), self._prior.propagation)
         sent_ns = np.array(delays_ns) - travel_s * _NS_PER_S
         first = self._used.index(True)
         return list(np.where(self._heard, known_ns, sent_ns - sent_ns[first] + known_ns[first]).tolist())

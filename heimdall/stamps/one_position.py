@@ -8,6 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.sites import coordinates_of
 from heimdall.stamps.receptions import Reception
 from heimdall.wire.time import NANOSECONDS
 
@@ -24,8 +25,7 @@ def fits_one_position(receivers: Sequence[Reception], stamps_ns: Sequence[float]
 
     if len(receivers) <= _UNKNOWNS:
         return False
-    points = [receiver["geolocation"] for receiver in receivers]
-    places_m = earth_centred_m(*np.array([(at.latitude, at.longitude, at.altitude_m) for at in points]).T)
+    places_m = earth_centred_m(*coordinates_of(receiver["geolocation"] for receiver in receivers))
     places_ns = (places_m - places_m.mean(axis=0)) * NANOSECONDS / SPEED_IN_AIR_M_S
     delays_ns = np.subtract(stamps_ns, min(stamps_ns))
     distances_ns = np.sort(np.linalg.norm(places_ns[:, None] - places_ns, axis=2))

@@ -12,6 +12,7 @@ import numpy as np
 
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.sites import coordinates_of
 from heimdall.stamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
 from heimdall.stamps.receptions import FEWEST_STAMPS, Reception
 from heimdall.wire.job import Arrival, Arrivals
@@ -180,10 +181,8 @@ def duration(time_ns: float, digits: int = 3) -> str:
 
 def crossing_time_ns(listed: Listed, ids: Iterable[str]) -> float:
     """Estimate a signal's travel time across these receivers, from the diagonal of their bounding box."""
-    places = np.array(
-        [(at.latitude, at.longitude, at.altitude_m) for at in (listed[name]["geolocation"] for name in ids)]
-    )
-    return float(np.linalg.norm(np.ptp(earth_centred_m(*places.T), axis=0))) / SPEED_IN_AIR_M_S * NANOSECONDS
+    places = coordinates_of(listed[name]["geolocation"] for name in ids)
+    return float(np.linalg.norm(np.ptp(earth_centred_m(*places), axis=0))) / SPEED_IN_AIR_M_S * NANOSECONDS
 
 
 def _step(stamps: Sequence[Exact]) -> tuple[float, str]:

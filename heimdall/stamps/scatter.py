@@ -13,13 +13,12 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
-from heimdall.geo.sites import separations_m
+from heimdall.geo.paths import earth_centred_m
+from heimdall.geo.sites import coordinates_of, longest_baseline_ns
 from heimdall.model.propagation import path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import LocalizationResult
-from heimdall.wire.time import NANOSECONDS
 
 _ALL_OF_FIRST: Final = 60
 """Number of transmissions at the start of the input that are all used to estimate the timing noise.
@@ -158,7 +157,7 @@ class Scatter:
 
 def _impossible(job: Arrivals, result: LocalizationResult) -> set[str]:
     """Return the receivers whose residuals are too large for any position, for example after a counter reset."""
-    crossing_ns = max(separations_m(tuple(job.receivers))) / SPEED_IN_AIR_M_S * NANOSECONDS
+    crossing_ns = longest_baseline_ns(job.receivers)
     # Moving the transmitter changes a difference of arrivals by at most twice the time between the receivers.
     return {arrival.id for arrival in result.arrivals if abs(arrival.residual_ns or 0.0) > 2 * crossing_ns}
 
@@ -170,14 +169,9 @@ def _residuals(job: Arrivals, result: LocalizationResult, ids: Collection[str]) 
         return _Residuals(0.0, 0.0)
     residual_ns = {arrival.id: arrival.residual_ns for arrival in result.arrivals}
     height_m = (result.path.height_m if result.path else None) or 0.0
-    places = np.array(
-        [
-            (arrival.geolocation.latitude, arrival.geolocation.longitude, arrival.geolocation.altitude_m)
-            for arrival in receivers
-        ]
-    )
+    places = coordinates_of(arrival.geolocation for arrival in receivers)
     fix_m = earth_centred_m(result.position.latitude, result.position.longitude, height_m)
-    towards = earth_centred_m(*places.T) - fix_m
+    towards = earth_centred_m(*places) - fix_m
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
     horizontal = np.linalg.svd(fix_m[np.newaxis])[2][1:]  # Two unit vectors at right angles to the vertical.
     sigma_ns = np.array(

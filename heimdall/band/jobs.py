@@ -16,12 +16,13 @@ from heimdall.band.box import Box
 from heimdall.band.cut import Cutter, narrow_rate_hz
 from heimdall.band.detect import Detection, detect
 from heimdall.band.emission import Emission
-from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Levels, Spectrograms
+from heimdall.band.spectrogram import Grid, Levels, Spectrograms
 from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture, steadied
 from heimdall.dsp.datatypes import full_scale_fraction
 from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import sample_bytes
 from heimdall.jobs.recording import CLIPPED_FRACTION
 from heimdall.locating.cores import keep_freed_memory, using_all_cores
@@ -241,9 +242,9 @@ def check_search(options: JobOptions, min_snr_db: float | None) -> None:
 
 
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
-    if len(capture.receivers) < RECEIVERS_NEEDED:
+    if len(capture.receivers) < UNAMBIGUOUS_RECEIVERS:
         raise CaptureError(
-            f"finding all transmitters needs the recordings of at least {RECEIVERS_NEEDED} receivers with their "
+            f"finding all transmitters needs the recordings of at least {UNAMBIGUOUS_RECEIVERS} receivers with their "
             f"positions, not {len(capture.receivers)}: name them with --receivers"
         )
     check_search(options, min_snr_db)

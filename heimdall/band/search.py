@@ -7,10 +7,10 @@ from typing import Final
 
 from heimdall.band.jobs import EmissionJob, EmissionJobs
 from heimdall.band.merge import Sighting, merge
-from heimdall.band.spectrogram import RECEIVERS_NEEDED
 from heimdall.band.transmitters import Transmitters, describe
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.options import JobOptions
 from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.result import LocalizationResult
@@ -112,6 +112,8 @@ def _coherent_snr_db(fix: LocalizationResult) -> float:
 
     Two receivers with the same SNR s have the coherence c = s / (1 + s), so s = c / (1 - c).
     """
-    coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)[RECEIVERS_NEEDED - 1 :]
+    coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)[
+        UNAMBIGUOUS_RECEIVERS - 1 :
+    ]
     coherence = min(max(coherences[0] if coherences else 0.0, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
     return round(10 * math.log10(coherence / (1 - coherence)), 1)

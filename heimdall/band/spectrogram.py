@@ -15,12 +15,11 @@ from scipy import ndimage, special
 from heimdall.dsp.arrival.searching.levels import common
 from heimdall.dsp.parallel import map_parts
 from heimdall.dsp.spectra import pooled_power
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 
 Levels = NDArray[np.float32]
 Samples = NDArray[np.complex64]
 
-RECEIVERS_NEEDED: Final = 3
-"""Minimum number of receivers needed to compute a position."""
 _FRAMES_PER_ROW: Final = 4
 _BIN_HZ: Final = 1000.0
 """Target width of a frequency bin.
@@ -156,7 +155,7 @@ class Spectrograms:
         """Return the power that at least three receivers reach in each cell, scaled so that noise gives 1."""
         count = len(self.power)
         # The third highest of many noisy cells lies above their mean. Blom's rule gives its quantile.
-        quantile = (count - RECEIVERS_NEEDED + 1 - 0.375) / (count + 0.25)
+        quantile = (count - UNAMBIGUOUS_RECEIVERS + 1 - 0.375) / (count + 0.25)
         of_noise = special.gammaincinv(_FRAMES_PER_ROW, quantile) / _FRAMES_PER_ROW
         step = max(1, _CACHED_SAMPLES // (2 * self.power.shape[2]))
         level = np.empty(self.power.shape[1:], np.float32)
@@ -167,7 +166,7 @@ class Spectrograms:
 
 def third_highest(levels: Levels) -> Levels:
     """Return the third highest value along the first axis."""
-    return common(levels, RECEIVERS_NEEDED)
+    return common(levels, UNAMBIGUOUS_RECEIVERS)
 
 
 def snr_db(levels: Levels) -> float:

@@ -11,10 +11,11 @@ from heimdall.commands.common.exits import INTERRUPTED, ExitCode, command_app, e
 from heimdall.commands.common.messages import stderr
 from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.quantities import parse_quantity
 from heimdall.recorder.connection import Address
 from heimdall.recorder.folder import Folder
-from heimdall.recorder.recording import FEWEST_RECEIVERS, Plan, Recorder, TooFewReceivers
+from heimdall.recorder.recording import Plan, Recorder, TooFewReceivers
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _FREQUENCIES_HZ: Final = (5e3, 1e11)
@@ -84,6 +85,6 @@ def _addresses(texts: list[str]) -> tuple[Address, ...]:
     addresses = tuple(map(Address.parse, texts))
     if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise CaptureError(f"--kiwi {twice[0]} is given twice")
-    if not FEWEST_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
-        raise CaptureError(f"a fix needs {FEWEST_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
+    if not UNAMBIGUOUS_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
+        raise CaptureError(f"a fix needs {UNAMBIGUOUS_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
     return addresses

@@ -13,7 +13,6 @@ from heimdall.files.notes import LeftOut, Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned
 from heimdall.files.recording import StoredCapture
 from heimdall.files.spans import (
-    ENOUGH_RECEIVERS,
     Span,
     Stream,
     common_band,
@@ -24,6 +23,7 @@ from heimdall.files.spans import (
     start_of,
 )
 from heimdall.files.windows import Stretch
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
@@ -240,7 +240,7 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
     some_exact = any(has_exact_time(capture) for stream in streams for capture in stream)
     faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
-    if faulty and len(streams) - len(faulty) < ENOUGH_RECEIVERS:
+    if faulty and len(streams) - len(faulty) < UNAMBIGUOUS_RECEIVERS:
         raise CaptureError(f"{faulty[0][0].title}: {faulty[0][1]}; without it the streams cannot be aligned")
     kept: list[Stream] = [
         [capture for capture in stream if capture.clock_fault is None] or stream
@@ -294,7 +294,7 @@ def _largest_group(
                     group[index] = capture
         best = max(best, group, key=len)
     kept = [list(streams[index]) for index in best]
-    if len(best) < ENOUGH_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
+    if len(best) < UNAMBIGUOUS_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
         if overlaps:
             raise CaptureError(
                 f"{title}: the streams have different core:frequency, and share no band: {_frequencies(overlaps[0])}"

@@ -21,7 +21,7 @@ from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, joined
 from heimdall.files.sources import Source, all_with_options, open_sources
-from heimdall.files.spans import ENOUGH_RECEIVERS
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.receivers.listed import clock_of, names_of
 from heimdall.receivers.names import named_in
 from heimdall.text.instants import write_instant
@@ -130,7 +130,7 @@ def _refuse_repeats(paths: Sequence[Path], files: Sequence[_Captures]) -> None:
         if first[0].files[-1].samefile(other[0].files[-1]):
             raise CaptureError(f"{first[0].files[0]} and {other[0].files[0]} are the same file; {_OWN_FILE}")
     repeated = [str(path) for path, count in Counter(paths).items() if count > 1]
-    if repeated and len(files) < ENOUGH_RECEIVERS:
+    if repeated and len(files) < UNAMBIGUOUS_RECEIVERS:
         raise CaptureError(f"{', '.join(repeated)}: the same file is given twice; {_OWN_FILE}")
 
 
@@ -175,7 +175,7 @@ def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[
     This is allowed if enough other files have an entry and the table contains clock calibration. Such a table may omit
     the receivers that could not be calibrated.
     """
-    return _count(named) >= ENOUGH_RECEIVERS and any(map(clock_of, receivers))
+    return _count(named) >= UNAMBIGUOUS_RECEIVERS and any(map(clock_of, receivers))
 
 
 def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
@@ -204,9 +204,9 @@ def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[
     if not all(captures[0].receivers for captures in files):
         return []
     positions = {captures[0].receivers[0].geolocation for captures in files}
-    if not ENOUGH_RECEIVERS <= len(positions) <= MAX_CHANNELS:
+    if not UNAMBIGUOUS_RECEIVERS <= len(positions) <= MAX_CHANNELS:
         return []
-    if (at_once := _most_at_once(files)) < ENOUGH_RECEIVERS:
+    if (at_once := _most_at_once(files)) < UNAMBIGUOUS_RECEIVERS:
         if at_once > 1 and _is_mistimed(files):
             raise no_common_time(_title(files), files)
         return []
@@ -219,7 +219,7 @@ def _is_mistimed(files: Sequence[_Captures]) -> bool:
     if any(capture.start_ns is None for captures in files for capture in captures):
         return False
     first, *others = (captures[0] for captures in files)
-    return len(files) == ENOUGH_RECEIVERS or all(
+    return len(files) == UNAMBIGUOUS_RECEIVERS or all(
         overlap(first, other) or other_time_scale(first, other) for other in others
     )
 

@@ -23,8 +23,8 @@ from heimdall.files.alignment import Aligned
 from heimdall.files.notes import Reduced
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
-from heimdall.files.spans import ENOUGH_RECEIVERS
 from heimdall.files.windows import Stretch
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES, sample_bytes
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
@@ -225,7 +225,7 @@ def _read(source: Source, start_s: float, rate: float, count: int, shift_hz: flo
 
 def _is_timed(receivers: Sequence[Receiver], default_sigma_ns: float | None = None) -> bool:
     stated = default_sigma_ns is not None or all(receiver.time_sigma_ns is not None for receiver in receivers)
-    return stated and len(receivers) >= ENOUGH_RECEIVERS
+    return stated and len(receivers) >= UNAMBIGUOUS_RECEIVERS
 
 
 def _stated_band(source: Source) -> tuple[float, float] | None:

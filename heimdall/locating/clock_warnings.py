@@ -20,6 +20,7 @@ from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, FAULTS, SIGNAL
 from heimdall.model.propagation import SHORT_WAVE_HZ, PathPrior
 from heimdall.model.stated_arrivals import ECHO_NS, SKY_WAVE_NS, greatest_difference_ns
 from heimdall.wire.geo import Receiver
+from heimdall.wire.time import NANOSECONDS
 
 CLOCK_WARNING_FLAGS: Final = {"clock_offset": "inconsistent"}
 """Maps each warning code to the flag that is set with it, for older clients that only read flags."""
@@ -28,7 +29,6 @@ _PEAK_SHARE: Final = 0.5
 
 A fixed bound is used because the measured timing uncertainties are not stored with cached model outputs.
 """
-_NS_PER_S: Final = 1e9
 _NS_PER_MS: Final = 1e6
 
 
@@ -66,7 +66,7 @@ def clock_warnings(
 def _conflicts(row: Row, receivers: Mapping[int, Receiver], timing: Timing, detour_ns: float) -> Iterator[_Conflict]:
     delays_ns = row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns")].tolist()
     low_hz, high_hz = row[SIGNAL][:2].tolist()
-    noise_ns = _PEAK_SHARE * _NS_PER_S / (high_hz - low_hz)
+    noise_ns = _PEAK_SHARE * NANOSECONDS / (high_hz - low_hz)
     for pair, apart_m in zip(combinations(receivers, 2), separations_m(tuple(receivers.values())), strict=True):
         early, late = sorted(pair, key=lambda index: delays_ns[index])
         sigma_ns = math.hypot(*(clock_sigma_ns(receivers[index], timing) for index in pair))

@@ -9,7 +9,8 @@ import numpy as np
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
-from heimdall.locating.quality import Assessment, Row, assess
+from heimdall.locating.quality import Assessment, assess
+from heimdall.locating.signal_warnings import Row
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import ReceiverRows

@@ -12,7 +12,6 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple, get_args
 
 import numpy as np
-from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.paths import travel_time_s
@@ -24,7 +23,13 @@ from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
 from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
-from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, clock_offsets, signal_warnings
+from heimdall.locating.signal_warnings import (
+    SIGNAL_WARNING_FLAGS,
+    Row,
+    causes_of_no_signal,
+    clock_offsets,
+    signal_warnings,
+)
 from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
@@ -34,8 +39,7 @@ from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.wire.geo import Receiver
-
-Row = Mapping[str, NDArray[np.generic]]
+from heimdall.wire.time import NANOSECONDS
 
 NOTHING_TO_CHECK: Final = "heard by three receivers or fewer: too few to check the fix"
 WARNING_FLAGS: Final = {
@@ -52,7 +56,6 @@ _UNHEARD: Final = "it does not hear the signal"
 _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
 _CHECK_STAMPS: Final = "Check the stamps' unit, the receivers' clocks and their positions"
-_NS_PER_S: Final = 1e9
 _TENTHS_BELOW_NS: Final = 10.0
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
@@ -341,7 +344,7 @@ class _Evidence:
         height_m = self._row[self._height].item(0) if self._height else self._prior.height_m
         places = coordinates_of(receiver.geolocation for receiver in self._receivers)
         travel_s = travel_time_s((*fix[:2], height_m), tuple(places), self._prior.propagation)
-        sent_ns = np.array(delays_ns) - travel_s * _NS_PER_S
+        sent_ns = np.array(delays_ns) - travel_s * NANOSECONDS
         first = self._used.index(True)
         return list(np.where(self._heard, known_ns, sent_ns - sent_ns[first] + known_ns[first]).tolist())
 
@@ -350,7 +353,7 @@ class _Evidence:
         if self._recording.arrivals is not None and not all(self._heard):
             impossible = list(map(not_, self._heard))
             delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
-            by = ", ".join(f"{delay_ns / _NS_PER_S:+.3g} s" for delay_ns in compress(delays_ns, impossible))
+            by = ", ".join(f"{delay_ns / NANOSECONDS:+.3g} s" for delay_ns in compress(delays_ns, impossible))
             yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
         for name, reason in clock_offsets(self._row, self._names_by_row()).items():
             yield f"left out {name}: {reason}"

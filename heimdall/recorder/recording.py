@@ -11,14 +11,13 @@ from typing import Final
 from heimdall.capture import receiver
 from heimdall.errors import HeimdallError
 from heimdall.geo.paths import path_length_m
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.recorder.connection import PATIENCE_S, Address, Connection, read_status
 from heimdall.recorder.folder import Folder
 from heimdall.recorder.protocol import Block, Dialogue, ReceiverLost, Status
 from heimdall.recorder.takes import MOST_APART_S, Takes, after_s
 from heimdall.wire.time import NANOSECONDS
 
-FEWEST_RECEIVERS: Final = 3
-"""Minimum number of receivers, one for each unknown: two coordinates and the time of transmission."""
 _STEPS_OF_START: Final = 3
 """Number of start-up steps that each get a full timeout: connecting, first samples, and valid timestamps."""
 _SAME_PLACE_M: Final = 100.0
@@ -116,7 +115,7 @@ class Recorder:
 
     async def _leave_out(self, kiwi: _Kiwi, reason: str) -> None:
         self._warn(f"{kiwi} is left out: {reason}")
-        if len(self._kiwis) <= FEWEST_RECEIVERS:  # It stays listed, so that what it has recorded is kept.
+        if len(self._kiwis) <= UNAMBIGUOUS_RECEIVERS:  # It stays listed, so that what it has recorded is kept.
             raise TooFewReceivers("fewer than three receivers are left")
         self._kiwis.remove(kiwi)
         if kiwi.connection:
@@ -175,7 +174,7 @@ class Recorder:
         finally:
             taken = {kiwi: kiwi.takes.take(start_ns, duration_s) for kiwi in self._kiwis}
             useful = {kiwi: blocks for kiwi, blocks in taken.items() if len(blocks) > 1}
-            if len(useful) >= FEWEST_RECEIVERS:
+            if len(useful) >= UNAMBIGUOUS_RECEIVERS:
                 self._written([self._store(kiwi, blocks, began_s) for kiwi, blocks in useful.items()])
 
     async def _receive(self, kiwi: _Kiwi, start_ns: int) -> None:

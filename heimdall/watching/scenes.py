@@ -20,7 +20,7 @@ from heimdall.files.folders import SETTLED_S, WatchedFolder, identity
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
-from heimdall.files.spans import ENOUGH_RECEIVERS
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.journal import Journal
 from heimdall.omissions import Omission, count_omission, log_omissions, log_skipped
 from heimdall.receivers.names import named_in
@@ -169,7 +169,7 @@ class SceneWatcher:
         if not group.is_enough:
             raise CaptureError(
                 f"{_names(files)}: only {len(group.receivers)} receiver(s) have delivered a file of this time and "
-                f"frequency, and a fix needs {ENOUGH_RECEIVERS}"
+                f"frequency, and a fix needs {UNAMBIGUOUS_RECEIVERS}"
             )
         if stubs := [file for file in group.files.values() if file not in files]:
             text = f"{_names(stubs)}: left out, being much shorter than the other files of that time"

@@ -19,7 +19,6 @@ from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOp
 from heimdall.gateway.tokens import read_tokens
 from heimdall.text.documents import decode_text, read_bytes
 from heimdall.wire.job import ROUTING_KEY
-from heimdall.wire.urls import parse_url
 
 _EXTRA: Final = ".[gateway]"
 _PORT: Final = 8090
@@ -160,12 +159,9 @@ def _origin(url: str) -> str:
 
 def _worker_url(url: str | None) -> str | None:
     try:
-        valid = url is None or (parse_url(url).scheme in ("http", "https") and URL(url).host)
-    except ValueError:
-        valid = False
-    if not valid:  # The message omits the URL, because it may contain a password.
-        raise CaptureError("--worker-url must be http://host:port, or https://")
-    return url
+        return p.check_http(url)
+    except typer.BadParameter:  # The message omits the URL, because it may contain a password.
+        raise CaptureError("--worker-url must be http://host:port, or https://") from None
 
 
 def _tokens(file: Path | None, text: str | None) -> str | None:

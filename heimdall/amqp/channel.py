@@ -53,7 +53,7 @@ def nodes_of(url: str) -> Nodes:
         raise InvalidUrl(f"the broker's URL {error}") from None
     if any(node.scheme not in ("amqp", "amqps") or not node.host for node in urls):
         raise InvalidUrl("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
-    if len({(user_of(node), node.path.removeprefix("/") or "/") for node in urls}) > 1:
+    if len({(user_of(node), vhost_of(node)) for node in urls}) > 1:
         # A job that is sent again by another user conflicts with its own outcome.
         raise InvalidUrl("the broker's URLs must all have the same user and virtual host")
     return Nodes(urls)
@@ -81,6 +81,11 @@ def check_routing_key(key: object) -> str:
 def user_of(url: URL) -> str | None:
     """Return the user name to send as AMQP `user_id`, or None if the URL authenticates by certificate."""
     return None if url.query.get("auth", "").lower() == "external" else url.user or _DEFAULT_USER
+
+
+def vhost_of(url: URL) -> str:
+    """Return the virtual host that an AMQP URL names."""
+    return url.path.removeprefix("/") or "/"
 
 
 class LinkLost(ConnectionError):

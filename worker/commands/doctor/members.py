@@ -1,12 +1,11 @@
 """Check through the management API that the queues have enough replicas to survive a RabbitMQ node failure."""
 
 from collections.abc import Mapping
-from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import quote
 
 import aiohttp
 
+from heimdall.amqp.channel import vhost_of
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.errors import reason_of
 from heimdall.wire.urls import parse_url, split_urls
@@ -32,19 +31,18 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
         if len(urls) > 1:
             yield _BROKER.note(_ALL, "not checked: a queue with one member stops with its node", _ADVICE)
         return
-    vhost = quote(parse_url(urls[0]).path.removeprefix("/") or "/", safe="")
+    vhost = vhost_of(parse_url(urls[0]))
     try:
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as http:
             async with management.get(http, management_url, "/api/nodes") as answer:
                 answer.raise_for_status()
                 nodes = len(await answer.json())
             for name in (job_queue, DEAD, UNROUTED):
-                async with management.get(http, management_url, f"/api/queues/{vhost}/{name}") as answer:
-                    if answer.status == HTTPStatus.NOT_FOUND:
-                        yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
-                        continue
-                    answer.raise_for_status()
-                    yield judge_members(await answer.json(), max(nodes, len(urls)))
+                queue = await management.queue_details(http, management_url, vhost, name)
+                if queue is None:
+                    yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
+                else:
+                    yield judge_members(queue, max(nodes, len(urls)))
     except (aiohttp.ClientError, TimeoutError) as error:
         yield _BROKER.wrong(_ALL, f"management API: {reason_of(error)}", _ADVICE)
 

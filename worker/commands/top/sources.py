@@ -4,9 +4,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import quote
 
 import aiohttp
 from aio_pika.abc import AbstractConnection
@@ -14,13 +12,13 @@ from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.exceptions import ChannelAccessRefused
 from yarl import URL
 
-from heimdall.amqp.channel import user_of
+from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, Rollback
 from heimdall.wire.job import EXCHANGE
-from worker.amqp.management import get
+from worker.amqp.management import get, queue_details
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
@@ -120,7 +118,7 @@ class Sources:
         worker_urls: Sequence[str],
     ) -> None:
         self._connection = connection
-        self._vhost = url.path.removeprefix("/") or "/"
+        self._vhost = vhost_of(url)
         self._user = user_of(url)
         self._queues = (queue, DEAD, UNROUTED)
         self._management_url = management_url
@@ -178,11 +176,9 @@ class Sources:
 
     async def _ask_management(self, http: aiohttp.ClientSession, url: str, queue: QueueFigures) -> QueueFigures:
         """Fill in a queue's missing statistics from the management API, keeping the fresher values read over AMQP."""
-        async with get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
-            if answer.status == HTTPStatus.NOT_FOUND:  # If AMQP knows the queue, the API has not noticed it yet.
-                return queue if queue.ready is not None else replace(queue, present=False)
-            answer.raise_for_status()
-            details = await answer.json()
+        details = await queue_details(http, url, self._vhost, queue.name)
+        if details is None:  # If AMQP knows the queue, the API has not noticed it yet.
+            return queue if queue.ready is not None else replace(queue, present=False)
         stats = details.get("message_stats", {})
         return replace(
             queue,

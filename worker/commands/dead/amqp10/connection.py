@@ -11,6 +11,7 @@ from uuid import uuid4
 
 from yarl import URL
 
+from heimdall.amqp.channel import vhost_of
 from worker.commands.dead.amqp10.values import Described, Reader, Symbol, encode
 
 _SASL_HEADER: Final = b"AMQP\x03\x01\x00\x00"
@@ -192,7 +193,7 @@ async def open_receiver(url: URL, queue: str) -> AsyncIterator[Amqp10Receiver]:
     beats: asyncio.Task[None] | None = None
     try:
         await receiver.log_in(url.user or _DEFAULT_LOGIN, url.password or _DEFAULT_LOGIN)
-        idle_s = await receiver.attach(url.path.removeprefix("/") or "/", queue)
+        idle_s = await receiver.attach(vhost_of(url), queue)
         beats = asyncio.create_task(_beat(receiver, idle_s)) if idle_s else None
         yield receiver
         await receiver.close()

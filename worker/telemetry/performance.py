@@ -88,10 +88,6 @@ class Performance:
         """Return the unbinned statistics as JSON values, for merging by the HTTP front end."""
         return {version: figures.model_dump() for version, figures in self.figures(exact=True).items()}
 
-    def summary(self, version: str) -> Summary:
-        """Summarise a version's counts, latency and accuracy in this process only."""
-        return summarise(version, [self.figures(exact=True)])
-
 
 def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -> Summary:
     """Summarise a version's counts, latency and accuracy over several processes. Unmeasured values are None."""

@@ -4,13 +4,18 @@ import pytest
 from worker.telemetry.performance import Performance, summarise
 
 
+def summary_of(performance, version):
+    """Summarise a version in one process."""
+    return summarise(version, [performance.figures(exact=True)])
+
+
 def test_summary_gives_job_latency_percentiles():
     """The summary has latency percentiles in milliseconds and the number of located batch items."""
     performance = Performance()
     seconds = np.random.default_rng(1).uniform(0.001, 0.1, 500)
     for value in seconds:
         performance.record("1", [float(value)], 3)
-    summary = performance.summary("1")
+    summary = summary_of(performance, "1")
     assert summary["inference_count"] == 1500
     for percent in (50, 95, 99):
         assert summary[f"latency_p{percent}_ms"] == pytest.approx(1000 * np.percentile(seconds, percent), abs=1e-3)
@@ -18,7 +23,7 @@ def test_summary_gives_job_latency_percentiles():
 
 def test_statistics_are_empty_before_the_first_job():
     """Counts start at zero, while latencies and error statistics start as None."""
-    assert Performance().summary("1") == {
+    assert summary_of(Performance(), "1") == {
         "job_count": 0,
         "error_count": 0,
         "rescued_count": 0,
@@ -42,8 +47,8 @@ def test_only_the_last_jobs_are_remembered():
     performance.record("1", [1000.0], 1)
     for _ in range(10_000):
         performance.record("1", [0.001], 1)
-    assert performance.summary("1")["latency_p99_ms"] == 1.0
-    assert performance.summary("1")["inference_count"] == 10_001
+    assert summary_of(performance, "1")["latency_p99_ms"] == 1.0
+    assert summary_of(performance, "1")["inference_count"] == 10_001
 
 
 def test_a_retired_version_is_forgotten():
@@ -53,8 +58,8 @@ def test_a_retired_version_is_forgotten():
     performance.record("2", [1.0], 1)
     performance.retire("1")
     performance.retire("never")
-    assert performance.summary("1")["inference_count"] == 0
-    assert performance.summary("2")["inference_count"] == 1
+    assert summary_of(performance, "1")["inference_count"] == 0
+    assert summary_of(performance, "2")["inference_count"] == 1
 
 
 def test_ground_truth_scores_of_several_processes_are_merged():

@@ -23,17 +23,22 @@ logger = logging.getLogger(__name__)
 Lapsed = tuple[IgnoredReceiver, ...]
 
 
-def calibrated_channels(capture: Capture) -> tuple[Capture, Lapsed]:
-    """Drop and log the channels whose calibration has expired. Return the capture and the excluded receivers."""
+def calibrated_channels(capture: Capture, *, is_repeat: bool = False) -> tuple[Capture, Lapsed]:
+    """Drop and log the channels whose calibration has expired. Return the capture and the excluded receivers.
+
+    Args:
+        is_repeat: whether this recording was handled before. If so, its channels are not logged and counted again.
+    """
     if capture.capture_time is None or not any(map(clock_of, capture.receivers)):
         return capture, ()
     time_ns = middle_ns(capture)
     rows, lapsed = _sorted_out((receiver, clock_of(receiver), time_ns) for receiver in capture.receivers)
     if not lapsed:
         return capture, ()
-    for receiver in lapsed:
-        omission = Omission(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}")
-        log_omissions(logger, f"{receiver.id} is left out: {receiver.reason}", [omission], recurs=True)
+    if not is_repeat:
+        for receiver in lapsed:
+            omission = Omission(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}")
+            log_omissions(logger, f"{receiver.id} is left out: {receiver.reason}", [omission], recurs=True)
     receivers = [capture.receivers[row] for row in rows]
     return replace(capture, samples=_channels(capture, rows), receivers=receivers, channels=None), lapsed
 

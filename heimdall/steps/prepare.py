@@ -35,7 +35,7 @@ def transmission_of(given: Locatable) -> Transmission:
     return Transmission("", given)
 
 
-def prepared(transmission: Transmission, *, ci16: bool = False) -> Transmission:
+def prepared(transmission: Transmission, *, ci16: bool = False, is_repeat: bool = False) -> Transmission:
     """Apply the receivers' clock calibration to a recording. This is idempotent.
 
     A receiver whose calibration has expired is excluded. If too few remain, the returned transmission holds the error.
@@ -43,10 +43,11 @@ def prepared(transmission: Transmission, *, ci16: bool = False) -> Transmission:
 
     Args:
         ci16: whether to send the samples as 16-bit integers.
+        is_repeat: whether the recording was prepared before, so that excluded receivers are already counted.
     """
     if not isinstance(transmission.job, Capture):
         return transmission
-    capture, lapsed = calibrated_channels(transmission.job)
+    capture, lapsed = calibrated_channels(transmission.job, is_repeat=is_repeat)
     try:
         capture = capture.corrected()
     except CaptureError as error:

@@ -52,7 +52,7 @@ def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Reques
         retry = replace(transmission, job=capture.resampled(rate))
     elif transmission.reread is not None:  # The reader can choose the best part that fits at the new rate.
         logger.info("%s: %s: sent again", transmission.name, mismatch)
-        retry = prepared(transmission.reread(rate), ci16=capture.datatype == "ci16_le")
+        retry = prepared(transmission.reread(rate), ci16=capture.datatype == "ci16_le", is_repeat=True)
     else:
         logger.info("%s: resampled and sent again", mismatch)
         retry = replace(transmission, job=_fitting(capture, rate), job_id=resampled_id(refusal.problem.job_id))

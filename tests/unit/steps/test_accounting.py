@@ -13,6 +13,7 @@ import heimdall
 from heimdall.files.combine import open_as_scene
 from heimdall.journal import Journal
 from heimdall.omissions import Omissions
+from heimdall.steps.prepare import prepared
 from heimdall.steps.read import Recordings
 from heimdall.watching.scenes import SceneWatcher
 from tests.support import rooftops, stamps, wandering
@@ -234,3 +235,15 @@ def test_skipped_captures_are_counted_once_if_a_recording_is_read_again(caplog):
         omissions.add_logged(logged)
     (note,) = omissions.notes()
     assert note.startswith("captures left out: 2;")
+
+
+def test_expired_calibration_is_counted_once_if_a_recording_is_prepared_again(caplog, tmp_path):
+    """The retry at the model's sample rate excludes the receiver again, but does not count it again."""
+    wandering.write(tmp_path, in_metres=False)
+    *others, oak = Path("iq/receivers.csv").read_text().splitlines()
+    Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
+    reading = heimdall.ReadOptions(receivers=heimdall.read_receivers(Path("clocks.csv")))
+    (recording,) = Recordings(sorted(Path("iq").glob("*-meta")), reading).read()
+    first, again = prepared(recording), prepared(recording, is_repeat=True)
+    assert again.ignored == first.ignored
+    assert caplog.text.count("oak is left out") == 1

@@ -16,6 +16,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import NoScriptError, RedisClusterException, RedisError
 
 from heimdall.store.sentinels import Sentinels
+from heimdall.tasks import cancel_all
 from heimdall.wire.urls import RedisAddress, redis_address
 
 Word = bytes | str | int | float
@@ -178,8 +179,7 @@ class _SentinelClient(RedisClient):
     async def close(self) -> None:
         following, self._following = self._following, None
         if following is not None:
-            following.cancel()
-            await asyncio.wait([following])
+            await cancel_all({following})
         await super().close()
         for sentinel in self._sentinels.sentinels:
             with suppress(*FAILURES):

@@ -160,7 +160,8 @@ def _next(wanted: Registration, version: str) -> str:
         # Without --name, the command would promote a version of the default model.
         name = "" if wanted.name == DEFAULT_NAME else f" --name {wanted.name}"
         return (
-            f"It has no alias, so workers do not use it yet. To serve it, run `heimdall ctl promote {version}{name}`."
+            f"It has no alias, so workers do not use it yet. To serve it, run `heimdall ctl promote {version}{name}`. "
+            f"To try it beside production first, run `heimdall ctl canary {version} --weight 10{name}`."
         )
     role = {
         "production": "it answers all jobs",

@@ -55,6 +55,13 @@ def test_expected_outputs_of_time_of_arrival_golden_vectors_must_not_have_a_batc
     assert any("without batch axis" in finding.cure for finding in report.findings if finding.state is State.WRONG)
 
 
+def test_positions_are_not_called_ok_if_nothing_checked_them():
+    """A timing model has no area to check its fixes against, so swapped axes would go unnoticed."""
+    finding = only(examined(Candidate("m", BUILTIN, None), 1), "position")
+    assert finding.state is State.SKIPPED
+    assert "heimdall evaluate" in finding.found
+
+
 def in_child(directory, max_batch=2, limits=LIMITS):
     """Check a model in a child process."""
     found = Candidate("m", directory / "model.onnx", directory / "contract.json")

@@ -145,7 +145,7 @@ _REMEDIES: Final = {
 def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Report) -> None:
     valid = _valid(fixes)
     if model.contract.area is None and model.contract.timing is not None:
-        report.ok(PLAUSIBLE, "it locates by times of arrival, wherever the receivers are")
+        report.skip(PLAUSIBLE, "not run: the model works in any area; `heimdall evaluate` measures its accuracy")
         return
     if model.contract.area is None:
         report.warn(PLAUSIBLE, "the contract has no area, so fixes cannot be checked against it", "add an area")

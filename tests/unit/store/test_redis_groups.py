@@ -134,6 +134,13 @@ async def test_doctor_command_warns_only_about_missing_replicas_with_the_shipped
     assert "without a replica: 3 of 3" in complaint
 
 
+async def test_doctor_command_warns_of_a_url_that_bypasses_the_sentinels():
+    """A worker that kept its plain URL after the move to Sentinel would stop at the first failover."""
+    with redis_sentinel(replicas=1, sentinels=1) as group:
+        (complaint,) = await complaints(f"redis://worker:worker@{group.nodes[0].address}/0")
+    assert "cannot follow a failover" in complaint
+
+
 @pytest.mark.parametrize("permission", ["cluster|slots", "command", "asking"])
 async def test_doctor_command_reports_a_missing_redis_cluster_permission(cluster, permission):
     """`heimdall doctor` names a missing permission that is required on a Redis cluster.

@@ -60,8 +60,8 @@ async def examine_store(settings: Settings) -> Findings:
         if info := await store.info("server") | await store.info("memory"):
             yield await _eviction(store)
             yield _capacity(store, settings.result_ttl_s)
-            if store.commands.kind != "single":
-                yield await _replicas(store)
+            async for finding in _replicas(store):
+                yield finding
         async for finding in _check_info(info):
             yield finding
         if info and await _restart_loses_results(store, info.get("redis_version", "0")):
@@ -152,12 +152,17 @@ def _capacity(store: StoreConnection, ttl_s: int) -> Finding:
     return STORE.note(what, found, "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S: see docs/scaling.md")
 
 
-async def _replicas(store: StoreConnection) -> Finding:
+async def _replicas(store: StoreConnection) -> Findings:
     counts = [info.get("connected_slaves", 0) for info in await store.commands.on_primaries("INFO", "replication")]
-    if 0 in counts:
+    if store.commands.kind == "single":
+        if any(counts):
+            found = "this Redis has replicas, but the URL names one server, so the worker cannot follow a failover"
+            yield STORE.note("replicas", found, "use a redis+sentinel:// URL, unless this address follows the primary")
+    elif 0 in counts:
         found = f"primaries without a replica: {counts.count(0)} of {len(counts)}"
-        return STORE.note("replicas", found, "start a replica for each: no job is answered while a primary is down")
-    return STORE.well("replicas", f"every primary has at least {min(counts)}")
+        yield STORE.note("replicas", found, "start a replica for each: no job is answered while a primary is down")
+    else:
+        yield STORE.well("replicas", f"every primary has at least {min(counts)}")
 
 
 async def _restart_loses_results(store: StoreConnection, version: str) -> bool:

@@ -139,6 +139,10 @@ class RedisClient:
         """Close idle connections after a failure, since they may lead to a former primary that is now a replica."""
         await self._call(self._redis.connection_pool.disconnect(inuse_connections=False))
 
+    async def sentinel_faults(self) -> list[str]:
+        """Describe each Sentinel of the URL that does not name the primary. Other kinds of URL have none."""
+        return []
+
     async def close(self) -> None:
         """Close all connections. Never raises. The next call connects again."""
         with suppress(*FAILURES):
@@ -175,6 +179,9 @@ class _SentinelClient(RedisClient):
     async def rediscover(self) -> None:
         self._sentinels.rotate()
         await super().rediscover()
+
+    async def sentinel_faults(self) -> list[str]:
+        return await self._sentinels.faults(self._redis.connection_pool.service_name)
 
     async def close(self) -> None:
         following, self._following = self._following, None

@@ -141,6 +141,15 @@ async def test_doctor_command_warns_of_a_url_that_bypasses_the_sentinels():
     assert "cannot follow a failover" in complaint
 
 
+async def test_doctor_command_names_a_dead_sentinel():
+    """Jobs flow as long as one Sentinel answers, so nothing else shows that a failover is at risk."""
+    with redis_sentinel(replicas=1, sentinels=2) as group:
+        dead = group.sentinels[1]
+        dead.process.stop(0)
+        (complaint,) = await complaints(group.url("worker"))
+    assert dead.address in complaint
+
+
 @pytest.mark.parametrize("permission", ["cluster|slots", "command", "asking"])
 async def test_doctor_command_reports_a_missing_redis_cluster_permission(cluster, permission):
     """`heimdall doctor` names a missing permission that is required on a Redis cluster.

@@ -52,6 +52,8 @@ async def examine_store(settings: Settings) -> Findings:
             yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
             yield STORE.skipped("the worker's commands", "no connection")
             return
+        for fault in await store.commands.sentinel_faults():
+            yield STORE.note("Sentinel", fault, "start or repair it: a failover needs a majority of the Sentinels")
         calls = await _calls(store)
         yield calls
         if calls.state is State.WELL:

@@ -182,7 +182,7 @@ _CHECKS: Final = (
         1.7,
         per_place=False,
         findings={
-            "its error clearly exceeded production's and an ellipse": _errs_more,
+            "its error clearly exceeded production's": _errs_more,
             "its ellipse missed the truth by far": _covers_less_without_erring_less,
         },
     ),

@@ -26,7 +26,7 @@ def _receivers(old: ModelContract, new: ModelContract) -> Iterator[str]:
         elif unknown := sorted(before - after):
             yield f"jobs with any of the receivers {', '.join(unknown)} (it knows {known})"
     if new.receivers.min_present > old.receivers.min_present:
-        yield f"jobs with fewer than {new.receivers.min_present} receivers (so far {old.receivers.min_present})"
+        yield f"jobs with fewer than {new.receivers.min_present} receivers (production: {old.receivers.min_present})"
 
 
 def _known_ids(contract: ModelContract) -> set[str] | None:
@@ -67,7 +67,7 @@ def _length(old: ModelContract, new: ModelContract) -> Iterator[str]:
     rate = old.sample_rate or new.sample_rate
     before, after = (contract.samples_at(rate) if rate else contract.required_samples for contract in (old, new))
     if after > before:
-        yield f"jobs with a length below {after} samples per receiver (so far {before})"
+        yield f"jobs with a length below {after} samples per receiver (production: {before})"
     if rate is None and new.timing is not None and new.timing != old.timing:
         yield "any jobs whose sample rate or length is too low for its changed `timing`"
 
@@ -93,4 +93,4 @@ def _arrivals(old: ModelContract, new: ModelContract) -> Iterator[str]:
     if not new.needs_arrivals or new.needs_iq_for:
         yield "jobs with times of arrival in place of IQ"
     elif new.capacity < old.capacity:
-        yield f"jobs with more than {new.capacity} times of arrival (so far {old.capacity})"
+        yield f"jobs with more than {new.capacity} times of arrival (production: {old.capacity})"

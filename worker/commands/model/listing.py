@@ -136,7 +136,7 @@ def show(listing: Listing, console: Console) -> None:
             for title, key, form in _ROWS
         ]
         console.print()
-        print_table(console, ["whole fleet", *compared], rows)
+        print_table(console, ["whole fleet, since loading", *compared], rows)
     show_warnings(map(printable, listing.warnings), console)
 
 

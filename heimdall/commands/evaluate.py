@@ -1,6 +1,7 @@
 """`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings."""
 
 import asyncio
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final
@@ -147,5 +148,6 @@ def _table(evaluation: Evaluation) -> Table:
         table.add_column(column, justify="right")
     for name, estimate in evaluation.estimates.items():
         digits = 1 if name.endswith("_m") else 3
-        table.add_row(name, *(f"{value:.{digits}f}" for value in (estimate.value, estimate.low, estimate.high)))
+        values = (estimate.value, estimate.low, estimate.high)
+        table.add_row(name, *("-" if math.isnan(value) else f"{value:.{digits}f}" for value in values))
     return table

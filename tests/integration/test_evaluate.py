@@ -95,6 +95,7 @@ async def test_evaluate_writes_a_summary_report_and_plots(
         "evaluate: n=4 median_m=111.1 p90_m=111.1 coverage50=1.000 coverage90=1.000 nll=11.666"
     )
     assert "bootstrap over 2 blocks" in ran.stdout
+    assert "nan" not in ran.stdout.split()
     assert {path.name for path in (tmp_path / "out").iterdir()} == {
         "report.json",
         "errors.png",

@@ -222,6 +222,8 @@ def main() -> None:
         recorded = arguments.recordings and read_batch(network, arguments.recordings)
     except HeimdallError as error:
         parser.error(f"--recordings: {error}")
+    if recorded is not None:
+        print(f"learning from {len(recorded.truth)} recorded scenes, and from simulated ones")
     model, scale = train(network, arguments.seed, arguments.steps, recorded)
     path = export(model, network, scale, arguments.steps * BATCH, arguments.out / f"{network.name}.onnx")
     print(f"wrote {path} (uncertainty scale {scale})")

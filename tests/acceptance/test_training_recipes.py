@@ -38,9 +38,9 @@ def checkout(tmp_path):
 
 
 def keep_beacon_jobs(folder):
-    """Write a few jobs with ground truth, in the format in which a worker saves them."""
-    folder.mkdir()
-    for scene in fresh_scenes(TORINO, 3, 1):
+    """Write jobs with ground truth, in the format in which a worker saves them."""
+    folder.mkdir(parents=True)
+    for scene in fresh_scenes(TORINO, 200, 1):
         truth = Annotation.model_validate({TRUTH: {"coordinates": [scene.longitude_deg, scene.latitude_deg]}})
         kept = KeptJob(read_sigmf(json.dumps(scene.metadata), scene.body), [truth], b"{}")
         for name, content in kept.files().items():
@@ -49,14 +49,17 @@ def keep_beacon_jobs(folder):
 
 def test_documented_training_and_retraining_produce_working_models(checkout):
     """The training commands work with only the dependencies that they install themselves."""
-    keep_beacon_jobs(checkout / "kept")
+    keep_beacon_jobs(checkout / "kept/2026-01-01")
     recipes = {block.name: block.text for block in blocks("examples/README.md", "docs/beacons.md")}
-    script = recipes["retrain"] + recipes["train"]
+    script = 'PATH="$PATH:$PWD/.venv/bin"\n' + recipes["retrain"] + recipes["train"]
     for documented, brief in SHORTENED.items():
         assert documented in script
         script = script.replace(documented, brief)
     ran = subprocess.run(["bash", "-euc", script], cwd=checkout, capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert [check["flag"] for check in json.loads((checkout / "new/contract.json").read_text())["checks"]] == [
+        "unfamiliar"
+    ]
     for model in (checkout / "examples/models/torino.onnx", checkout / "new/torino.onnx"):
         assert model.read_bytes() != (ROOT / "examples/models/torino.onnx").read_bytes()
         fix = heimdall.locate(checkout / "examples/scene.sigmf-meta", model=model).position

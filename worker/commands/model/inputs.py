@@ -202,11 +202,16 @@ def validated(document: Document) -> ModelContract:
 def recording_files(paths: Sequence[Path]) -> Iterator[Path]:
     """Yield the SigMF metadata file of each given recording, and of all recordings in each given folder.
 
+    If a folder has no recordings of its own, its subfolders are searched. Workers keep jobs in a subfolder per day.
+
     Raises:
         NoSuchModel: a folder has no recordings.
     """
     for path in paths:
-        found = sorted(path.glob(f"*{META_SUFFIX}")) if path.is_dir() else [path.with_suffix(META_SUFFIX)]
+        if not path.is_dir():
+            yield path.with_suffix(META_SUFFIX)
+            continue
+        found = sorted(path.glob(f"*{META_SUFFIX}")) or sorted(path.rglob(f"*{META_SUFFIX}"))
         if not found:
             raise NoSuchModel(f"{path}: contains no {META_SUFFIX} file")
         yield from found

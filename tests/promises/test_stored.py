@@ -31,6 +31,7 @@ from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.tracking.tracks import Tracks
 from heimdall.watching import scenes
 from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.labels import Annotation
 from heimdall.wire.time import parse_datetime_ns
 from tests.promises.session import keys
 from worker.commands.dead.letter import read_letter
@@ -219,6 +220,12 @@ def test_job_saved_by_an_old_worker_gives_the_same_fix():
     assert kept.within.model_dump(mode="json") == stored["within"]
     again = locate(load(kept.path, kept.options), within=(45.1, 7.6, 30_000), model=RELEASED / "cdd89f0/builtin.onnx")
     assert again.position.model_dump() == pytest.approx(stored["position"], abs=2e-4)
+
+
+def test_job_saved_by_an_old_worker_keeps_the_uncertainty_of_its_ground_truth():
+    """The annotation of a saved beacon job still gives the beacon's standard deviation."""
+    (stored,) = json.loads((RELEASED / "1b8f063/kept-truth-sigma.sigmf-meta").read_bytes())["annotations"]
+    assert Annotation.model_validate(stored).truth_sigma_m == 50
 
 
 @every("*/*.journal")

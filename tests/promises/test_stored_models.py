@@ -13,7 +13,7 @@ from tests.promises.test_stored import RELEASED, assert_holds
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.errors import Unavailable
 from worker.rollout.model_cache import ModelCache, kept_view
-from worker.rollout.plan import plan_rollout
+from worker.rollout.plan import plan_rollout, rollback_of
 from worker.rollout.registry import Registry
 from worker.rollout.registry.fingerprint import LastView
 
@@ -65,6 +65,13 @@ def test_registry_tags_written_by_old_releases_are_understood(registry_file, tmp
     assert [record.digest for record in plan.versions] == ["sha256:first", "sha256:canary", "sha256:shadow"]
     assert (plan.canary_weight, view.paused) == (12.5, "alice: storm")
     assert registry.rollback_choice(None).version == "1"
+
+
+def test_rollback_recorded_by_an_old_release_keeps_its_time_and_reason():
+    """The registry tags of a version that was rolled back still say when and why."""
+    tags = json.loads((RELEASED / "1b8f063/rolled-back-tags.json").read_bytes())
+    rollback = rollback_of("1", tags)
+    assert (rollback.at, rollback.reason) == ("2026-12-29T03:53:25Z", tags["heimdall.failed"])
 
 
 @pytest.mark.parametrize("path", MODELS, ids=lambda path: path.name)

@@ -525,9 +525,9 @@ def test_production_is_not_replaced_by_a_model_that_fails_validation(
 
 
 def test_the_builtin_model_is_checked_and_registered(run: Run, tracking_uri: str, name: str) -> None:
-    """The built-in model passes every check without a warning."""
+    """The built-in model passes without a warning. Only the position check is skipped, as it needs an area."""
     ran = run("register", "builtin", "--alias", "production", "--max-batch", 2)
-    assert re.search(r"can serve: \d+ ok\n", ran.stdout), ran.output
+    assert re.search(r"can serve: \d+ ok, 1 not run\n", ran.stdout), ran.output
     assert Registry(tracking_uri, name).find(alias="production").digest == file_digest(BUILTIN)
 
 

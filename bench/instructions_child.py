@@ -106,7 +106,6 @@ class EmptyStore(RedisClient):
 
     def __init__(self) -> None:
         self.commands = self
-        self.kind = "single"
 
     async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Run the operation once, without retrying."""

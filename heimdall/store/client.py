@@ -42,6 +42,15 @@ _PROBED_KEYS: Final = 2000
 
 Even a primary with only 1 % of the hash slots is missed with a probability of just 0.99^2000 = 2e-9.
 """
+# ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
+# set.
+_SET_NEW: Final = """
+local before = {}
+for i, key in ipairs(KEYS) do
+  before[i] = redis.pcall('SET', key, ARGV[2 * i - 1], 'NX', 'GET', 'EX', ARGV[2 * i])
+end
+return before
+"""
 
 
 def connect(url: str, timeout: float) -> "RedisClient":
@@ -103,10 +112,9 @@ class RedisClient:
         Returns:
             For each entry: None if the key was set, its existing value if it had one, or the error from Redis.
         """
-        pipeline = self._redis.pipeline(transaction=False)
-        for key, value, life_s in entries:
-            pipeline.execute_command("SET", key, value, "NX", "GET", "EX", life_s, get=True)
-        return list(await self._call(_replies(pipeline, returned=(redis.exceptions.ResponseError,))))
+        # One script, because parsing a reply for each key takes longer than Redis needs to set it.
+        arguments = [word for entry in entries for word in entry[1:]]
+        return list(await self.run_script(_SET_NEW, [entry[0] for entry in entries], arguments))
 
     async def pipeline(self, commands: Sequence[Sequence[Word]], *, atomic: bool = False) -> list[Any]:
         """Send commands, each with one key, in one write per primary. Returns the replies, or raises the first error.
@@ -235,6 +243,12 @@ class _ClusterClient(RedisClient):
 
     async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:
         return list(await self._call(self._redis.mget_nonatomic(keys)))
+
+    async def set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
+        pipeline = self._redis.pipeline()
+        for key, value, life_s in entries:
+            pipeline.execute_command("SET", key, value, "NX", "GET", "EX", life_s, get=True)
+        return list(await self._call(_replies(pipeline, returned=(redis.exceptions.ResponseError,))))
 
     async def rediscover(self) -> None:
         await self.on_primaries("PING")  # If one fails, redis-py reads the slots again.

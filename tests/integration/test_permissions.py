@@ -17,10 +17,10 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 from redis.exceptions import NoPermissionError
 
+from heimdall.store.client import _SET_NEW
 from tests.support.secured import DEFINITIONS, Secured, with_login
 from worker.commands.dead.replay import _TAKE_IF_SAME
 from worker.store.evidence import _REPLACE
-from worker.store.outcomes import _SAVE
 from worker.store.shares import _FILL
 
 pytestmark = pytest.mark.slow
@@ -260,7 +260,7 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "empty the database": lambda client: client.flushdb(),
     "change the configuration": lambda client: client.config_set("maxmemory", "1gb"),
     "read the users": lambda client: client.acl_list(),
-    "store results with the worker's script": script(_SAVE, "heimdall:result:a", b"{}", 10),
+    "store results with the worker's script": script(_SET_NEW, "heimdall:result:a", b"{}", 10),
     "count the bytes that a publisher has stored": script(_FILL, "heimdall:publisher:a", 100, 10, 1.0),
     "count jobs with a truth": script(_REPLACE, "heimdall:truth:a", "", "", 10),
     "remove an error with the replay script": script(_TAKE_IF_SAME, "heimdall:result:a", b"{}"),

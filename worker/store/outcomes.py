@@ -18,15 +18,6 @@ NO_OUTCOME = b""
 """Placeholder returned when a job's key holds a value of the wrong Redis type."""
 _WRONG_TYPE = "WRONGTYPE"
 _PROOF_TTL_S: Final = 10
-# ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
-# set.
-_SAVE: Final = """
-local before = {}
-for i, key in ipairs(KEYS) do
-  before[i] = redis.pcall('SET', key, ARGV[2 * i - 1], 'NX', 'GET', 'EX', ARGV[2 * i])
-end
-return before
-"""
 
 
 class OutcomeStore:
@@ -71,13 +62,7 @@ class OutcomeStore:
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
 
     async def _set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
-        commands = self._connection.commands
-        if commands.kind == "cluster":  # A script cannot span hash slots.
-            answers = await commands.set_new(entries)
-        else:  # One script is faster, because parsing a reply for each key takes longer than Redis needs to set it.
-            arguments = [word for entry in entries for word in entry[1:]]
-            answers = await commands.run_script(_SAVE, [key for key, _, _ in entries], arguments)
-        return [_checked_reply(answer) for answer in answers]
+        return [_checked_reply(answer) for answer in await self._connection.commands.set_new(entries)]
 
     async def _prove(self) -> None:
         """Check Redis's health by running the commands of normal operation on test keys."""

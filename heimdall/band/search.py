@@ -112,8 +112,7 @@ def _coherent_snr_db(fix: LocalizationResult) -> float:
 
     Two receivers with the same SNR s have the coherence c = s / (1 + s), so s = c / (1 - c).
     """
-    coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)[
-        UNAMBIGUOUS_RECEIVERS - 1 :
-    ]
-    coherence = min(max(coherences[0] if coherences else 0.0, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
+    coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)
+    third_best = coherences[UNAMBIGUOUS_RECEIVERS - 1] if len(coherences) >= UNAMBIGUOUS_RECEIVERS else 0.0
+    coherence = min(max(third_best, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
     return round(10 * math.log10(coherence / (1 - coherence)), 1)

@@ -8,11 +8,11 @@ and Redis's memory use have reached it:
 | up to 1 quota | up to 50 % | full TTL |
 | 1 to 1.5 | 50 to 60 % | TTL falls to a few seconds |
 | 1.5 to 2 | 60 to 70 % | TTL of a few seconds |
-| above 2 | above 70 % | large results are rejected, and all results from 85 % |
+| above 2 | above 70 % | large results are rejected, and all results from 80 % |
 
 Over-quota outcomes stored while Redis is 60 to 70 % full expire within seconds. That frees memory, so a rejected job
-can soon be retried. Several publishers together could still fill Redis within their quotas. All quotas therefore shrink
-once Redis is over 70 % full, which affects the largest publishers first.
+can soon be retried. Several publishers together could still fill Redis within their quotas. Quotas therefore shrink:
+those of the largest publishers from 70 %, and the others from 80 %, which one publisher cannot exceed on its own.
 
 A publisher's usage (its "level") is a counter in Redis that all workers share. Each stored outcome adds its size, and
 the counter decays exponentially with the full TTL as its time constant. At a steady rate, it equals the memory that the
@@ -59,11 +59,11 @@ Both ends are fractions of `maxmemory`. The TTL of such a publisher's results fa
 to the minimum at the upper end. Memory above this range is reserved for publishers within their quota.
 """
 _REFUSES_LARGE: Final = 0.7
-_REFUSES_SMALL: Final = 0.85
+_REFUSES_SMALL: Final = 0.8
 """Fractions of Redis's `maxmemory` above which results are rejected if their publisher is over its quota.
 
 The lower threshold applies to large results, and the higher one to small results. The remaining memory is needed for
-the errors of failed jobs, which are always stored.
+other publishers, and for the errors of failed jobs, which are always stored.
 """
 _SHORTENING: Final = (1.0, 1.5)
 """Range of a publisher's Redis memory use, in multiples of its quota, in which its results get shorter TTLs.
@@ -72,8 +72,17 @@ The TTL falls from its full value at the lower end of the range to the minimum a
 """
 _FULL: Final = 2.0
 """Multiple of its Redis storage quota above which a publisher may have its results rejected."""
-_SHRINKING: Final = (_REFUSES_LARGE, 0.8)
-"""Range of Redis memory use, as fractions of `maxmemory`, over which all publishers' quotas shrink."""
+_SHRINKING_LARGEST: Final = (_REFUSES_LARGE, _REFUSES_SMALL)
+_SHRINKING_MODEST: Final = (_REFUSES_SMALL, 0.9)
+"""Ranges of Redis memory use, as fractions of `maxmemory`, over which quotas shrink.
+
+A modest publisher's quota starts to shrink only when all results of the largest publishers are being rejected.
+"""
+_MODEST: Final = 0.5
+"""A publisher is modest if its usage is below this fraction of the largest publisher's.
+
+The fraction is well below 1, so that publishers of similar size are restricted together.
+"""
 _SMALLEST: Final = 0.05
 """Quotas never shrink below this fraction of their normal size, which protects low-volume publishers."""
 _CHECK_AFTER: Final = 0.01
@@ -129,6 +138,8 @@ class Shares:
         self._life_s = life_s
         self.lifetimes = LifetimeReport(life_s)
         self._levels: dict[str, _Level] = {}
+        self._largest = ""
+        """The publisher with the highest usage, among those that this worker has served."""
         self._brief: deque[tuple[float, Stored]] = deque()
         """Outcomes stored with the minimum TTL, each with the time by which it will have expired."""
         self._admitted_bytes = 0
@@ -142,7 +153,7 @@ class Shares:
         usage = self._usage()
         if usage <= FULL_LIFE_USAGE:
             return self._life_s
-        level = self._filled(publisher or "", time.monotonic()) / self._quota_bytes(usage)
+        level = self._quotas_used(publisher or "", usage, time.monotonic())
         shortest = min(SHORTEST_LIFE_S, self._life_s)
         by_quota = shortest + _remaining(level, *_SHORTENING) * (self._life_s - shortest)
         # Geometric, so that most of the last borrowed memory is free again within minutes.
@@ -158,11 +169,10 @@ class Shares:
         if not self._connection.max_memory:
             return True
         name, now, usage = publisher or "", time.monotonic(), self._usage()
-        filled = self._filled(name, now)
         is_crowded = usage > (_REFUSES_LARGE if size > SMALL_BYTES else _REFUSES_SMALL)
-        if is_crowded and filled > _FULL * self._quota_bytes(usage):
+        if is_crowded and self._quotas_used(name, usage, now) > _FULL:
             return False
-        self._levels[name] = _Level(filled + size + OVERHEAD_BYTES, now)
+        self._record(name, self._filled(name, now) + size + OVERHEAD_BYTES, now)
         self._admitted_bytes += size
         return True
 
@@ -229,8 +239,18 @@ class Shares:
         limit = self._connection.max_memory
         return (self._connection.used_memory + self._unchecked_bytes + self._admitted_bytes) / limit if limit else 0.0
 
-    def _quota_bytes(self, usage: float) -> float:
-        return self._share * self._connection.max_memory * max(_SMALLEST, _remaining(usage, *_SHRINKING))
+    def _quotas_used(self, name: str, usage: float, now: float) -> float:
+        """Return a publisher's usage as a multiple of its quota, given the fraction of `maxmemory` in use."""
+        filled = self._filled(name, now)
+        is_modest = filled < _MODEST * self._filled(self._largest, now)
+        shrinking = _SHRINKING_MODEST if is_modest else _SHRINKING_LARGEST
+        quota_bytes = self._share * self._connection.max_memory * max(_SMALLEST, _remaining(usage, *shrinking))
+        return filled / quota_bytes
+
+    def _record(self, name: str, filled: float, now: float) -> None:
+        self._levels[name] = _Level(filled, now)
+        if name != self._largest and filled > self._filled(self._largest, now):
+            self._largest = name
 
     def _filled(self, name: str, now: float) -> float:
         """Estimate how many bytes a publisher's results and errors occupy in Redis at the time `now`.
@@ -254,7 +274,7 @@ class Shares:
                     log.warning("store.uncounted", error=str(error))
                 self._warned = True
                 return
-            self._levels[name] = _Level(filled, time.monotonic())
+            self._record(name, filled, time.monotonic())
 
 
 def _remaining(value: float, start: float, end: float) -> float:

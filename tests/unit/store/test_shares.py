@@ -45,6 +45,15 @@ def stored(publisher, count, life_s=LIFE_S):
     return [Stored(f"job-{number}", publisher, 10_000 - OVERHEAD_BYTES, life_s) for number in range(count)]
 
 
+async def flood(shares, memory, publishers, size):
+    """Offer twice as many bytes as Redis can hold, from each publisher in turn, and store what is admitted."""
+    for number in range(2 * MAX_MEMORY // size):
+        name = publishers[number % len(publishers)]
+        if shares.admits(name, size):
+            memory["used_memory"] += size
+            await shares.fill([Stored(f"job-{number}", name, size, LIFE_S)])
+
+
 async def test_results_of_a_publisher_within_its_quota_get_the_full_ttl(shares):
     """A publisher that uses 99 % of its quota is not restricted."""
     await shares.fill(stored("alice", 99))
@@ -76,8 +85,8 @@ async def test_exceeding_the_quota_shortens_lifetimes_then_rejects_large_results
         (0.49, LIFE_S, True, True),
         (0.55, 190, True, True),
         (0.69, 10, True, True),
-        (0.84, 10, False, True),
-        (0.86, 10, False, False),
+        (0.79, 10, False, True),
+        (0.81, 10, False, False),
     ],
 )
 async def test_publisher_over_its_quota_may_use_spare_redis_memory(
@@ -118,14 +127,34 @@ async def test_publishers_cannot_fill_redis_together(shares, memory, publishers)
     size, memory["used_memory"] = 2 * SMALL_BYTES, 0
     await shares.maintain()
     await shares.fill(stored("alice", 4))
-    for number in range(2 * MAX_MEMORY // size):
-        name = f"eve-{number % publishers}"
-        if shares.admits(name, size):
-            memory["used_memory"] += size
-            await shares.fill([Stored(f"job-{number}", name, size, LIFE_S)])
+    await flood(shares, memory, [f"eve-{number}" for number in range(publishers)], size)
     assert 0.5 < memory["used_memory"] / MAX_MEMORY < 0.8
     assert shares.life_s("alice") == LIFE_S
     assert shares.admits("alice", size)
+
+
+@pytest.mark.parametrize("size", [SMALL_BYTES, 20 * SMALL_BYTES])
+@pytest.mark.parametrize(("flooding", "modest_count"), [(["eve"], 90), (["eve", None], 50)])
+async def test_flood_does_not_restrict_a_modest_publisher(shares, memory, size, flooding, modest_count):
+    """One login counts as two publishers if it sends some of its jobs without `user_id`."""
+    memory["used_memory"] = modest_count * 10_000
+    await shares.fill(stored("alice", modest_count))
+    await flood(shares, memory, flooding, size)
+    assert not shares.admits("eve", size)
+    assert shares.life_s("alice") == LIFE_S
+    assert shares.admits("alice", SMALL_BYTES + 1)
+
+
+@pytest.mark.parametrize("size", [SMALL_BYTES, 2 * SMALL_BYTES])
+@pytest.mark.parametrize("publishers", [1, 5])
+async def test_modest_publishers_cannot_fill_the_memory_that_a_flood_leaves(shares, memory, size, publishers):
+    """The quotas of modest publishers shrink too, once Redis is over 80 % full."""
+    memory["used_memory"] = 0
+    await shares.maintain()
+    await flood(shares, memory, ["eve"], size)
+    await flood(shares, memory, [f"team-{number}" for number in range(publishers)], size)
+    # Nothing expires here, and each team may use twice the smallest quota: at most 80 % + 5 × 2.5 %.
+    assert 0.8 < memory["used_memory"] / MAX_MEMORY < 0.93
 
 
 async def test_quota_is_reserved_before_an_outcome_is_stored(shares):

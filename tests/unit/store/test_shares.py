@@ -153,7 +153,7 @@ async def test_modest_publishers_cannot_fill_the_memory_that_a_flood_leaves(shar
     await shares.maintain()
     await flood(shares, memory, ["eve"], size)
     await flood(shares, memory, [f"team-{number}" for number in range(publishers)], size)
-    # Nothing expires here, and each team may use twice the smallest quota: at most 80 % + 5 × 2.5 %.
+    # Nothing expires here, and each team may use twice the smallest quota, so each adds up to 2.5 %.
     assert 0.8 < memory["used_memory"] / MAX_MEMORY < 0.93
 
 

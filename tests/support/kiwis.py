@@ -7,9 +7,8 @@ sends no samples until the client has authenticated and set the rate, gain and f
 import asyncio
 import json
 import struct
-import threading
 from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -21,6 +20,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
 from heimdall.geo.paths import travel_time_s
+from heimdall.loop_thread import LoopThread
 
 DCF77 = (50.0152, 9.0112)
 PLACES = {
@@ -169,20 +169,26 @@ def replaying(folder: Path) -> list[Kiwi]:
 @contextmanager
 def serving(kiwis: Sequence[Kiwi]) -> Iterator[list[str]]:
     """Run the simulated receivers on free ports, and yield the `--kiwi` options that point to them."""
-    loop, servers = asyncio.new_event_loop(), AsyncExitStack()
-    thread = threading.Thread(target=loop.run_forever)
+    servers = []
 
     async def start() -> None:
         for kiwi in kiwis:
-            server = serve(kiwi._serve, "127.0.0.1", 0, process_request=kiwi._request, close_timeout=1)
-            kiwi.address = f"127.0.0.1:{(await servers.enter_async_context(server)).sockets[0].getsockname()[1]}"
+            server = await serve(kiwi._serve, "127.0.0.1", 0, process_request=kiwi._request, close_timeout=1)
+            servers.append(server)
+            kiwi.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
-    thread.start()
-    try:
-        asyncio.run_coroutine_threadsafe(start(), loop).result()
-        yield [word for kiwi in kiwis for word in ("--kiwi", kiwi.address)]
-    finally:
-        asyncio.run_coroutine_threadsafe(servers.aclose(), loop).result()
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+    async def stop() -> None:
+        for server in servers:
+            # Stop accepting first: asyncio leaks a connection that it accepts just before its server closes.
+            server.get_loop().remove_reader(server.sockets[0])
+            server.close()
+        # `wait_closed` would miss the handlers of connections that are still being set up.
+        while pending := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(pending)
+
+    with closing(LoopThread()) as loop:
+        try:
+            loop.run(start())
+            yield [word for kiwi in kiwis for word in ("--kiwi", kiwi.address)]
+        finally:
+            loop.run(stop())

@@ -9,10 +9,10 @@ from typing import Any, Final
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
 import structlog
 
+from heimdall.amqp.watched import CLOSE_TIMEOUT_S
 from heimdall.errors import HeimdallError
 from heimdall.tasks import cancel_all
 from worker.amqp.broker import Broker
-from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
 from worker.batch.fault_check import FaultCheck
 from worker.batch.shadow import Shadow
@@ -49,7 +49,7 @@ log = structlog.get_logger(__name__)
 RESERVE_S: Final = 5.0
 """Seconds of the shutdown grace period that are reserved for closing connections."""
 _MEMORY_INTERVAL_S: Final = 5.0
-_CANCEL_AGAIN_S: Final = CLOSE_TIMEOUT_S
+_CANCEL_AGAIN_S: Final = 1.5 * CLOSE_TIMEOUT_S
 """Interval at which tasks that ignore cancellation are cancelled again.
 
 A shorter interval could interrupt an AMQP session while it is closing.

@@ -13,7 +13,7 @@ from typing import Final
 from aiormq.abc import DeliveredMessage
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import connect, disconnect
+from heimdall.amqp.connect import connect
 from heimdall.amqp.subscriber import Feed, RawEvent, declare_feed
 
 Take = Callable[[RawEvent], None]
@@ -83,4 +83,4 @@ async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> 
     try:
         yield Backlog(feed, take)
     finally:
-        await disconnect(feed.connection)
+        await feed.connection.close()

@@ -16,7 +16,7 @@ from aiormq.abc import AbstractChannel as BareChannel
 from aiormq.abc import DeliveredMessage
 from yarl import URL
 
-from heimdall.amqp.connect import Nodes, connect, disconnect, was_cancelled, why_lost
+from heimdall.amqp.connect import Nodes, connect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
@@ -168,7 +168,7 @@ class JobChannel:
     async def close(self) -> None:
         """Close the connection. This never raises or blocks for long, even if the connection is broken."""
         self._break("closed")
-        await disconnect(self._connection)
+        await self._connection.close()
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
         self._break(f"{reason}" if reason else "the connection closed")

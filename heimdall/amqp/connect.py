@@ -9,7 +9,6 @@ from functools import cache, partial
 from itertools import cycle, islice
 from typing import Final, TypeVar
 
-import aio_pika
 from aio_pika.abc import AbstractConnection
 from aio_pika.exceptions import AMQPConnectionError, AMQPError, AuthenticationError, ProbableAuthenticationError
 from aiormq.exceptions import InvalidFrameError
@@ -23,13 +22,15 @@ from tenacity import (
 )
 from yarl import URL
 
+from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.wire.urls import trusting_parameter
 
 logger = logging.getLogger(__name__)
 
 _HEARTBEAT_S: Final = 10
-_CLOSE_TIMEOUT_S: Final = 2.0
+"""Default heartbeat interval in seconds. It is longer than that of jobs, because a subscriber whose program blocks for
+two intervals loses its queue, and the events in it."""
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 2.0
 _LONGEST_TURN_S: Final = 5.0
@@ -120,7 +121,7 @@ async def _connect_once(url: URL, prepare: Callable[[AbstractConnection], Awaita
     try:
         return await prepare(connection)
     except BaseException:
-        await disconnect(connection)
+        await connection.close()
         raise
 
 
@@ -134,23 +135,19 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
         AMQPError, OSError, RuntimeError: the connection failed.
     """
     warn_if_unverified(url)
-    connection = aio_pika.Connection(
-        url if "heartbeat" in url.query else url.update_query(heartbeat=_HEARTBEAT_S),
-        client_properties={"connection_name": name},
-    )
-    if url.scheme == "amqps":
-        # An unresponsive peer does not complete the TLS shutdown, for which asyncio would wait half a minute.
-        connection.kwargs["ssl_shutdown_timeout"] = _CLOSE_TIMEOUT_S
+    connection = WatchedConnection(with_heartbeat(url, _HEARTBEAT_S), client_properties={"connection_name": name})
     try:
         await connection.connect()
     except InvalidFrameError as error:
         # The library only says that Connection.OpenOk was expected; the broker closes the connection for no other
         # reason.
         raise AMQPConnectionError(_NO_VHOST if "OpenOk" in str(error) else str(error)) from error
-    finally:
-        if connection.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
-            await connection.close()
     return connection
+
+
+def with_heartbeat(url: URL, interval_s: int) -> URL:
+    """Return the URL with a heartbeat interval, unless it sets its own."""
+    return url if "heartbeat" in url.query else url.update_query(heartbeat=interval_s)
 
 
 def warn_if_unverified(url: URL) -> None:
@@ -166,18 +163,6 @@ def _warn_once(parameter: str, server: str) -> None:
         parameter,
         server,
     )
-
-
-async def disconnect(connection: AbstractConnection) -> None:
-    """Close a connection, even a broken one, without blocking for long."""
-    try:
-        async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-            await connection.close()
-    except (AMQPError, OSError, RuntimeError, TimeoutError) as error:
-        logger.debug("closing the connection: %r", error)
-    except asyncio.CancelledError:
-        if was_cancelled():
-            raise
 
 
 @contextmanager

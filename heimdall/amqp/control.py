@@ -14,7 +14,7 @@ from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
 from pydantic import ValidationError
 
 from heimdall.amqp.channel import check_url, nodes_of, user_of
-from heimdall.amqp.connect import broker_errors, disconnect, open_connection, was_cancelled
+from heimdall.amqp.connect import broker_errors, open_connection, was_cancelled
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.errors import BrokerUnreachable
 from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
@@ -177,7 +177,7 @@ async def open_fleet(url: str, timeout: float = _PATIENCE_S) -> AsyncIterator[Fl
     try:
         yield await _fleet(connection, user_of(check_url(url)))
     finally:
-        await disconnect(connection)
+        await connection.close()
 
 
 async def _fleet(connection: AbstractConnection, user: str | None) -> Fleet:

@@ -7,6 +7,8 @@ from copy import copy
 from typing import Final
 
 from heimdall.amqp.channel import REFUSES_ALL, JobChannel, OnReply, check_routing_key, nodes_of, open_channel, user_of
+from heimdall.amqp.connect import Nodes, with_heartbeat
+from heimdall.amqp.watched import JOBS_HEARTBEAT_S
 from heimdall.errors import BrokerUnreachable, HeimdallError
 from heimdall.wire.job import ROUTING_KEY
 
@@ -29,7 +31,7 @@ class Connection:
 
     def __init__(self, url: str, timeout: float, on_reply: OnReply, routing_key: str = ROUTING_KEY) -> None:
         self.routing_key = check_routing_key(routing_key)
-        self._nodes = nodes_of(url)
+        self._nodes = Nodes([with_heartbeat(node, JOBS_HEARTBEAT_S) for node in nodes_of(url).urls])
         self._timeout = timeout
         self._on_reply = on_reply
         self._link: JobChannel | None = None

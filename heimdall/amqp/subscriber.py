@@ -17,7 +17,7 @@ from aio_pika.exceptions import ChannelNotFoundEntity
 from pydantic import ValidationError
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
+from heimdall.amqp.connect import connect, was_cancelled, why_lost
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
@@ -178,7 +178,7 @@ async def listen(
             on_lost(feed.lost.result())
             logger.warning("connection lost (%s): events are missed until it is restored", feed.lost.result())
         finally:
-            await disconnect(feed.connection)
+            await feed.connection.close()
 
 
 async def subscribe(connection: AbstractConnection) -> Feed:

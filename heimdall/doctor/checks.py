@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import broker_errors, connect, disconnect, open_connection
+from heimdall.amqp.connect import broker_errors, connect, open_connection
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import read_reply
@@ -96,7 +96,7 @@ async def examine_nodes(url: str, timeout_s: float) -> Findings:
         what = f"node {node.host_port_subcomponent}"
         try:
             with broker_errors("no connection"):
-                await disconnect(await asyncio.wait_for(open_connection(node, "heimdall doctor"), timeout_s))
+                await (await asyncio.wait_for(open_connection(node, "heimdall doctor"), timeout_s)).close()
         except BrokerUnreachable as error:
             yield _BROKER.note(what, str(error), "start the node, or correct its URL; the others are used meanwhile")
         else:
@@ -164,7 +164,7 @@ async def _events(url: str, timeout_s: float) -> Finding:
             str(error),
             "`heimdall follow` and `heimdall map` need the permissions of `client` in docs/permissions.md",
         )
-    await disconnect(feed.connection)
+    await feed.connection.close()
     return _BROKER.well(what, "live results can be followed")
 
 

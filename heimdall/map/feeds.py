@@ -11,7 +11,7 @@ from typing import Final
 from aio_pika.abc import AbstractConnection
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled
+from heimdall.amqp.connect import as_it_is, connect, was_cancelled
 from heimdall.amqp.subscriber import follow
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
@@ -108,7 +108,7 @@ async def _probe(feeds: Feeds) -> None:
             try:
                 feeds.silence = await _until_silent(connection, feeds)
             finally:
-                await disconnect(connection)
+                await connection.close()
         await asyncio.sleep(_PROBE_EVERY_S)
 
 

@@ -14,7 +14,7 @@ from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import as_it_is, connect, disconnect
+from heimdall.amqp.connect import as_it_is, connect
 from heimdall.http_server import Guard, UvicornServer, listening, on_end, url_of
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.page import Tiles, serve_page
@@ -108,4 +108,4 @@ def _is_address(name: str) -> bool:
 
 
 async def _check_broker(url: str) -> None:
-    await disconnect(await connect(nodes_of(url), as_it_is, timeout=DEFAULT_TIMEOUT_S))
+    await (await connect(nodes_of(url), as_it_is, timeout=DEFAULT_TIMEOUT_S)).close()

@@ -4,9 +4,9 @@ from contextlib import suppress
 
 import pytest
 
+from heimdall.amqp.watched import CLOSE_TIMEOUT_S
 from heimdall.tasks import cancel_all, shield
 from worker import service
-from worker.amqp.connect import CLOSE_TIMEOUT_S
 
 
 async def test_task_that_swallows_cancellation_is_cancelled_again():

@@ -1,26 +1,20 @@
-"""Open and close connections to the broker, and say why one cannot be opened."""
+"""Open connections to the broker, and say why one cannot be opened."""
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 import aiormq.exceptions
-import structlog
 from pamqp.common import FieldTable
 from yarl import URL
 
+from heimdall.amqp.watched import JOBS_HEARTBEAT_S
 from worker.amqp.message import tolerate_bad_content
 from worker.amqp.stream import StreamConnection
 from worker.errors import Unavailable
 from worker.tls import explain
 
-log = structlog.get_logger(__name__)
-
-HEARTBEAT_S: Final = 10
 STEP_TIMEOUT_S: Final = 15.0
-CLOSE_TIMEOUT_S: Final = 3.0
-"""How long a connection may take to close before it is aborted. This must fit into the shutdown grace period."""
 LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
 """Exceptions that aio-pika and aiormq raise when a channel or connection is lost."""
 
@@ -60,7 +54,7 @@ async def connect(url: str, name: str) -> StreamConnection:
         One of `LOST`.
     """
     tolerate_bad_content()  # Not on import: the patch affects every user of pamqp in the process.
-    with_heartbeat = URL(url).update_query(heartbeat=HEARTBEAT_S)
+    with_heartbeat = URL(url).update_query(heartbeat=JOBS_HEARTBEAT_S)
     about: FieldTable = {"connection_name": name}
     connection = StreamConnection(with_heartbeat, client_properties=about)
     try:
@@ -68,27 +62,7 @@ async def connect(url: str, name: str) -> StreamConnection:
     except aiormq.exceptions.InvalidFrameError as error:
         # aiormq reports which frame it expected, not what the broker answered.
         raise aiormq.exceptions.AMQPConnectionError(connection.reader.refusal or str(error)) from error
-    finally:
-        if connection.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
-            await connection.close()
     return connection
-
-
-async def close(connection: StreamConnection) -> None:
-    """Close a connection, which may already be broken, silent, or blocked with unsent data."""
-    closing = asyncio.ensure_future(connection.close())
-    closing.add_done_callback(_note_close)
-    try:
-        await asyncio.wait({closing}, timeout=CLOSE_TIMEOUT_S)
-    finally:
-        if not closing.done():  # aiormq waits until all data is sent, but a blocked broker does not read it.
-            connection.writer.transport.abort()
-            closing.cancel()
-
-
-def _note_close(closing: asyncio.Task[None]) -> None:
-    if not closing.cancelled() and (error := closing.exception()) is not None:
-        log.debug("broker.close_failed", error=repr(error))
 
 
 def _where(url: str) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 from aiormq.exceptions import ConnectionInternalError
 
-from worker.amqp.connect import LOST, close
+from worker.amqp.connect import LOST
 from worker.amqp.publishing import Publication
 from worker.amqp.stream import StreamConnection
 
@@ -82,7 +82,7 @@ class ReplyNodes:
                 channel = await (await connection.channel()).get_underlay_channel()
                 await channel.basic_publish(b"", routing_key=f"{address.rpartition('.')[0]}.none")
             finally:
-                await close(connection)
+                await connection.close()
         except ConnectionInternalError:
             log.warning("reply.node_unreachable", node=node_of(address))
             return False

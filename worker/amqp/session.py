@@ -17,7 +17,7 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
 from heimdall.tasks import first_of
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S, close, connect, unavailable
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
@@ -229,9 +229,9 @@ class AmqpSession:
         return len(self._ledger)
 
     async def close(self) -> None:
-        """Close the consuming and publishing connections, taking at most `CLOSE_TIMEOUT_S` seconds."""
+        """Close the consuming and publishing connections, even if they are broken or silent."""
         self.lose("closed by this worker")
-        await asyncio.gather(close(self.consumer), close(self.publisher))
+        await asyncio.gather(self.consumer.close(), self.publisher.close())
 
     def _settle(self, frames: Sequence[bytes]) -> None:
         if not self._ledger:
@@ -291,7 +291,7 @@ async def open_session(
         await session.prepare(topology, prefetch_count)
     except BaseException as error:
         for connection in opened:
-            await close(connection)
+            await connection.close()
         if isinstance(error, LOST) or (isinstance(error, asyncio.CancelledError) and not _cancelled()):
             raise unavailable(url, error) from error
         raise

@@ -4,11 +4,9 @@ For each frame, aiormq switches between two tasks with two queues. It also copie
 publisher separately. This module copies a body once, handles a confirm at almost no cost, and processes all frames of
 one socket read before it returns to the event loop.
 
-The module plugs into aiormq's public hook `aiormq.TransportFactory` and follows AMQP 0-9-1 (sections 2.3.5 and 4.2). It
-also relies on behaviour that is not a public interface, and that needs checking when the libraries are upgraded:
+The module follows AMQP 0-9-1 (sections 2.3.5 and 4.2). It also relies on behaviour that is not a public interface, and
+that needs checking when the libraries are upgraded:
 
-- aio-pika passes `Connection.kwargs["transport_factory"]` on to aiormq.
-- aiormq passes an `ssl_context_provider` to the factory.
 - aiormq checks `at_eof` before it reads a frame.
 - aiormq takes any received frame as a sign of life, including the heartbeats that this module injects.
 - aiormq writes whole frames, so its writes can be interleaved with direct writes.
@@ -17,14 +15,16 @@ also relies on behaviour that is not a public interface, and that needs checking
 import asyncio
 import struct
 from collections.abc import Callable, Collection
-from typing import Any, Final
+from typing import Any, Final, cast
 
-import aio_pika
-from aiormq import TransportFactory
-from aiormq.exceptions import AMQPConnectionError, InvalidFrameError
+import structlog
+from aiormq.exceptions import InvalidFrameError
 from yarl import URL
 
+from heimdall.amqp.watched import WatchedConnection
 from worker.amqp.frames import BODY, DELIVER, FRAME, FRAME_END, HEADER, HEARTBEAT, ID_BYTES, METHOD, RETURN, frame
+
+log = structlog.get_logger(__name__)
 
 Take = Callable[[bytes, bytes, bytes], None]
 """Callback that receives an intercepted method's payload, content header and body.
@@ -212,45 +212,24 @@ class FrameReader(asyncio.StreamReader):
             passed.append(_HEARTBEAT_FRAME)
 
 
-class StreamConnection(aio_pika.Connection):
-    """An aio-pika connection whose stream can also be read and written directly."""
+class StreamConnection(WatchedConnection):
+    """A connection whose stream can also be read and written directly."""
 
     def __init__(self, url: URL, **options: Any) -> None:
-        super().__init__(url, **options)
-        self._factory = _Factory()
-        self.kwargs["transport_factory"] = self._factory
+        super().__init__(url, make_reader=FrameReader, **options)
 
     @property
     def reader(self) -> FrameReader:
         """The stream reader, once connected."""
-        return self._factory.reader
+        return cast("FrameReader", self._stream.reader)
 
     @property
     def writer(self) -> asyncio.StreamWriter:
         """The stream writer, once connected. Write whole frames only."""
-        return self._factory.writer
+        return self._stream.writer
 
-
-class _Factory(TransportFactory):
-    """Opens a connection like aiormq does (`asyncio.open_connection`), but with a `FrameReader`."""
-
-    reader: FrameReader
-    writer: asyncio.StreamWriter
-
-    async def create(self, url: URL, **options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        loop = asyncio.get_running_loop()
-        provider = options.pop("ssl_context_provider")
-        ssl = await provider.get_context() if url.scheme == "amqps" else None
-        self.reader = FrameReader(loop)
-        protocol = asyncio.StreamReaderProtocol(self.reader, loop=loop)
-        try:
-            transport, _ = await loop.create_connection(
-                lambda: protocol, url.host or "localhost", url.port or 0, ssl=ssl, **options
-            )
-        except OSError as error:
-            raise AMQPConnectionError(*error.args) from error
-        self.writer = asyncio.StreamWriter(transport, protocol, self.reader, loop)
-        return self.reader, self.writer
+    def _log_close_failure(self, error: BaseException) -> None:
+        log.debug("broker.close_failed", error=repr(error))
 
 
 def _check_end(octet: int) -> None:

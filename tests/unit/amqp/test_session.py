@@ -11,6 +11,7 @@ import aio_pika
 import pytest
 from pamqp import commands, frame
 
+from heimdall.amqp import watched
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy
 from worker.amqp import connect as connecting
@@ -26,35 +27,29 @@ PREFETCH = 4
 
 
 class SilentConnection:
-    """An open connection to a peer that does not respond."""
-
-    writer = transport = property(lambda self: self)
-
-    async def close(self):
-        """Wait for a response that never comes."""
-        await asyncio.Event().wait()
-
-    def abort(self):
-        """End the connection."""
+    """A connection that is never used."""
 
 
-async def test_cleanup_timeout_does_not_hide_the_connection_error(monkeypatch):
+async def test_cleanup_timeout_does_not_hide_the_connection_error(broker, monkeypatch):
     """A timeout during cleanup does not hide the error that kept an AMQP session from opening.
 
     A session has two connections. Here the second fails to open, and closing the first then times out.
     """
-    opened = iter([SilentConnection()])
+    proxy = Proxy(broker.url)
 
     async def connect(url, name):
-        for connection in opened:
-            return connection
-        raise ConnectionResetError("reset by peer")
+        if not proxy.thawed.is_set():
+            raise ConnectionResetError("reset by peer")
+        connection = await connecting.connect(url, name)
+        proxy.thawed.clear()
+        return connection
 
     monkeypatch.setattr(session, "connect", connect)
-    monkeypatch.setattr(connecting, "CLOSE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(watched, "CLOSE_TIMEOUT_S", 0.01)
     topology = Topology(queue="q", routing_key="r", queue_max_bytes=1, dead_max_bytes=1, declare=False)
-    with pytest.raises(Unavailable, match="reset by peer"):
-        await open_session("amqp://broker/", topology, prefetch_count=1, confirm_timeout=1, name="w")
+    async with proxy.running() as url:
+        with pytest.raises(Unavailable, match="reset by peer"):
+            await open_session(url, topology, prefetch_count=1, confirm_timeout=1, name="w")
 
 
 async def test_heartbeat_and_confirm_timeouts_have_descriptive_messages():
@@ -132,7 +127,7 @@ async def test_pausing_and_resuming_does_not_exceed_the_prefetch_limit(broker):
 
 async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, monkeypatch):
     """A session can close even if megabytes of data remain unsent because the broker has stopped reading."""
-    monkeypatch.setattr(connecting, "CLOSE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(watched, "CLOSE_TIMEOUT_S", 0.5)
     proxy = Proxy(broker.url)
     async with asyncio.timeout(60), proxy.running() as url:
         async with opened(url) as it:

@@ -43,7 +43,7 @@ def link(publish: Any) -> JobChannel:
     """Build a `JobChannel` that uses the given function to publish."""
     callbacks = SimpleNamespace(add=lambda _: None)
     channel, bare = SimpleNamespace(close_callbacks=callbacks), SimpleNamespace(basic_publish=publish)
-    return JobChannel(SimpleNamespace(), channel, bare)  # type: ignore[arg-type]
+    return JobChannel(SimpleNamespace(close=AsyncMock()), channel, bare)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("accepted", [True, False])
@@ -118,22 +118,6 @@ async def test_cancelling_a_publish_propagates_and_keeps_the_channel() -> None:
     assert not whole.lost.done()
 
 
-async def test_connection_that_hangs_on_close_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A connection attempt times out even if closing the half-open connection hangs."""
-
-    async def for_ever(*_: object) -> Any:
-        await asyncio.sleep(60)
-
-    async def opened(_: URL) -> SimpleNamespace:
-        return SimpleNamespace(close=for_ever)
-
-    monkeypatch.setattr("heimdall.amqp.connect._CLOSE_TIMEOUT_S", 0.1)
-    monkeypatch.setattr("heimdall.amqp.connect.open_connection", opened)
-    async with asyncio.timeout(60):
-        with pytest.raises(BrokerUnreachable):
-            await connect(Nodes([URL("amqp://localhost")]), for_ever, timeout=0.1)
-
-
 def silent_at_once(_: ssl.SSLSocket) -> None:
     """Act as a server that never sends anything."""
 
@@ -151,7 +135,7 @@ async def test_connecting_to_an_unresponsive_tls_server_times_out(
     talk: Callable[[ssl.SSLSocket], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client does not wait for an unresponsive server to complete the TLS shutdown."""
-    monkeypatch.setattr("heimdall.amqp.connect._CLOSE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("heimdall.amqp.watched.CLOSE_TIMEOUT_S", 0.2)
     authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(str(tmp_path / "ca.crt"))
@@ -235,7 +219,6 @@ async def test_closing_the_client_during_a_reconnect_does_not_leak_a_connection(
 ) -> None:
     """A channel that opens after the client was closed is closed too, and the waiting call fails."""
     links, broker = [link(None), link(None)], asyncio.Event()
-    monkeypatch.setattr("heimdall.amqp.channel.disconnect", AsyncMock())
 
     async def open_channel(*_: Any, **__: Any) -> JobChannel:
         opened = links.pop(0)

@@ -1,0 +1,144 @@
+"""A broker connection that notices a silent peer, and that always closes in time.
+
+A machine that loses its power or its network closes no socket. aiormq gives such a peer more than three heartbeat
+intervals, and then waits for unsent data to leave, which it never does. This module aborts the socket instead.
+
+It relies on two things that are not public interfaces: aio-pika passes `Connection.kwargs["transport_factory"]` on to
+aiormq, and aiormq passes an `ssl_context_provider` to that factory.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+import aio_pika
+from aiormq import TransportFactory
+from aiormq.abc import ExceptionType
+from aiormq.exceptions import AMQPConnectionError, ConnectionClosed
+from pamqp.common import FieldTable
+from yarl import URL
+
+logger = logging.getLogger(__name__)
+
+JOBS_HEARTBEAT_S: Final = 5
+"""Heartbeat interval of the connections that carry jobs, in seconds.
+
+Both sides give up after two silent intervals. A shorter interval would take a busy machine for a dead one.
+"""
+CLOSE_TIMEOUT_S: Final = 2.0
+"""Seconds that a connection may take to close before its socket is aborted."""
+_MISSED_HEARTBEATS: Final = 2
+_MIN_SILENCE_S: Final = _MISSED_HEARTBEATS * JOBS_HEARTBEAT_S
+_TICK_S: Final = 1.0
+
+MakeReader = Callable[..., asyncio.StreamReader]
+
+
+class WatchedConnection(aio_pika.Connection):
+    """An aio-pika connection that fails once the broker has been silent for two heartbeat intervals.
+
+    Args:
+        url: the broker's URL. Without a `heartbeat` parameter above 0, silence is not watched for.
+        client_properties: what the broker shows about the connection.
+        make_reader: creates the stream's reader, given the keyword `loop`.
+    """
+
+    def __init__(
+        self,
+        url: URL,
+        *,
+        client_properties: FieldTable | None = None,
+        make_reader: MakeReader = asyncio.StreamReader,
+        **options: Any,
+    ) -> None:
+        super().__init__(url, client_properties=client_properties, **options)
+        self._stream = self.kwargs["transport_factory"] = _Stream(make_reader)
+
+    async def connect(self, timeout: float | None = None) -> None:
+        """Connect, and begin to watch for silence. After a failure, nothing is left open."""
+        try:
+            await super().connect(timeout)
+        finally:
+            if self.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
+                self._stream.abort()
+                await super().close()
+        heartbeat = self.url.query.get("heartbeat", "")
+        if heartbeat.isdecimal() and int(heartbeat) > 0:
+            self._stream.watch(max(_MIN_SILENCE_S, _MISSED_HEARTBEATS * int(heartbeat)))
+
+    async def close(self, exc: ExceptionType | None = ConnectionClosed) -> None:
+        """Close the connection within `CLOSE_TIMEOUT_S`, even if it is broken, silent or blocked. Never raises."""
+        closing = asyncio.ensure_future(super().close(exc))
+        closing.add_done_callback(self._on_closed)
+        try:
+            await asyncio.wait({closing}, timeout=CLOSE_TIMEOUT_S)
+        finally:
+            self._stream.abort()
+
+    def _on_closed(self, closing: asyncio.Task[None]) -> None:
+        if not closing.cancelled() and (error := closing.exception()) is not None:
+            self._log_close_failure(error)
+
+    def _log_close_failure(self, error: BaseException) -> None:
+        logger.debug("closing the connection: %r", error)
+
+
+class _Protocol(asyncio.StreamReaderProtocol):
+    """The protocol of a stream, which also counts the seconds since data last arrived."""
+
+    silent_s = 0
+
+    def data_received(self, data: bytes) -> None:
+        self.silent_s = 0
+        super().data_received(data)
+
+
+class _Stream(TransportFactory):
+    """Opens a connection's stream like aiormq does, but keeps hold of it."""
+
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+    _protocol: _Protocol
+
+    def __init__(self, make_reader: MakeReader) -> None:
+        self._make_reader = make_reader
+        self._transport: asyncio.Transport | None = None
+        self._next_tick: asyncio.TimerHandle | None = None
+
+    async def create(self, url: URL, **options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        loop = asyncio.get_running_loop()
+        provider = options.pop("ssl_context_provider")
+        if url.scheme == "amqps":
+            # A silent peer does not complete the TLS shutdown, for which asyncio would wait half a minute.
+            options |= {"ssl": await provider.get_context(), "ssl_shutdown_timeout": CLOSE_TIMEOUT_S}
+        self.reader = self._make_reader(loop=loop)
+        self._protocol = _Protocol(self.reader, loop=loop)
+        try:
+            self._transport, _ = await loop.create_connection(
+                lambda: self._protocol, url.host or "localhost", url.port or 0, **options
+            )
+        except OSError as error:
+            raise AMQPConnectionError(*error.args) from error
+        self.writer = asyncio.StreamWriter(self._transport, self._protocol, self.reader, loop)
+        return self.reader, self.writer
+
+    def watch(self, limit_s: int) -> None:
+        """Abort the stream once nothing has arrived for `limit_s` seconds.
+
+        Silence is counted in ticks of the event loop, so a pause of this process is not held against the broker.
+        """
+        if self._protocol.silent_s >= limit_s:
+            self.reader.set_exception(AMQPConnectionError(f"no heartbeat from the broker for {limit_s} s"))
+            self.abort()
+        elif self._transport is not None:
+            self._protocol.silent_s += 1
+            self._next_tick = asyncio.get_running_loop().call_later(_TICK_S, self.watch, limit_s)
+
+    def abort(self) -> None:
+        """Close the socket at once, and drop any unsent data."""
+        if self._next_tick is not None:
+            self._next_tick.cancel()
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.abort()

@@ -1,10 +1,10 @@
 """Build the worker's components from its settings. `worker.service` starts and stops them."""
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
+from heimdall.amqp.nodes import Rotation
 from heimdall.model.session import SessionOptions
 from heimdall.store.client import connect
 from heimdall.wire.urls import split_urls
@@ -171,7 +171,7 @@ def session_opener(settings: Settings) -> Callable[[], Awaitable[AmqpSession]]:
         confirm_timeout=settings.confirm_timeout_s,
         name=settings.instance,
     )
-    return partial(on_next_node, deque(split_urls(settings.amqp_url.get_secret_value())), on_node)
+    return partial(on_next_node, Rotation(split_urls(settings.amqp_url.get_secret_value())), on_node)
 
 
 def load_options(settings: Settings) -> LoadOptions:

@@ -2,11 +2,9 @@
 
 import asyncio
 import logging
-import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
-from itertools import cycle, islice
 from typing import Final, TypeVar
 
 from aio_pika.abc import AbstractConnection
@@ -22,6 +20,7 @@ from tenacity import (
 )
 from yarl import URL
 
+from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.wire.urls import trusting_parameter
@@ -33,12 +32,10 @@ _HEARTBEAT_S: Final = 10
 two intervals loses its queue, and the events in it."""
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 2.0
-_LONGEST_TURN_S: Final = 5.0
-"""Longest time to spend connecting to one cluster node before trying the next, in seconds.
+_HEAD_START_S: Final = 1.0
+"""Seconds after which the next node of a cluster is tried as well. A healthy node nearby answers well within that."""
 
-It must allow for the dozen or so network round trips that connecting takes.
-"""
-
+_SILENT: Final = "it does not answer"
 _NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
 
 Prepared = TypeVar("Prepared")
@@ -49,36 +46,49 @@ class Nodes:
 
     def __init__(self, urls: Sequence[URL]) -> None:
         self.urls = urls
-        self._turns = cycle(urls)
+        self._rotation = Rotation(urls)
 
     def __str__(self) -> str:
         return " or ".join(map(without_password, self.urls))
 
-    async def first(self, attempt: Callable[[URL], Awaitable[Prepared]], timeout: float = math.inf) -> Prepared:
-        """Call `attempt` on each node in turn, and return the first successful result.
+    async def first(
+        self, attempt: Callable[[URL], Awaitable[tuple[AbstractConnection, Prepared]]], timeout: float
+    ) -> Prepared:
+        """Call `attempt` once on each node, and return what the first successful call has prepared.
 
-        Each node is tried once, and gets an equal part of `timeout` seconds. If there is only one node, its exception
-        propagates unchanged.
+        If there is only one node, its exception propagates unchanged.
+
+        Args:
+            attempt: returns a new connection, and what it has prepared on it.
+            timeout: seconds after which the caller gives up. Every node is tried well before that.
 
         Raises:
             BrokerUnreachable: `attempt` raised this error for every node.
             ConnectionError: all nodes failed. The message gives the reason for each.
         """
-        if len(self.urls) == 1:
-            return await attempt(self.urls[0])
-        errors: dict[URL, Exception] = {}
-        for url in islice(self._turns, len(self.urls)):
-            try:
-                async with asyncio.timeout(min(_LONGEST_TURN_S, timeout / (len(self.urls) + 1))):
-                    return await attempt(url)
-            except Exception as error:
-                if why_lost(error) is None and not isinstance(error, BrokerUnreachable):
-                    raise
-                errors[url] = error
+        _, prepared = await self._rotation.first(
+            attempt,
+            head_start_s=min(_HEAD_START_S, timeout / (len(self.urls) + 1)),
+            discard=lambda opened: opened[0].close(),
+            failed=self._failure,
+        )
+        return prepared
+
+    def _failure(self, errors: dict[URL, Exception]) -> Exception:
+        for error in errors.values():
+            if why_lost(error) is None and not isinstance(error, BrokerUnreachable):
+                return error
         if all(isinstance(error, BrokerUnreachable) for error in errors.values()):
-            raise errors.popitem()[1]
-        reasons = (f"{url.host_port_subcomponent}: {reason_of(error)}" for url, error in errors.items())
-        raise ConnectionError("; ".join(reasons))
+            return errors.popitem()[1]
+        return ConnectionError(self.reasons())
+
+    def reasons(self) -> str:
+        """Say why each node failed in the latest call of `first`."""
+        errors = self._rotation.errors
+        if not errors:
+            return _SILENT
+        reasons = {url: reason_of(errors[url]) if url in errors else _SILENT for url in self.urls}
+        return "; ".join(f"{url.host_port_subcomponent}: {reason}" for url, reason in reasons.items())
 
 
 async def connect(
@@ -104,7 +114,7 @@ async def connect(
         async with asyncio.timeout(timeout):
             return await retrying(nodes.first, partial(_connect_once, prepare=prepare), timeout)
     except (RetryError, TimeoutError) as error:
-        last = failures[-1] if failures else "it does not answer"
+        last = failures[-1] if failures else nodes.reasons()
         raise BrokerUnreachable(f"no connection to {nodes} within {timeout:.3g} s: {last}") from error
 
 
@@ -113,13 +123,15 @@ async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
     return connection
 
 
-async def _connect_once(url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]]) -> Prepared:
+async def _connect_once(
+    url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]]
+) -> tuple[AbstractConnection, Prepared]:
     try:
         connection = await open_connection(url)
     except (AuthenticationError, ProbableAuthenticationError) as error:
         raise BrokerUnreachable(f"{without_password(url)} refused the login: {error}", final=True) from error
     try:
-        return await prepare(connection)
+        return connection, await prepare(connection)
     except BaseException:
         await connection.close()
         raise

@@ -12,6 +12,7 @@ import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
 from pydantic import ValidationError
+from yarl import URL
 
 from heimdall.amqp.channel import check_url, nodes_of, user_of
 from heimdall.amqp.connect import broker_errors, open_connection, was_cancelled
@@ -195,10 +196,15 @@ async def connect(url: str, timeout: float = _PATIENCE_S) -> AbstractConnection:
         CaptureError: the URL is not valid.
         BrokerUnreachable: no connection within the timeout, or the login was refused.
     """
+
+    async def attempt(node: URL) -> tuple[AbstractConnection, AbstractConnection]:
+        connection = await open_connection(node, "heimdall ctl")
+        return connection, connection
+
     nodes = nodes_of(url)
     with broker_errors(f"no connection to {nodes}"):
         async with asyncio.timeout(timeout):
-            return await nodes.first(lambda node: open_connection(node, "heimdall ctl"), timeout)
+            return await nodes.first(attempt, timeout)
 
 
 def all_of(expected: Collection[str]) -> Callable[[Replies], bool]:

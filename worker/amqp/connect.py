@@ -1,13 +1,13 @@
 """Open connections to the broker, and say why one cannot be opened."""
 
-from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import aiormq.exceptions
 from pamqp.common import FieldTable
 from yarl import URL
 
+from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
 from worker.amqp.message import tolerate_bad_content
 from worker.amqp.stream import StreamConnection
@@ -18,7 +18,15 @@ STEP_TIMEOUT_S: Final = 15.0
 LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
 """Exceptions that aio-pika and aiormq raise when a channel or connection is lost."""
 
-Opened = TypeVar("Opened")
+_HEAD_START_S: Final = 3.0
+"""Seconds after which the next node of a cluster is tried as well. Opening a session takes dozens of round trips."""
+
+
+class _Closable(Protocol):
+    async def close(self) -> None: ...
+
+
+Opened = TypeVar("Opened", bound=_Closable)
 
 
 def unavailable(url: str, error: BaseException) -> Unavailable:
@@ -26,22 +34,20 @@ def unavailable(url: str, error: BaseException) -> Unavailable:
     return Unavailable(f"RabbitMQ at {_where(url)}: {explain(error, encrypted=_encrypted(url))}")
 
 
-async def on_next_node(urls: deque[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
-    """Call `attempt` with each broker node's URL until one succeeds.
-
-    The URLs are rotated, so that the next call starts with the following node.
+async def on_next_node(urls: Rotation[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
+    """Call `attempt` with each broker node's URL, and return the first success.
 
     Raises:
         Unavailable: every node failed. The message lists the reasons.
     """
-    reasons = []
-    for _ in range(len(urls)):
-        urls.rotate(-1)
-        try:
-            return await attempt(urls[-1])
-        except Unavailable as error:
-            reasons.append(str(error))
-    raise Unavailable("; ".join(reasons))
+    return await urls.first(
+        attempt, head_start_s=_HEAD_START_S, discard=lambda opened: opened.close(), failed=_all_failed
+    )
+
+
+def _all_failed(errors: dict[str, Exception]) -> Exception:
+    unexpected = (error for error in errors.values() if not isinstance(error, Unavailable))
+    return next(unexpected, None) or Unavailable("; ".join(map(str, errors.values())))
 
 
 async def connect(url: str, name: str) -> StreamConnection:

@@ -1,6 +1,5 @@
 """Check RabbitMQ's connection, version, exchanges, queues and permissions, and look for duplicate worker names."""
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -15,6 +14,7 @@ from aiormq.exceptions import (
 )
 
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
+from heimdall.amqp.nodes import Rotation
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
@@ -76,7 +76,7 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
             raise unavailable(node, error) from error
 
     try:
-        connection = await on_next_node(deque(split_urls(url)), connected)
+        connection = await on_next_node(Rotation(split_urls(url)), connected)
     except Unavailable as error:
         yield BROKER.wrong("connection", str(error), _connection_remedy(str(error)))
         yield BROKER.skipped("exchanges, queues and rights", "no connection")

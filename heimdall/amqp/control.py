@@ -18,12 +18,15 @@ from heimdall.amqp.channel import check_url, nodes_of, user_of
 from heimdall.amqp.connect import broker_errors, open_connection, was_cancelled
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.errors import BrokerUnreachable
+from heimdall.tasks import cancel_all
 from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
 
 ROLL_CALL_S: Final = 1.0
 """Seconds to wait for replies to a ping. Workers normally reply within milliseconds."""
 _PATIENCE_S: Final = 5.0
 """Timeout in seconds for connecting, for publishing a command, and for the first reply."""
+_CONFIRM_S: Final = 2.0
+"""Seconds after which a command counts as sent without a confirm, if the broker still responds."""
 _TOGETHER_S: Final = 0.2
 """Extra seconds to wait after a pinged worker has replied, to detect a second worker with the same name."""
 
@@ -119,8 +122,7 @@ class Fleet:
         )
         with broker_errors("the broker did not accept the command"):
             try:
-                exchange = await self._channel.get_exchange(EXCHANGE, ensure=False)
-                await exchange.publish(message, key, mandatory=True, timeout=_PATIENCE_S)
+                await self._publish(message, key, sent)
             except PublishError:
                 return None
             except DeliveryError:
@@ -135,6 +137,25 @@ class Fleet:
                     raise
                 raise BrokerUnreachable("the broker stopped responding") from None
         return sent
+
+    async def _publish(self, message: aio_pika.Message, key: str, sent: SentCommand) -> None:
+        """Publish a command, and wait for a sign that the broker has routed it.
+
+        The confirm is one such sign, but it stays away while any worker's queue is on a silent node. A worker's reply
+        is another, and so is the broker's answer to a later request on the same channel.
+        """
+        exchange = await self._channel.get_exchange(EXCHANGE, ensure=False)
+        confirmed = asyncio.ensure_future(exchange.publish(message, key, mandatory=True))
+        replied = asyncio.ensure_future(sent.until(bool, _CONFIRM_S))
+        try:
+            await asyncio.wait({confirmed, replied}, return_when=asyncio.FIRST_COMPLETED)
+            if not confirmed.done() and not sent.replies:
+                async with asyncio.timeout(_PATIENCE_S - _CONFIRM_S):
+                    await self._channel.set_qos(prefetch_count=0)  # Changes nothing, and needs no permission.
+            if confirmed.done():
+                confirmed.result()
+        finally:
+            await cancel_all({confirmed, replied})
 
     async def listen(self) -> None:
         """Start to receive replies."""
@@ -183,9 +204,10 @@ async def open_fleet(url: str, timeout: float = _PATIENCE_S) -> AsyncIterator[Fl
 
 async def _fleet(connection: AbstractConnection, user: str | None) -> Fleet:
     with broker_errors("cannot subscribe to the workers' answers"):
-        channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
-        fleet = Fleet(channel, user)
-        await fleet.listen()
+        async with asyncio.timeout(_PATIENCE_S):
+            channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
+            fleet = Fleet(channel, user)
+            await fleet.listen()
     return fleet
 
 

@@ -7,7 +7,9 @@ is full, reconnects if necessary, and republishes the job under the same id. A d
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception, stop_after_delay
@@ -26,6 +28,8 @@ CONFIRM_TIMEOUT_S: Final = 30.0
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 5.0
 _LOG_EVERY_S: Final = 10.0
+_LAST_ERROR_S: Final = 0.25
+"""Seconds beyond the patience in which an attempt that was given all of it can still fail, and say why."""
 
 
 class Sender:
@@ -78,11 +82,7 @@ class Sender:
         Raises:
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        try:
-            await self._retrying()(self._connection.open)
-        except RetryError as error:
-            last = error.last_attempt.exception()
-            raise BrokerUnreachable(f"{last}; gave up after {self._patience_s:g} s") from last
+        await self._patiently(self._connection.open, "no connection")
 
     async def send(self, job: JobMessage) -> None:
         """Publish one job, retrying until the broker confirms it.
@@ -91,21 +91,30 @@ class Sender:
             PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        try:
-            await self._retrying()(self._attempt, job)
-        except RetryError as error:
-            last = error.last_attempt.exception()
-            if isinstance(last, PublishRefused | BrokerUnreachable):
-                raise last from None
-            raise BrokerUnreachable(f"no confirm of job {job.job_id} in {self._patience_s:g} s: {last}") from last
+        await self._patiently(partial(self._attempt, job), f"no confirm of job {job.job_id}")
 
-    def _retrying(self) -> AsyncRetrying:
-        return AsyncRetrying(
+    async def _patiently(self, attempt: Callable[[], Awaitable[None]], missed: str) -> None:
+        """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`."""
+        last: BaseException | None = None
+
+        def note(state: RetryCallState) -> None:
+            nonlocal last
+            last = state.outcome.exception() if state.outcome else None
+            self._log(last)
+
+        retrying = AsyncRetrying(
             retry=retry_if_exception(_is_transient),
             stop=stop_after_delay(self._patience_s),
             wait=backoff(_FIRST_WAIT_S, _LONGEST_WAIT_S),
-            before_sleep=self._log,
+            after=note,
         )
+        with suppress(RetryError, TimeoutError):
+            async with asyncio.timeout(self._patience_s + _LAST_ERROR_S):
+                return await retrying(attempt)
+        if isinstance(last, PublishRefused):
+            raise last from None
+        cause = last if isinstance(last, BrokerUnreachable) else f"{missed}: {last or 'the broker does not answer'}"
+        raise BrokerUnreachable(f"{cause}; gave up after {self._patience_s:g} s") from last
 
     async def _attempt(self, job: JobMessage) -> None:
         link = await self._connection.linked()
@@ -123,11 +132,11 @@ class Sender:
         if not task.cancelled() and task.exception() is not None:
             self._failure = self._failure or task.exception()
 
-    def _log(self, state: RetryCallState) -> None:
+    def _log(self, error: BaseException | None) -> None:
         if time.monotonic() - self._logged_at < _LOG_EVERY_S:  # All outstanding jobs would report the same.
             return
         self._logged_at = time.monotonic()
-        logger.info("waiting for the broker: %s", state.outcome.exception() if state.outcome else "no reply")
+        logger.info("waiting for the broker: %s", error)
 
 
 def _is_transient(error: BaseException) -> bool:

@@ -4,11 +4,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Self, Unpack
 
+from heimdall.amqp.reconnecting import DEFAULT_CONNECT_TIMEOUT_S
 from heimdall.capture import Capture
 from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.loop_thread import LoopThread
-from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions, PublishOptions
+from heimdall.options import JobOptions, PublishOptions
 from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable
 from heimdall.wire.job import ROUTING_KEY
@@ -23,7 +24,7 @@ class BlockingClient:
 
     Args:
         url: the broker's URL, as for `HeimdallClient`. In tests, pass a `heimdall.testing.LocalClient` instead.
-        connect_timeout: how long to keep trying to connect, in seconds.
+        connect_timeout: how long to keep trying to connect, as for `HeimdallClient`.
         routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
@@ -34,7 +35,11 @@ class BlockingClient:
     """
 
     def __init__(
-        self, url: str | HeimdallClient, *, connect_timeout: float = DEFAULT_TIMEOUT_S, routing_key: str = ROUTING_KEY
+        self,
+        url: str | HeimdallClient,
+        *,
+        connect_timeout: float = DEFAULT_CONNECT_TIMEOUT_S,
+        routing_key: str = ROUTING_KEY,
     ) -> None:
         if not isinstance(url, HeimdallClient):
             self._client = HeimdallClient(url, connect_timeout=connect_timeout, routing_key=routing_key)

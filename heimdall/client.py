@@ -11,7 +11,7 @@ from typing import Any, Final, Self, Unpack, cast
 
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, with_claim
 from heimdall.amqp.publisher import Sender
-from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.reconnecting import DEFAULT_CONNECT_TIMEOUT_S, Connection
 from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
@@ -20,7 +20,6 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.options import (
     DEFAULT_OUTSTANDING,
     DEFAULT_PATIENCE_S,
-    DEFAULT_TIMEOUT_S,
     JobOptions,
     PublishOptions,
     check_options,
@@ -50,7 +49,8 @@ class HeimdallClient:
 
     Args:
         url: `amqp://user:password@host:port/vhost` or `amqps://...`. For a cluster, separate the URLs by spaces.
-        connect_timeout: how long to keep trying to connect, in seconds.
+        connect_timeout: how long to keep trying to connect, in seconds. If you set it, it also limits reconnecting,
+            which otherwise goes on until the call's own `timeout`.
         routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
@@ -61,7 +61,9 @@ class HeimdallClient:
         45.11
     """
 
-    def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S, routing_key: str = ROUTING_KEY) -> None:
+    def __init__(
+        self, url: str, *, connect_timeout: float = DEFAULT_CONNECT_TIMEOUT_S, routing_key: str = ROUTING_KEY
+    ) -> None:
         self._asker = RpcClient()
         self._connection = Connection(url, connect_timeout, self._asker.on_reply, routing_key)
         self._transport = QueueTransport(self)

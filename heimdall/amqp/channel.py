@@ -154,7 +154,9 @@ class JobChannel:
             refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel: {error}") from error
         except TimeoutError:
-            raise self._break(f"no confirm within {timeout:.3g} s: is the broker blocked by an alarm?") from None
+            raise self._break(
+                f"no confirm within {timeout:.3g} s: the broker may be blocked by an alarm, or cut off from its cluster"
+            ) from None
         except Exception as error:
             raise self._break(why_lost(error) or repr(error)) from error
         except asyncio.CancelledError:

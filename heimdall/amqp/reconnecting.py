@@ -10,10 +10,18 @@ from heimdall.amqp.channel import REFUSES_ALL, JobChannel, OnReply, check_routin
 from heimdall.amqp.connect import Nodes, with_heartbeat
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
 from heimdall.errors import BrokerUnreachable, HeimdallError
+from heimdall.options import DEFAULT_TIMEOUT_S
 from heimdall.wire.job import ROUTING_KEY
 
 _ELECTION_S: Final = 30.0
 """Seconds after losing a broker node during which its queues may still be electing new leaders."""
+
+
+class FirstConnection(float):
+    """A timeout in seconds that limits only the first connection. Later, each call's own timeout governs."""
+
+
+DEFAULT_CONNECT_TIMEOUT_S: Final = FirstConnection(DEFAULT_TIMEOUT_S)
 
 
 class Connection:
@@ -21,7 +29,7 @@ class Connection:
 
     Args:
         url: `amqp://user:password@host:port/vhost` or `amqps://...`. For a cluster, separate URLs by spaces.
-        timeout: seconds allowed for connecting, including retries.
+        timeout: seconds allowed for connecting, including retries. See also `FirstConnection`.
         on_reply: called with every reply. It must not block.
         routing_key: the key with which all jobs are published.
 
@@ -35,6 +43,7 @@ class Connection:
         self._timeout = timeout
         self._on_reply = on_reply
         self._link: JobChannel | None = None
+        self._has_connected = False
         self._lost_at = -math.inf
         self._linking = asyncio.Lock()
         self._failure: BrokerUnreachable | None = None  # The error of the last failed connection attempt.
@@ -53,13 +62,21 @@ class Connection:
         """
         return time.monotonic() < self._lost_at + _ELECTION_S
 
+    def is_worth_retrying(self, error: BrokerUnreachable) -> bool:
+        """Return whether a call that still has time should call `linked` again after this error."""
+        return self._has_connected and isinstance(self._timeout, FirstConnection) and not error.final
+
+    def open_lazily(self) -> None:
+        """Let the first call connect, so that connecting counts towards that call's timeout."""
+        self._loop = asyncio.get_running_loop()
+
     async def open(self) -> None:
         """Connect.
 
         Raises:
             BrokerUnreachable: no connection within the timeout.
         """
-        self._loop = asyncio.get_running_loop()
+        self.open_lazily()
         await self.linked()
 
     async def close(self) -> None:
@@ -85,8 +102,8 @@ class Connection:
             if self._link is not None and self._link.lost.done():
                 if self._link.lost.result() != REFUSES_ALL:
                     self._lost_at = time.monotonic()
-                await self._link.close()
-                self._link = None
+                lost, self._link = self._link, None
+                await lost.close()
             if self._link is None:
                 # Time spent waiting for other tasks' attempts counts towards this call's timeout.
                 left_s, min_s = self._timeout - (time.monotonic() - began), self._timeout / 10
@@ -94,6 +111,7 @@ class Connection:
                 if failure is not None and (failure.final or left_s < min_s):
                     raise copy(failure)
                 self._link = await self._new_link(max(left_s, min_s))
+                self._has_connected = True
             return self._link
 
     async def _new_link(self, timeout: float) -> JobChannel:

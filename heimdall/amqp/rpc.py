@@ -10,7 +10,7 @@ from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
-from heimdall.errors import LocalizationTimeout, PublishRefused
+from heimdall.errors import BrokerUnreachable, LocalizationTimeout, PublishRefused
 from heimdall.wire.job import ROUTING_KEY
 
 logger = logging.getLogger(__name__)
@@ -47,6 +47,8 @@ class _Call:
     refusals: list[PublishRefused] = field(default_factory=list)
     confirmed: bool = False
     trouble: str = "there is no connection to the broker"
+    unreachable: str | None = None
+    """Why reconnecting has failed, unless it has succeeded since."""
 
     @property
     def always_refused(self) -> bool:
@@ -90,6 +92,8 @@ class RpcClient:
             async with asyncio.timeout(timeout):
                 return await self._until_answered(connection, call)
         except TimeoutError:
+            if call.unreachable is not None:
+                raise BrokerUnreachable(f"{call.unreachable}; gave up after {timeout:.3g} s") from None
             if call.always_refused:
                 raise call.refusals[-1] from None
             story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
@@ -113,7 +117,14 @@ class RpcClient:
     async def _attempt(self, connection: Connection, call: _Call) -> RawReply:
         if call.reply.done():  # The reply came between two attempts.
             return call.reply.result()
-        link = await connection.linked()
+        try:
+            link = await connection.linked()
+        except BrokerUnreachable as error:
+            if not connection.is_worth_retrying(error):
+                raise
+            call.unreachable = str(error)
+            raise _NoReplyYet from error
+        call.unreachable = None
         await _publish(link, call, is_failing_over=connection.is_failing_over)
         either: set[asyncio.Future[Any]] = {call.reply, link.lost}
         await asyncio.wait(either, timeout=call.attempt_timeout, return_when=asyncio.FIRST_COMPLETED)
@@ -127,7 +138,7 @@ class RpcClient:
 
 async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> None:
     call.publishes += 1
-    call.trouble = "the broker has not confirmed it: is it blocked by an alarm?"
+    call.trouble = "the broker has not confirmed it: it may be blocked by an alarm, or cut off from its cluster"
     try:
         await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
         call.confirmed = True

@@ -12,7 +12,7 @@ from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
 from heimdall.amqp.job_message import JobMessage
-from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.reconnecting import Connection, FirstConnection
 from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.errors import HeimdallError
@@ -32,7 +32,7 @@ from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
 
 Value = TypeVar("Value")
-_CONNECT_S: Final = 3.0
+_CONNECT_S: Final = FirstConnection(3.0)
 
 
 class Gateway:
@@ -160,7 +160,7 @@ class Gateway:
                 self._connections[caller.url] = Connection(
                     caller.url, _CONNECT_S, self._rpc.on_reply, self.options.routing_key
                 )
-            await self._connections[caller.url].open()
+                self._connections[caller.url].open_lazily()
             return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
         except HeimdallError as error:
             raise of_client(error, job.job_id) from None

@@ -30,7 +30,9 @@ _MAX_CONNECTIONS: Final = 10_000
 redis-py's default pool has only 100 connections, and further concurrent calls would fail.
 """
 _NODE_TIME: Final = 0.4
-"""Fraction of the timeout allowed for one Sentinel or cluster node, which leaves time to try another."""
+"""Fraction of the timeout allowed for one cluster node, which leaves time to try another."""
+_SENTINEL_TIME: Final = 0.9
+"""Fraction of the timeout allowed for a Sentinel. All are asked at once; the rest lets the error name a silent one."""
 _SENTINEL_POLL_S: Final = 0.25
 """Interval in seconds at which the Sentinels are asked for the current Redis primary.
 
@@ -176,10 +178,6 @@ class _SentinelClient(RedisClient):
 
     _following: asyncio.Task[None] | None = None
 
-    async def rediscover(self) -> None:
-        self._sentinels.rotate()
-        await super().rediscover()
-
     async def sentinel_faults(self) -> list[str]:
         return await self._sentinels.faults(self._redis.connection_pool.service_name)
 
@@ -188,6 +186,7 @@ class _SentinelClient(RedisClient):
         if following is not None:
             await cancel_all({following})
         await super().close()
+        await self._sentinels.stop_asking()
         for sentinel in self._sentinels.sentinels:
             with suppress(*FAILURES):
                 await self._limited(sentinel.aclose())
@@ -200,7 +199,7 @@ class _SentinelClient(RedisClient):
             "protocol": options["protocol"],
             "retry": Retry(NoBackoff(), 0),
             **{name: value for name, value in options.items() if name.startswith("ssl")},
-            **_node_timeouts(self._timeout_s),
+            **_node_timeouts(_SENTINEL_TIME * self._timeout_s),
         }
         self._sentinels = Sentinels(address.nodes, sentinel_kwargs=for_sentinels)
         return _checked(self._sentinels.master_for(address.service, **options))
@@ -258,7 +257,7 @@ class _ClusterClient(RedisClient):
             startup_nodes=[ClusterNode(host, port) for host, port in address.nodes],
             dynamic_startup_nodes=False,  # The URL's host names outlive the addresses of the nodes.
             retry=Retry(NoBackoff(), 1),  # It reads the slots again before the retry.
-            **_for_any_node(options) | _node_timeouts(self._timeout_s),
+            **_for_any_node(options) | _node_timeouts(_NODE_TIME * self._timeout_s),
         )
 
     async def _call(self, call: Awaitable[Any]) -> Any:
@@ -302,7 +301,7 @@ def _for_any_node(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _node_timeouts(timeout_s: float) -> dict[str, Any]:
-    return dict.fromkeys(("socket_timeout", "socket_connect_timeout"), _NODE_TIME * timeout_s)
+    return dict.fromkeys(("socket_timeout", "socket_connect_timeout"), timeout_s)
 
 
 @cache

@@ -21,7 +21,8 @@ from heimdall.amqp.replies import read_reply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.amqp.subscriber import subscribe
 from heimdall.capture import Capture, receiver
-from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.doctor import passwords
+from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import (
     BadReply,
     BrokerUnreachable,
@@ -71,16 +72,20 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float, rout
         yield _WORKER.skipped("answer", "no connection")
     else:
         yield _BROKER.well("connection", "the login is accepted")
+        for finding in passwords.of_broker(_BROKER, url):
+            yield finding
         async for finding in examine_nodes(url, timeout_s):
             yield finding
-        job = make_job(_capture(), user_id=connection.user, deadline_ms=_LONG_AGO_MS)
+        job = expired_job(connection.user)
         async for finding in _sent(rpc, connection, job, timeout_s):
             yield finding
         yield await _events(url, timeout_s)
     finally:
         await connection.close()
     if redis_url is not None:
-        yield await _stored(redis_url)
+        yield (stored := await _stored(redis_url))
+        for finding in passwords.of_redis(_STORE, redis_url) if stored.state is State.WELL else ():
+            yield finding
 
 
 async def examine_nodes(url: str, timeout_s: float) -> Findings:
@@ -201,6 +206,8 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
     return "start a worker once: it declares exchanges and queues; or import deploy/rabbitmq/definitions.json"
 
 
-def _capture() -> Capture:
+def expired_job(user_id: str | None) -> JobMessage:
+    """Build a test job, which a worker answers without computing it."""
     where = receiver("heimdall-doctor", latitude=0.0, longitude=0.0)
-    return Capture(samples=np.zeros((1, _SAMPLES), np.complex64), sample_rate=_RATE, receivers=[where])
+    capture = Capture(samples=np.zeros((1, _SAMPLES), np.complex64), sample_rate=_RATE, receivers=[where])
+    return make_job(capture, user_id=user_id, deadline_ms=_LONG_AGO_MS)

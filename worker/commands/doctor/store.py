@@ -7,6 +7,7 @@ from typing import Final
 
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
+from heimdall.doctor import passwords
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.store.client import FAILURES
 from heimdall.wire.job import ROUTING_KEY
@@ -52,8 +53,8 @@ async def examine_store(settings: Settings) -> Findings:
             yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
             yield STORE.skipped("the worker's commands", "no connection")
             return
-        for fault in await store.commands.sentinel_faults():
-            yield STORE.note("Sentinel", fault, "start or repair it: a failover needs a majority of the Sentinels")
+        async for finding in _url(store, settings):
+            yield finding
         calls = await _calls(store)
         yield calls
         if calls.state is State.WELL:
@@ -73,6 +74,13 @@ async def examine_store(settings: Settings) -> Findings:
         yield _refused("connection", store.explain(error), "check that every primary runs")
     finally:
         await store.close()
+
+
+async def _url(store: StoreConnection, settings: Settings) -> Findings:
+    for fault in await store.commands.sentinel_faults():
+        yield STORE.note("Sentinel", fault, "start or repair it: a failover needs a majority of the Sentinels")
+    for finding in passwords.of_redis(STORE, settings.redis_url.get_secret_value()):
+        yield finding
 
 
 async def _calls(store: StoreConnection) -> Finding:

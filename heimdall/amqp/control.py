@@ -24,7 +24,12 @@ from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
 ROLL_CALL_S: Final = 1.0
 """Seconds to wait for replies to a ping. Workers normally reply within milliseconds."""
 _PATIENCE_S: Final = 5.0
-"""Timeout in seconds for connecting, for publishing a command, and for the first reply."""
+"""Timeout in seconds for connecting, and for the first reply."""
+REQUEST_S: Final = 15.0
+"""Timeout in seconds for a request to the broker.
+
+While a node is silent, a channel that touches one of its queues stalls for the 7 s in which Erlang tries to reach it.
+"""
 _CONFIRM_S: Final = 2.0
 """Seconds after which a command counts as sent without a confirm, if the broker still responds."""
 _TOGETHER_S: Final = 0.2
@@ -132,6 +137,8 @@ class Fleet:
                 if "NOT_FOUND" in str(error):  # No worker has declared the exchange yet.
                     return None
                 raise
+            except TimeoutError:
+                raise BrokerUnreachable(f"the broker did not accept the command within {REQUEST_S:g} s") from None
             except asyncio.CancelledError:
                 if was_cancelled():
                     raise
@@ -150,7 +157,7 @@ class Fleet:
         try:
             await asyncio.wait({confirmed, replied}, return_when=asyncio.FIRST_COMPLETED)
             if not confirmed.done() and not sent.replies:
-                async with asyncio.timeout(_PATIENCE_S - _CONFIRM_S):
+                async with asyncio.timeout(REQUEST_S - _CONFIRM_S):
                     await self._channel.set_qos(prefetch_count=0)  # Changes nothing, and needs no permission.
             if confirmed.done():
                 confirmed.result()
@@ -204,7 +211,7 @@ async def open_fleet(url: str, timeout: float = _PATIENCE_S) -> AsyncIterator[Fl
 
 async def _fleet(connection: AbstractConnection, user: str | None) -> Fleet:
     with broker_errors("cannot subscribe to the workers' answers"):
-        async with asyncio.timeout(_PATIENCE_S):
+        async with asyncio.timeout(REQUEST_S):
             channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
             fleet = Fleet(channel, user)
             await fleet.listen()

@@ -14,7 +14,7 @@ from yarl import URL
 
 from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
-from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
+from heimdall.amqp.control import REQUEST_S, ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, Rollback
 from heimdall.wire.job import EXCHANGE
@@ -158,7 +158,7 @@ class Sources:
     async def _lacks_exchange(self) -> bool:
         try:
             async with self._connection.channel() as channel:
-                await channel.declare_exchange(EXCHANGE, passive=True, timeout=_TIMEOUT_S)
+                await channel.declare_exchange(EXCHANGE, passive=True, timeout=REQUEST_S)
         except (ChannelAccessRefused, ChannelNotFoundEntity) as error:
             return isinstance(error, ChannelNotFoundEntity)
         return False
@@ -167,7 +167,7 @@ class Sources:
         """Query a queue with a passive declaration. A separate channel is used, because an error closes the channel."""
         try:
             async with self._connection.channel() as channel:
-                answer = (await channel.declare_queue(name, passive=True, timeout=_TIMEOUT_S)).declaration_result
+                answer = (await channel.declare_queue(name, passive=True, timeout=REQUEST_S)).declaration_result
                 return QueueFigures(name, answer.message_count, answer.consumer_count)
         except ChannelAccessRefused:  # Newer brokers require a permission for this.
             return QueueFigures(name)

@@ -15,6 +15,7 @@ from aiormq.exceptions import (
 
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
 from heimdall.amqp.nodes import Rotation
+from heimdall.doctor import passwords
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
@@ -35,6 +36,7 @@ from worker.amqp.topology import (
     prove_may_declare,
     prove_may_publish,
 )
+from worker.commands.doctor.answers import examine_answers
 from worker.commands.doctor.host import older
 from worker.commands.doctor.members import examine_members
 from worker.config import Settings
@@ -62,7 +64,7 @@ _SAME_NAME: Final = "another worker of this name"
 
 
 async def examine_broker(settings: Settings, management_url: str | None = None) -> Findings:
-    """Check that RabbitMQ meets a worker's needs. The checks create nothing except a temporary queue.
+    """Check that RabbitMQ meets a worker's needs. The checks create only a temporary queue and a test job.
 
     Yields:
         The result of each check.
@@ -85,8 +87,12 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
         yield _release(connection, settings)
         async for finding in _permissions(connection, topology_of(settings), settings.instance):
             yield finding
+        if answers := await examine_answers(connection, settings.queue):
+            yield answers
     finally:
         await connection.close()
+    for finding in passwords.of_broker(BROKER, url):
+        yield finding
     async for finding in examine_nodes(url, STEP_TIMEOUT_S):
         yield finding
     async for finding in examine_members(url, settings.queue, management_url):

@@ -1,0 +1,59 @@
+"""Check that the workers which consume the job queue also answer jobs."""
+
+import asyncio
+from typing import Final
+
+from aio_pika.abc import AbstractConnection
+from aiormq.abc import AbstractChannel, DeliveredMessage
+from aiormq.exceptions import ChannelClosed
+
+from heimdall.amqp.job_message import REPLY_TO
+from heimdall.doctor.checks import expired_job
+from heimdall.doctor.finding import Finding, Part
+from heimdall.errors import reason_of
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S
+
+WORKERS: Final = Part("workers")
+ANSWER_S: Final = 15.0
+"""Seconds to wait for an answer. A worker calls itself stalled after the same time, by default."""
+_LOOK_S: Final = 0.25
+_WHAT: Final = "answer"
+_CURE: Final = "read each worker's /health/ready, and check that all RabbitMQ nodes respond: see docs/runbook.md"
+
+
+async def examine_answers(connection: AbstractConnection, queue: str) -> Finding | None:
+    """Send an expired test job straight to the queue, as a worker's user may. Returns None if nobody consumes."""
+    try:
+        async with asyncio.timeout(ANSWER_S + STEP_TIMEOUT_S), connection.channel(publisher_confirms=False) as channel:
+            return await _ask(await channel.get_underlay_channel(), queue)
+    except ChannelClosed:  # The queue or a permission is missing, which other checks report.
+        return None
+    except LOST as error:
+        return WORKERS.wrong(_WHAT, f"the broker does not take a test job: {reason_of(error)}", _CURE)
+
+
+async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
+    answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    async def on_reply(_: DeliveredMessage) -> None:
+        if not answered.done():
+            answered.set_result(None)
+
+    state = await channel.queue_declare(queue, passive=True)
+    if not state.consumer_count:
+        return None
+    await channel.basic_consume(REPLY_TO, on_reply, no_ack=True)
+    job = expired_job(user_id=None)
+    await channel.basic_publish(job.body, routing_key=queue, properties=job.properties())
+    # Behind a backlog the answer may take long, but then the queue shrinks whenever a worker takes further jobs.
+    has_shrunk = False
+    for _ in range(round(ANSWER_S / _LOOK_S)):
+        await asyncio.wait({answered}, timeout=_LOOK_S)
+        if answered.done():
+            return WORKERS.well(_WHAT, "a worker answers a test job")
+        before, state = state, await channel.queue_declare(queue, passive=True)
+        has_shrunk |= 0 < (state.message_count or 0) < (before.message_count or 0)
+    if has_shrunk:
+        found = f"workers take jobs, but {state.message_count} still wait, and so does a test job"
+        return WORKERS.note(_WHAT, found, "add workers if the queue does not drain")
+    return WORKERS.wrong(_WHAT, f"workers consume {queue}, but none answered a test job within {ANSWER_S:g} s", _CURE)

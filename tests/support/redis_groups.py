@@ -92,7 +92,7 @@ class Group:
 
     def cluster_command(self, *words: str) -> None:
         """Run `redis-cli --cluster`."""
-        server = _program()
+        server = server_program()
         cli = [str(server.with_name(server.name.replace("server", "cli"))), "--user", "heimdall", "--pass", "heimdall"]
         if self._ca:
             cli += ["--tls", "--cacert", str(self._ca)]
@@ -120,7 +120,7 @@ class Group:
         listening = [_shipped("tls.conf"), f"tls-port {port}"] if self._ca else [f"port {port}"]
         text = "\n".join([*parts, *listening, f"bind {HOST}", f"dir {home}", ""])
         (home / "redis.conf").write_text(self._relocated(text), "utf-8")
-        argv = [str(_program()), str(home / "redis.conf"), *flags]
+        argv = [str(server_program()), str(home / "redis.conf"), *flags]
         process = OwnedProcess("Redis", argv, {"PATH": os.defpath}, home / "redis.log")
         self._exits.callback(process.stop, 0)
         process.start()
@@ -167,7 +167,8 @@ def _shipped(name: str) -> str:
     return (SHIPPED / name).read_text("utf-8")
 
 
-def _program() -> Path:
+def server_program() -> Path:
+    """Return the installed Redis server, or else conda-forge's."""
     installed = shutil.which(store.program())
     if installed and choose(store.program(), installed=True) is Source.INSTALLED:
         return Path(installed)

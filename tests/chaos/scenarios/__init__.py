@@ -20,6 +20,7 @@ from tests.chaos.scenarios import (
     releases,
     replies,
     siege,
+    silent_hosts,
     soak,
     store_faults,
     surroundings,
@@ -42,6 +43,8 @@ class Scenario:
     expected: str
     run: Callable[[World], None]
 
+
+_SILENCE: Final = "On the other hosts, answers pause for at most 20 s, and no call fails"
 
 SCENARIOS: Final[dict[int, Scenario]] = {
     1: Scenario(
@@ -206,6 +209,13 @@ SCENARIOS: Final[dict[int, Scenario]] = {
     48: Scenario("Redis Cluster: slots move to a new primary", "No stored result is lost", redis_groups.slots_moved),
     49: Scenario(
         "Each of three brokers is killed in turn", "Jobs and promotions continue", lost_brokers.each_broker_killed
+    ),
+    50: Scenario(
+        "Each of three hosts loses power in turn, and the first once more", _SILENCE, silent_hosts.each_host_loses_power
+    ),
+    51: Scenario("One of three hosts is cut off, but keeps running", _SILENCE, silent_hosts.host_is_cut_off),
+    52: Scenario(
+        "Redis Cluster: one of three hosts loses power", _SILENCE, silent_hosts.host_of_a_redis_cluster_loses_power
     ),
 }
 

@@ -27,7 +27,7 @@ from heimdall.store.client import RedisClient
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.frames import ACK, MULTIPLE
 from worker.amqp.message import read_delivery_frames
-from worker.amqp.publishing import Publication, Publisher
+from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.session import AmqpSession
 from worker.batch.batcher import BatchSlot
 from worker.batch.pipeline import Pipeline
@@ -84,17 +84,19 @@ class Session(AmqpSession):
     """An AMQP session that uses the mock socket."""
 
     def __init__(self, socket: Socket) -> None:
-        super().__init__(cast(Any, socket), cast(Any, socket), ReplyNodes(cast(Any, None)), 600.0)
+        super().__init__(cast(Any, socket), cast(Any, socket), ReplyNodes(cast(Any, None)), cast(Any, None), 600.0)
         self._socket = socket
         self._inbox = cast(Any, socket)
         self._publisher = Publisher(cast(Any, socket), cast(Any, socket))
 
-    async def publish(self, publications: Sequence[Publication]) -> list[bool]:
+    async def deliver(
+        self, publications: Sequence[Publication], confirms: list[Confirm | None], *, is_stalled: bool = False
+    ) -> None:
         """Count and publish messages."""
         self._socket.published += len(publications)
-        return await super().publish(publications)
+        await super().deliver(publications, confirms, is_stalled=is_stalled)
 
-    def deliver(self, method: bytes, header: bytes, body: bytes) -> Delivery:
+    def receive(self, method: bytes, header: bytes, body: bytes) -> Delivery:
         """Simulate a delivery from the broker: build a job from the payloads of its AMQP frames."""
         message = read_delivery_frames(method, header, body)
         self._ledger.deliver(message.delivery_tag)
@@ -138,7 +140,7 @@ async def _run(workload: Workload, batches: int, directory: Path) -> None:
     for batch in range(_WARM_UP + batches):
         if batch == _WARM_UP:
             _count_from_here()
-        jobs = [session.deliver(*delivery) for delivery in deliveries[batch * BATCH : (batch + 1) * BATCH]]
+        jobs = [session.receive(*delivery) for delivery in deliveries[batch * BATCH : (batch + 1) * BATCH]]
         await pipeline.run(jobs, _NOWHERE)
     pipeline.close()
     located = metrics.registry.get_sample_value("heimdall_samples_total", {"version": "1"})

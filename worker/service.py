@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import time
 from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
@@ -49,6 +50,8 @@ log = structlog.get_logger(__name__)
 RESERVE_S: Final = 5.0
 """Seconds of the shutdown grace period that are reserved for closing connections."""
 _MEMORY_INTERVAL_S: Final = 5.0
+_STALLED_SHARE: Final = 0.25
+"""Fraction of the liveness timeout after which a worker without progress is not ready: a warning before the restart."""
 _CANCEL_AGAIN_S: Final = 1.5 * CLOSE_TIMEOUT_S
 """Interval at which tasks that ignore cancellation are cancelled again.
 
@@ -89,15 +92,17 @@ class Service:
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
         )
         self._intake = build_intake(settings, self._pipeline, metrics)
+        self._outbox = settler.outbox
         self._broker = Broker(
             session_opener(settings),
             self._readiness.flow,
             self._intake.take,
             on_open=self._on_session_opened,
+            listen=lambda session, channel: self._control.listen(session, channel),  # noqa: PLW0108 - created below
             prefetch_count=settings.prefetch_count,
         )
         self._operations = Operations(
-            self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s
+            self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )
         self._control = Control(
             settings.instance, settings.control_users, self._operations, self._models, metrics, self._performance
@@ -121,7 +126,15 @@ class Service:
             closing.enter_context(giving_way(self._can_progress))
             closing.callback(self._intake.close)
             closing.callback(self._pipeline.close)
-            for component in (self._monitor, self._control, self._store, self._quotas, http, self._feedback):
+            for component in (
+                self._monitor,
+                self._control,
+                self._store,
+                self._quotas,
+                http,
+                self._feedback,
+                self._outbox,
+            ):
                 closing.push_async_callback(component.close)
             closing.push_async_callback(self._intake.cancel)
             failed = await self._serve(closing)
@@ -185,13 +198,14 @@ class Service:
         try:
             async with asyncio.timeout(max(0.0, self._settings.grace_s - RESERVE_S)):
                 await self._operations.until_nothing_is_held()
+                await self._outbox.drain()
         except TimeoutError:
             log.warning("drain.unfinished", waiting=self._intake.release(), batches=self._intake.in_flight)
 
-    async def _on_session_opened(self, session: AmqpSession) -> None:
+    def _on_session_opened(self, session: AmqpSession) -> None:
         self._metrics.connects.inc()
         self._intake.drop_lost()
-        await self._control.listen(session)
+        self._outbox.use(session)
 
     async def _roll_back(self, version: ModelVersion, reason: str) -> None:
         """Roll back a faulty version. If it is in production, pause consumption until it has been replaced."""
@@ -250,6 +264,8 @@ class Service:
         metrics.in_flight.set_function(lambda: self._broker.held)
         metrics.up_active.set_function(lambda: self._broker.held)
         metrics.up_loaded.set_function(lambda: float("model" not in self._readiness.flow.reasons))
+        metrics.stalled.set_function(lambda: float(self._stalled_s() > 0))
+        metrics.unconfirmed.set_function(lambda: self._outbox.unconfirmed)
         metrics.consuming.set_function(lambda: float(self._operations.consuming))
 
     def _handle_signals(self) -> None:
@@ -270,6 +286,14 @@ class Service:
     def _progress_at(self) -> float:
         """Return the monotonic time at which a job last made progress or an outage last ended."""
         return max(self._intake.progress_at, self._pipeline.progress_at, self._readiness.cleared_at)
+
+    def _stalled_s(self) -> float:
+        """Return for how long the held jobs have made no progress, or 0 if that is not yet unusual.
+
+        A missing model, Redis or broker is reported as such, and not as a stall.
+        """
+        idle_s = time.monotonic() - self._progress_at()
+        return idle_s if self._can_progress() and idle_s > _STALLED_SHARE * self._settings.live_timeout_s else 0.0
 
     def _probes(self) -> Probes:
         return Probes(

@@ -274,6 +274,34 @@ tests:
             exp_annotations:
               summary: Redis takes no writes from w:8080, which takes no jobs until it does.
               runbook: docs/runbook.md#heimdallstoredown
+  - name: HeimdallWorkerStalled
+    interval: 15s
+    input_series:
+      - series: 'heimdall_stalled{instance="w:8080"}' # One short stall, then one that reconnects interrupt.
+        values: 0x10 1 0x28 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0
+    alert_rule_test:
+      - { eval_time: 4m, alertname: HeimdallWorkerStalled, exp_alerts: [] }
+      - eval_time: 13m
+        alertname: HeimdallWorkerStalled
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: "w:8080" }
+            exp_annotations:
+              summary: w:8080 holds jobs, but makes no progress on them.
+              runbook: docs/runbook.md#heimdallworkerstalled
+  - name: HeimdallMessagesGivenUp
+    interval: 1m
+    input_series:
+      - series: 'heimdall_messages_given_up_total{instance="w:8080"}'
+        values: 0x20 5x10
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallMessagesGivenUp, exp_alerts: [] }
+      - eval_time: 23m
+        alertname: HeimdallMessagesGivenUp
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Replies or events were given up, because a queue never confirmed them; the results are in Redis.
+              runbook: docs/runbook.md#heimdallmessagesgivenup
   - name: HeimdallResultsExpireEarly
     interval: 1m
     input_series:

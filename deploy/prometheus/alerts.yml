@@ -110,6 +110,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} takes no jobs, while others do; its /health/ready says why."
           runbook: docs/runbook.md#heimdallworkerdoesnotconsume
+      - alert: HeimdallWorkerStalled
+        # A stalled worker reconnects from time to time, which interrupts the gauge.
+        expr: max by (instance) (max_over_time(heimdall_stalled[1m])) > 0
+        for: 90s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} holds jobs, but makes no progress on them."
+          runbook: docs/runbook.md#heimdallworkerstalled
+      - alert: HeimdallMessagesGivenUp
+        expr: sum(increase(heimdall_messages_given_up_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Replies or events were given up, because a queue never confirmed them; the results are in Redis.
+          runbook: docs/runbook.md#heimdallmessagesgivenup
       - alert: HeimdallStoreDown
         expr: min by (instance) (heimdall_store_up) == 0
         for: 1m

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 
 from tests.unit.jobs.messages import Message
 from worker.amqp.ledger import AckLedger
+from worker.amqp.publishing import Confirm
 from worker.amqp.topology import DEAD
 from worker.errors import Unavailable
 from worker.jobs.delivery import read_delivery
@@ -51,6 +52,13 @@ class MemorySession:
         taken = [self.broker.take(publication) for publication in publications]
         await asyncio.sleep(0)
         return taken
+
+    async def deliver(self, publications, confirms, **_):
+        """Publish messages, and fill in their confirms."""
+        confirms[:] = [Confirm.ACCEPTED if taken else Confirm.DROPPED for taken in await self.publish(publications)]
+
+    async def flush(self):
+        """Return at once: whatever was published has been routed."""
 
     def ack(self, messages):
         """Acknowledge messages, sending the broker the acks that `AckLedger` computes."""

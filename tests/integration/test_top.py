@@ -97,7 +97,7 @@ async def test_top_command_reports_a_deleted_exchange(
     own_station: Station, broker: BrokerServer, vhost: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`top` detects a deleted exchange before any worker has noticed it."""
-    monkeypatch.setattr("worker.amqp.session.TOPOLOGY_CHECK_S", 3600)
+    monkeypatch.setattr("worker.amqp.housekeeping.TOPOLOGY_CHECK_S", 3600)
     async with running_service(own_station):
         await asyncio.to_thread(top, own_station)
         management(broker, "DELETE", f"/exchanges/{vhost}/heimdall.iq")

@@ -18,14 +18,14 @@ from tests.support.services import running_service
 from tests.support.stack import management
 from tests.support.station import publisher
 from tests.support.waiting import PATIENCE_S, until
-from worker.amqp import session
+from worker.amqp import housekeeping
 from worker.amqp.topology import Topology
 
 
 @pytest.fixture(autouse=True)
 def _quick_checks(monkeypatch):
     """Shorten the interval between checks for deleted exchanges."""
-    monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0.05)
+    monkeypatch.setattr(housekeeping, "TOPOLOGY_CHECK_S", 0.05)
     monkeypatch.setattr(subscriber, "BINDING_CHECK_S", 0.2)
 
 
@@ -81,7 +81,7 @@ async def test_binding_created_while_its_exchange_is_being_deleted_is_repaired(o
     RabbitMQ 4.2 routes nothing through such a binding. The test provokes the race by checking the topology
     continuously.
     """
-    monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0)
+    monkeypatch.setattr(housekeeping, "TOPOLOGY_CHECK_S", 0)
 
     async def is_routed():
         async with open_fleet(own_station.amqp_url, PATIENCE_S) as fleet:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 import structlog
+from aio_pika.abc import AbstractChannel
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
 from heimdall.tasks import cancel_all
@@ -16,7 +17,7 @@ from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.amqp.topology import DELIVERY_LIMIT
+from worker.amqp.topology import DELIVERY_LIMIT, TopologyStep
 from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
@@ -35,7 +36,7 @@ MAX_BACKOFF_S: Final = 10.0
 _CANCEL_AGAIN_S: Final = 0.5
 """Interval at which a task that ignores cancellation is cancelled again.
 
-A cancelled consumer needs no time to clean up, because its connection is closed next.
+A cancelled task needs no time to clean up: if closing a connection is interrupted, its socket is aborted.
 """
 
 
@@ -105,22 +106,25 @@ class Broker:
         open_session: opens a session; raises `Unavailable` if it cannot.
         take: receives each message, with the session that can settle it. Must not block or raise.
         on_open: called with each new session, before it consumes.
+        listen: starts to consume commands on a channel, and to answer them through the session.
         prefetch_count: prefetch count of the sessions.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
         self,
         open_session: Callable[[], Awaitable[AmqpSession]],
         flow: Flow,
         take: Callable[[AmqpSession, Message], None],
         *,
-        on_open: Callable[[AmqpSession], Awaitable[None]],
+        on_open: Callable[[AmqpSession], None],
+        listen: Callable[[AmqpSession, AbstractChannel], Awaitable[TopologyStep]],
         prefetch_count: int,
     ) -> None:
         self._open_session = open_session
         self._flow = flow
         self._take = take
         self._on_open = on_open
+        self._listen = listen
         self._policy = ReconnectPolicy(prefetch_count)
         self.session: AmqpSession | None = None
         """The open session, or None while disconnected."""
@@ -159,7 +163,7 @@ class Broker:
 
     async def _serve(self, session: AmqpSession) -> None:
         consuming = asyncio.ensure_future(self._consume(session))
-        watching = asyncio.ensure_future(session.watch_topology())
+        watching = asyncio.ensure_future(session.housekeeper.run(partial(self._listen, session)))
         lost = asyncio.ensure_future(session.lost.wait())
         try:
             await asyncio.wait({consuming, lost}, return_when=asyncio.FIRST_COMPLETED)
@@ -173,7 +177,7 @@ class Broker:
             await cancel_all({consuming, watching, lost}, _CANCEL_AGAIN_S)
 
     async def _consume(self, session: AmqpSession) -> None:
-        await self._on_open(session)
+        self._on_open(session)
         self.session = session
         log.info("broker.connected")
         await session.consume(self._flow, partial(self._take, session), one_by_one=self._policy.one_by_one)

@@ -8,19 +8,18 @@ channel.
 
 import asyncio
 import struct
-import time
-from collections.abc import Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Container, Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
-from itertools import takewhile
+from itertools import chain, takewhile
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import structlog
 from aiormq.abc import AbstractChannel
-from aiormq.exceptions import AMQPChannelError, DeliveryError, InvalidFrameError
-from pamqp.commands import Basic
+from aiormq.exceptions import AMQPChannelError, InvalidFrameError
 from pamqp.encode import field_table
 
 from worker.amqp.frames import (
@@ -53,13 +52,12 @@ _FRAME_MAX: Final = 131_072
 _FRAME_OVERHEAD: Final = FRAME.size + len(FRAME_END)
 _CONTENT_TYPE, _CONTENT_ENCODING, _HEADERS, _MODE = 1 << 15, 1 << 14, 1 << 13, 1 << 12
 _CORRELATION_ID, _MESSAGE_ID = 1 << 10, 1 << 7
-PATIENCE_S: Final = 3.0
-"""Number of seconds after connecting to the broker during which nacked messages are published again.
+WINDOW: Final = 190
+"""Maximum number of unconfirmed messages to one destination. Further ones wait in the publisher.
 
-A nack in this period may mean that a quorum queue is still electing its leader. A later nack means that a queue is
-full. That message is not retried, because one client's full queue must not delay other jobs or force a reconnect.
+RabbitMQ's flow control lets a channel send at least 200 messages to a queue that does not respond. Beyond that, it
+stops reading the whole connection, and so the messages to all other queues too.
 """
-_PAUSE_S: Final = 0.2
 
 
 class Publication(NamedTuple):
@@ -76,6 +74,11 @@ class Publication(NamedTuple):
     headers: Mapping[str, Any] = MappingProxyType({})
     sheds: tuple[str, ...] = ()
     """Optional headers, which are dropped in this order until the content header fits into one frame."""
+
+    @property
+    def destination(self) -> str:
+        """The exchange or, for the default exchange, the queue."""
+        return self.exchange or self.routing_key
 
 
 class Confirm(Enum):
@@ -100,40 +103,85 @@ class Publisher:
         self._max_payload = max_payload(channel)
         self._name = uuid4().hex
         self._tag = 0
-        self._open: dict[int, tuple[_Confirms, int]] = {}
-        """Maps each unconfirmed message's delivery tag to (batch, index in the batch), in ascending order of tags."""
+        self._open: dict[int, tuple[_Confirms, int, str]] = {}
+        """Maps each unconfirmed message's tag to (batch, index in the batch, destination), in ascending order."""
+        self._unconfirmed: Counter[str] = Counter()
+        """Number of unconfirmed messages, by destination."""
+        self._waiting: dict[str, deque[tuple[_Confirms, int, Publication]]] = {}
+        """Messages that wait for room in their destination's window."""
         self._returned: set[int] = set()
         channel.closing.add_done_callback(self._on_closed)
         connection.reader.intercept(channel.number, (ACK, NACK, RETURN), self._on_method)
 
-    async def publish(self, publications: Sequence[Publication | None]) -> list[Confirm]:
+    async def publish(
+        self,
+        publications: Sequence[Publication | None],
+        results: list[Confirm | None] | None = None,
+        skip: Container[int] = (),
+    ) -> list[Confirm | None]:
         """Publish the messages and return their confirms in the same order. A None entry counts as dropped.
+
+        Args:
+            results: the list to fill as the confirms come. Messages that already have a confirm in it are skipped.
+            skip: indices of further messages to leave alone.
 
         Raises:
             aiormq.exceptions.AMQPError, ConnectionError: the channel or connection is closed.
         """
-        if not publications:
-            return []
+        results = [None] * len(publications) if results is None else results
+        unsent = [index for index, confirm in enumerate(results) if confirm is None and index not in skip]
+        if not unsent:
+            return results
+        confirms = _Confirms(results, len(unsent))
         if self._channel.is_closed:
             raise AMQPChannelError("the channel is closed")
-        confirms = _Confirms(len(publications))
         frames: list[bytes] = []
-        for index, publication in enumerate(publications):
-            framed = self._framed(self._tag + 1, publication) if publication else None
-            if framed is None:
+        for index in unsent:
+            if (publication := publications[index]) is None:
                 confirms.settle(index, Confirm.DROPPED)
-                continue
-            # Count only messages that are sent: a skipped number would shift all later confirms.
-            self._tag += 1
-            self._open[self._tag] = (confirms, index)
-            frames += framed
+            elif not self.is_full(publication.destination):
+                frames += self._begin(confirms, index, publication)
+            else:
+                self._waiting.setdefault(publication.destination, deque()).append((confirms, index, publication))
         self._writer.write(b"".join(frames))
         try:
             await self._writer.drain()
             await confirms.all
         finally:
             confirms.all.cancel()
-        return confirms.results
+            if self._waiting and None in results:
+                self._withdraw(confirms)
+        return results
+
+    def is_full(self, destination: str) -> bool:
+        """Return whether a further message to this destination would have to wait."""
+        return self._unconfirmed.get(destination, 0) >= WINDOW
+
+    def _begin(self, confirms: "_Confirms", index: int, publication: Publication) -> list[bytes]:
+        """Give a message the next tag, and return its frames, which the caller must write."""
+        frames = self._framed(self._tag + 1, publication)
+        if frames is None:
+            confirms.settle(index, Confirm.DROPPED)
+            return []
+        self._tag += 1  # Count only messages that are sent: a skipped number would shift all later confirms.
+        destination = publication.destination
+        self._open[self._tag] = (confirms, index, destination)
+        self._unconfirmed[destination] += 1
+        return frames
+
+    def _send_waiting(self) -> None:
+        frames: list[bytes] = []
+        for destination, waiting in list(self._waiting.items()):
+            while waiting and not self.is_full(destination):
+                frames += self._begin(*waiting.popleft())
+            if not waiting:
+                del self._waiting[destination]
+        self._writer.write(b"".join(frames))
+
+    def _withdraw(self, confirms: "_Confirms") -> None:
+        """Drop the waiting messages of a batch that is no longer awaited."""
+        for destination, waiting in self._waiting.items():
+            self._waiting[destination] = deque(entry for entry in waiting if entry[0] is not confirms)
 
     def _framed(self, tag: int, publication: Publication) -> list[bytes] | None:
         """Encode the frames of a message. Returns None if it cannot be encoded."""
@@ -157,10 +205,15 @@ class Publisher:
 
     def _confirm(self, tag: int, bits: int, *, acked: bool) -> None:
         for settled in self._until(tag) if bits & MULTIPLE else [tag]:
-            confirms, index = self._open.pop(settled)
+            confirms, index, destination = self._open.pop(settled)
+            self._unconfirmed[destination] -= 1
+            if not self._unconfirmed[destination]:
+                del self._unconfirmed[destination]
             returned = settled in self._returned
             confirms.settle(index, Confirm.DROPPED if returned else Confirm.ACCEPTED if acked else Confirm.REFUSED)
             self._returned.discard(settled)
+        if self._waiting:
+            self._send_waiting()
 
     def _until(self, last: int) -> list[int]:
         """Return the unconfirmed tags up to and including `last`."""
@@ -169,17 +222,18 @@ class Publisher:
     def _on_closed(self, closing: "asyncio.Future[Any]") -> None:
         reason = None if closing.cancelled() else closing.exception()
         error = AMQPChannelError(f"the channel closed before a confirm came: {reason!r}")
-        for confirms in {confirms for confirms, _ in self._open.values()}:
+        for confirms, _, _ in chain(self._open.values(), *self._waiting.values()):
             confirms.fail(error)
         self._open.clear()
+        self._waiting.clear()
 
 
 class _Confirms:
     """Collects the confirms of a batch of messages. The future `all` completes when the last confirm arrives."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, results: list[Confirm | None], count: int) -> None:
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.results = [Confirm.DROPPED] * count
+        self.results = results
         self._missing = count
 
     def settle(self, index: int, confirm: Confirm) -> None:
@@ -272,60 +326,3 @@ def _short(text: str) -> bytes:
     """Encode a short string: one octet of length, then UTF-8."""
     encoded = text.encode()
     return len(encoded).to_bytes() + encoded
-
-
-class NackRetry:
-    """Retries nacked messages on a fresh channel.
-
-    This works around a fault in RabbitMQ 3.10 clusters. If a channel first publishes to a quorum queue during a leader
-    election, every message to that queue is nacked until the old leader is back. A fresh channel finds the new leader.
-
-    Args:
-        connection: connection on which the fresh channels are opened.
-    """
-
-    def __init__(self, connection: StreamConnection) -> None:
-        self._connection = connection
-        self._until = time.monotonic() + PATIENCE_S
-        self._has_succeeded = False
-        """Whether republishing a nacked message on a new channel has ever succeeded on this connection."""
-
-    async def publish(self, publications: Sequence[Publication], confirms: list[Confirm]) -> None:
-        """Retry the nacked messages on fresh channels, and update `confirms` in place for each success.
-
-        Raises:
-            One of `worker.amqp.connect.LOST`.
-        """
-        pause_s = 0.0
-        while Confirm.REFUSED in confirms and (time.monotonic() < self._until or (self._has_succeeded and not pause_s)):
-            await asyncio.sleep(pause_s)
-            async with self._connection.channel(on_return_raises=True) as channel:
-                underlay = await channel.get_underlay_channel()
-                for index, publication in enumerate(publications):
-                    if confirms[index] is Confirm.REFUSED and await _accepts(underlay, publication):
-                        confirms[index], self._has_succeeded = Confirm.ACCEPTED, True
-            pause_s = _PAUSE_S
-
-
-async def _accepts(channel: AbstractChannel, publication: Publication) -> bool:
-    message_id = uuid4().hex
-    publication = fitted(publication, message_id, max_payload(channel))
-    properties = Basic.Properties(
-        message_id=message_id,
-        content_type=publication.content_type,
-        content_encoding=publication.content_encoding,
-        correlation_id=publication.correlation_id,
-        delivery_mode=DELIVERY_MODE[publication.persistent],
-        headers=dict(publication.headers) or None,
-    )
-    try:
-        await channel.basic_publish(
-            publication.body,
-            exchange=publication.exchange,
-            routing_key=publication.routing_key,
-            properties=properties,
-            mandatory=publication.mandatory,
-        )
-    except DeliveryError:  # Refused as well, or returned, because the queue is gone.
-        return False
-    return True

@@ -1,4 +1,4 @@
-"""A session with the broker, made of one connection that consumes and one that publishes.
+"""A session with the broker, made of one connection that consumes jobs and one that publishes.
 
 Two connections are needed because the broker blocks publishing connections during a resource alarm. If either is lost,
 the session ends. A lost session needs no recovery: the broker redelivers the unacknowledged messages, and the worker
@@ -7,7 +7,6 @@ finds any outcome that it has already computed in Redis.
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,22 +15,28 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
+from heimdall.amqp.connect import was_cancelled
 from heimdall.tasks import first_of
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
+from worker.amqp.housekeeping import Housekeeper
 from worker.amqp.ledger import AckLedger
 from worker.amqp.message import Message, read_delivery_frames
-from worker.amqp.publishing import Confirm, NackRetry, Publication, Publisher
+from worker.amqp.publishing import Confirm, Publication, Publisher
+from worker.amqp.spare_channels import NackRetry, Overflow
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import Topology, TopologyStep, prove_may_publish
+from worker.amqp.topology import NO_QUEUE, Topology, prove_may_publish
 from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 
-TOPOLOGY_CHECK_S: Final = 5.0
-"""Interval in seconds at which the worker checks the broker for deleted exchanges."""
+_NO_REASON: Final = "INTERNAL_ERROR"
+"""The whole text with which the broker closes a connection if a channel crashes, as it does on a message that it cannot
+convert. Other errors of the code 541, such as a timeout within the cluster, come with an explanation."""
+_MARKER: Final = Publication("", NO_QUEUE, b"", "application/octet-stream")
+"""A message that reaches no queue, so that its confirm depends on nothing but the channel."""
 
 
 class AmqpSession:
@@ -39,11 +44,17 @@ class AmqpSession:
 
     Args:
         reply_nodes: which cluster nodes direct replies can reach.
+        housekeeper: receives commands and watches the topology on the same node, with a connection of its own.
         confirm_timeout: seconds to wait for a confirm before the session is given up.
     """
 
     def __init__(
-        self, consumer: StreamConnection, publisher: StreamConnection, reply_nodes: ReplyNodes, confirm_timeout: float
+        self,
+        consumer: StreamConnection,
+        publisher: StreamConnection,
+        reply_nodes: ReplyNodes,
+        housekeeper: Housekeeper,
+        confirm_timeout: float,
     ) -> None:
         self.consumer = consumer
         self.publisher = publisher
@@ -54,10 +65,7 @@ class AmqpSession:
         self.lost = asyncio.Event()
         self.reason = ""
         """Why the connection to the broker was lost."""
-        self.missing: list[str] = []
-        """Exchanges and bindings that were missing at the last topology check and could not be declared."""
-        self.recurring: list[TopologyStep] = []
-        """The declarations and existence checks that are repeated periodically to detect deleted exchanges."""
+        self.housekeeper = housekeeper
         self.idle = asyncio.Event()
         """Event that is set while the session is not consuming."""
         self.idle.set()
@@ -69,10 +77,10 @@ class AmqpSession:
         # The connection only holds weak references to its channels.
         self._jobs: AbstractChannel
         self._out: AbstractChannel
-        self.control: AbstractChannel
         self._inbox: aiormq.abc.AbstractChannel
         self._publisher: Publisher
         self._nack_retry = NackRetry(publisher)
+        self._overflow = Overflow(publisher)
         self._topology: Topology
         self._prefetch_count = 1
         self._one_by_one = 0
@@ -88,9 +96,7 @@ class AmqpSession:
             await prove_may_publish(self.publisher, route, STEP_TIMEOUT_S)
         self._out = await self._channel(self.publisher)
         self._jobs = await self._channel(self.consumer, publisher_confirms=False)
-        self.control = await self._channel(self.consumer, publisher_confirms=False)
         self._topology = topology
-        self.recurring += topology.recurring_steps()
         self._prefetch_count = prefetch_count
         self._inbox = await self._jobs.get_underlay_channel()
         self._inbox.on_consumer_cancel_callbacks.add(self._on_lost)
@@ -131,43 +137,6 @@ class AmqpSession:
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)
 
-    async def watch_topology(self) -> None:
-        """Check periodically for deleted exchanges, and declare them again if allowed. Runs until cancelled.
-
-        Polling is needed because the broker does not notify clients when an exchange is deleted.
-        """
-        channel = None
-        while True:
-            with suppress(*LOST):  # A lost connection ends the session by itself; anything else is tried again.
-                missing = []
-                for step in list(self.recurring):
-                    try:
-                        async with asyncio.timeout(STEP_TIMEOUT_S):
-                            if channel is None or channel.is_closed:  # A refusal closes it.
-                                channel = await self.consumer.channel(publisher_confirms=False)
-                            await step.act(channel)
-                    except aiormq.exceptions.ChannelNotFoundEntity:
-                        missing.append(step.what)
-                        await self._undo(step)
-                    except aiormq.exceptions.ChannelAccessRefused:  # The broker would log every further attempt.
-                        self.recurring.remove(step)
-                await self._on_checked(missing)
-            await asyncio.sleep(TOPOLOGY_CHECK_S)
-
-    async def _undo(self, step: TopologyStep) -> None:
-        if step.undo is not None:
-            with suppress(aiormq.exceptions.ChannelNotFoundEntity):
-                async with asyncio.timeout(STEP_TIMEOUT_S), self.consumer.channel(publisher_confirms=False) as channel:
-                    await step.undo(channel)
-
-    async def _on_checked(self, missing: list[str]) -> None:
-        if missing and missing != self.missing:
-            log.warning("topology.missing", what=missing, declares=self._topology.declare)
-        self.missing = missing
-        if missing and self._topology.declare:
-            await self._topology.establish(partial(self.consumer.channel, publisher_confirms=False), STEP_TIMEOUT_S)
-            self.missing = []
-
     async def _until_consumer_changes(self, flow: Flow) -> None:
         """Wait until the consumer must either stop or switch to the full prefetch count."""
         full = () if self._full_prefetch.is_set() else (self._full_prefetch.wait(),)
@@ -188,16 +157,57 @@ class AmqpSession:
         Raises:
             Unavailable: a confirm is missing, or the broker closed the channel. The session is then lost.
         """
+        confirms: list[Confirm | None] = [None] * len(publications)
         try:
             async with asyncio.timeout(self._confirm_timeout):
-                confirms = await self._publisher.publish(await self._reply_nodes.without_unreachable(publications))
-                await self._nack_retry.publish(publications, confirms)
-                return [confirm is Confirm.ACCEPTED for confirm in confirms]
-        except LOST as error:
-            timed_out = isinstance(error, TimeoutError)
-            reason = f"no confirm within {self._confirm_timeout:g} s" if timed_out else f"publishing failed: {error!r}"
+                await self.deliver(publications, confirms)
+        except TimeoutError as error:
+            reason = f"no confirm within {self._confirm_timeout:g} s"
             self.lose(reason)
             raise Unavailable(reason) from error
+        return [confirm is Confirm.ACCEPTED for confirm in confirms]
+
+    async def deliver(
+        self, publications: Sequence[Publication], confirms: list[Confirm | None], *, is_stalled: bool = False
+    ) -> None:
+        """Publish the messages whose confirm is None, and fill in their confirms as they come, however long it takes.
+
+        Args:
+            is_stalled: whether a queue is known to withhold confirms. Messages to an exchange whose window is full then
+                take spare channels, because the exchange may also serve healthy queues.
+
+        Raises:
+            Unavailable: the channel is closed. The session is then lost.
+        """
+        try:
+            reachable = await self._reply_nodes.without_unreachable(publications)
+            spilled = self._overflowing(publications, confirms) if is_stalled else set()
+            if spilled:
+                spills = (self._spill(publications[index], confirms, index) for index in sorted(spilled))
+                await asyncio.gather(self._publisher.publish(reachable, confirms, spilled), *spills)
+            else:
+                await self._publisher.publish(reachable, confirms)
+            await self._nack_retry.publish(publications, confirms)
+        except (*LOST, asyncio.CancelledError) as error:  # The library cancels calls if the broker stops answering.
+            if was_cancelled():
+                raise
+            reason = f"publishing failed: {error!r}"
+            self.lose(reason)
+            raise Unavailable(reason) from error
+
+    def _overflowing(self, publications: Sequence[Publication], confirms: Sequence[Confirm | None]) -> set[int]:
+        return {
+            index
+            for index, publication in enumerate(publications)
+            if confirms[index] is None and publication.exchange and self._publisher.is_full(publication.destination)
+        }
+
+    async def _spill(self, publication: Publication, confirms: list[Confirm | None], index: int) -> None:
+        confirms[index] = await self._overflow.publish(publication)
+
+    async def flush(self) -> None:
+        """Wait until the broker has routed every message that was written so far. Raises as `publish` does."""
+        await self.publish([_MARKER])
 
     def ack(self, messages: Iterable[Message]) -> None:
         """Acknowledge finished messages of this session, with as few frames as possible.
@@ -259,7 +269,7 @@ class AmqpSession:
         self.idle.set()
 
     def _on_consumer_closed(self, source: object = None, error: object = None, *_: object) -> None:
-        self.undeliverable |= isinstance(error, aiormq.exceptions.ConnectionInternalError)
+        self.undeliverable |= isinstance(error, aiormq.exceptions.ConnectionInternalError) and _NO_REASON in error.args
         self._on_lost(source, error)
 
     def _on_lost(self, _source: object = None, error: object = None, *_: object) -> None:
@@ -287,12 +297,13 @@ async def open_session(
         publisher = await connect(url, f"heimdall-worker {name} (publish)")
         opened.append(publisher)
         reply_nodes = ReplyNodes(partial(connect, url, f"heimdall-worker {name} (reply check)"))
-        session = AmqpSession(consumer, publisher, reply_nodes, confirm_timeout)
+        housekeeper = Housekeeper(partial(connect, url, f"heimdall-worker {name} (commands)"), topology)
+        session = AmqpSession(consumer, publisher, reply_nodes, housekeeper, confirm_timeout)
         await session.prepare(topology, prefetch_count)
     except BaseException as error:
         for connection in opened:
             await connection.close()
-        if isinstance(error, LOST) or (isinstance(error, asyncio.CancelledError) and not _cancelled()):
+        if isinstance(error, LOST) or (isinstance(error, asyncio.CancelledError) and not was_cancelled()):
             raise unavailable(url, error) from error
         raise
     return session
@@ -300,8 +311,3 @@ async def open_session(
 
 async def _intercepted(_: aiormq.abc.DeliveredMessage) -> None:
     raise AssertionError("a delivery reached the library; the reader takes them all")
-
-
-def _cancelled() -> bool:
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0

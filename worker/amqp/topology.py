@@ -39,7 +39,7 @@ BINDING: Final = "binding"
 """First word of `TopologyStep.what` for a queue binding. Other steps start with `exchange` or `queue`."""
 
 _USED_EXCHANGES: Final = (job.EXCHANGE, DEAD, events.EXCHANGE, control.EXCHANGE)
-_NO_QUEUE: Final = "heimdall.no-queue"
+NO_QUEUE: Final = "heimdall.no-queue"
 _INSPECTED_DELIVERY_LIMIT: Final = 1_000_000
 """Delivery limit of the dead-letter and unrouted queues.
 
@@ -238,7 +238,7 @@ def published_routes(*, events_enabled: bool) -> tuple[Route, ...]:
     There is a pair for dead letters, one for replies and, if events are enabled, one for events. Only the pair for
     events can have a queue bound to it.
     """
-    routes = (Route(DEAD, _NO_QUEUE), Route("", _NO_QUEUE))
+    routes = (Route(DEAD, NO_QUEUE), Route("", NO_QUEUE))
     return (*routes, Route(events.EXCHANGE, events.COMPLETE)) if events_enabled else routes
 
 

@@ -1,12 +1,14 @@
 """Settle finished jobs: store the outcome, publish dead letters, publish replies and events, then acknowledge.
 
-This order gives at-least-once delivery, because a job is acknowledged only after its reply is confirmed. The reply
-always contains the stored outcome, so a redelivered job gets the same outcome again.
+This order gives at-least-once delivery, because a job is acknowledged only after the broker has its reply (see
+`worker.amqp.outbox`). The reply always contains the stored outcome, so a redelivered job gets the same
+outcome again.
 """
 
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import structlog
 
@@ -14,6 +16,8 @@ from heimdall.geo.ellipse import sigma_area_m2
 from heimdall.job_errors import QuotaExceeded, TooLarge
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
+from worker.amqp.outbox import Outbox
+from worker.amqp.publishing import Confirm
 from worker.amqp.session import AmqpSession
 from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answer
 from worker.batch.messages import dead_letter, event_publications, is_dead, reply
@@ -26,6 +30,9 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 log = structlog.get_logger(__name__)
+
+_Addressee = tuple[str | None, str | None, str | None]
+"""Job id, correlation id and reply address: all that is kept of a job while its reply's confirm is overdue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +72,7 @@ class Settler:
         self._metrics = metrics
         self._performance = performance
         self.policy = policy
+        self.outbox = Outbox(metrics.given_up.inc)
 
     async def count_start(self, suspect: Delivery) -> int:
         """Count a processing attempt for a suspected poison message. Return how often it has crashed a worker.
@@ -170,19 +178,29 @@ class Settler:
         events = (
             [event for answer in answers for event in event_publications(answer)] if self.policy.events_enabled else []
         )
-        routed = await session.publish([publication for _, publication in replies] + events)
-        undelivered = [job for (job, _), arrived in zip(replies, routed, strict=False) if not arrived]
+        count = partial(
+            self._count_undelivered, [(job.job_id, job.message.correlation_id, job.reply_to) for job, _ in replies]
+        )
+        await self.outbox.send(session, [publication for _, publication in replies] + events, count)
+        self._metrics.stage.labels("reply").observe(time.perf_counter() - started)
+
+    def _count_undelivered(self, addressees: Sequence[_Addressee], confirms: Sequence[Confirm | None]) -> None:
+        """Count the replies that no queue accepted. `confirms` begins with those of the replies."""
+        undelivered = [
+            addressee
+            for addressee, confirm in zip(addressees, confirms, strict=False)
+            if confirm is not Confirm.ACCEPTED
+        ]
         if undelivered:  # Log only once: a disconnected client may have thousands of jobs in flight.
             self._metrics.undeliverable.inc(len(undelivered))
-            first = undelivered[0]
+            job_id, correlation_id, reply_to = undelivered[0]
             log.warning(
                 "reply.undeliverable",
                 jobs=len(undelivered),
-                job_id=first.job_id,
-                correlation_id=first.message.correlation_id,
-                reply_to=first.reply_to,
+                job_id=job_id,
+                correlation_id=correlation_id,
+                reply_to=reply_to,
             )
-        self._metrics.stage.labels("reply").observe(time.perf_counter() - started)
 
     def _count(self, answers: Sequence[Answer]) -> None:
         """Record finished jobs in the metrics, latency statistics and logs."""

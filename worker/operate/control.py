@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from contextlib import suppress
 from secrets import token_hex
 from typing import Any, Final
 
@@ -28,6 +29,7 @@ from heimdall.wire.control import (
 )
 from heimdall.wire.validation import explain
 from worker.amqp.connect import STEP_TIMEOUT_S
+from worker.amqp.publishing import Confirm
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import TopologyStep, binding_step
 from worker.errors import Unavailable
@@ -91,10 +93,16 @@ class Control:
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
 
-    async def listen(self, session: AmqpSession) -> None:
-        """Start consuming control commands from a temporary queue, which is deleted when the AMQP session ends."""
-        queue = await bind_control_queue(session.control, self._instance)
-        session.recurring.append(_binding(queue.name, self._instance))
+    async def listen(self, session: AmqpSession, channel: AbstractChannel) -> TopologyStep:
+        """Start consuming commands from a temporary queue, which is deleted with the channel's connection.
+
+        Args:
+            session: publishes the replies.
+
+        Returns:
+            The step that restores the queue's binding.
+        """
+        queue = await bind_control_queue(channel, self._instance)
 
         async def on_message(message: AbstractIncomingMessage) -> None:
             # In a separate task, because aio-pika cancels its callbacks when the channel closes, even during a reload.
@@ -103,6 +111,7 @@ class Control:
             task.add_done_callback(self._tasks.discard)
 
         await queue.consume(on_message, no_ack=True, timeout=STEP_TIMEOUT_S)
+        return _binding(queue.name, self._instance)
 
     async def close(self) -> None:
         """Cancel running commands."""
@@ -127,8 +136,13 @@ class Control:
             return
         body = reply.model_dump_json().encode()
         answer = reply_publication(message.reply_to, body, "application/json", message.correlation_id)
+        confirms: list[Confirm | None] = [None]
         try:
-            if not all(await session.publish([answer])):
+            # Not `publish`, which ends the session if the operator's queue withholds the confirm.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(STEP_TIMEOUT_S):
+                    await session.deliver([answer], confirms)
+            if confirms != [Confirm.ACCEPTED]:
                 log.warning("control.reply_lost", command_id=reply.command_id, error="no queue accepted it")
         except Unavailable as error:
             log.warning("control.reply_lost", command_id=reply.command_id, error=str(error))

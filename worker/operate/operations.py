@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -29,16 +30,24 @@ class Operations:
         broker: the connection to the broker.
         intake: holds the jobs in progress.
         reload_jitter_s: maximum random delay before a reload, in seconds.
+        stalled_s: returns for how long the held jobs have made no progress, or 0 if that is not yet unusual.
     """
 
-    def __init__(
-        self, readiness: Readiness, swapper: Swapper, broker: Broker, intake: Intake, reload_jitter_s: float
+    def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
+        self,
+        readiness: Readiness,
+        swapper: Swapper,
+        broker: Broker,
+        intake: Intake,
+        reload_jitter_s: float,
+        stalled_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._readiness = readiness
         self._swapper = swapper
         self._broker = broker
         self._intake = intake
         self._reload_jitter_s = reload_jitter_s
+        self._stalled_s = stalled_s
         self._following: set[asyncio.Task[None]] = set()
 
     @property
@@ -49,8 +58,14 @@ class Operations:
     def obstacles(self) -> list[str]:
         """Return the reasons why the worker is not ready, or an empty list if it is."""
         blockers = self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
-        if self._broker.session is not None and (missing := self._broker.session.missing):
-            blockers.append(f"missing in RabbitMQ: {', '.join(missing)}")  # Jobs that are queued are still taken.
+        if self._broker.session is not None:  # In these cases, jobs that are queued are still taken.
+            housekeeper = self._broker.session.housekeeper
+            if housekeeper.missing:
+                blockers.append(f"missing in RabbitMQ: {', '.join(housekeeper.missing)}")
+            elif housekeeper.trouble:
+                blockers.append(f"receives no commands: {housekeeper.trouble}")
+        if (stalled_s := self._stalled_s()) > 0:
+            blockers.append(f"{self._broker.held} held jobs have made no progress for {stalled_s:.0f} s")
         return blockers
 
     def state(self) -> str:

@@ -107,6 +107,10 @@ class Metrics:
     undeliverable = counter(
         "heimdall_undeliverable_replies", "Replies that no queue accepted. Lost direct replies may go undetected."
     )
+    unconfirmed = gauge(
+        "heimdall_unconfirmed_messages", "Replies and events of acknowledged jobs whose confirm is overdue."
+    )
+    given_up = counter("heimdall_messages_given_up", "Replies and events that were given up without a confirm.")
     released = counter("heimdall_released", "Unfinished jobs that were requeued.")
     batch_size = histogram("heimdall_batch_size", "Jobs per micro-batch.", SIZES)
     run_size = histogram("heimdall_run_size", "Samples per ONNX run.", SIZES)
@@ -130,6 +134,10 @@ class Metrics:
     )
     in_flight = gauge("heimdall_in_flight", "Jobs that are delivered but not yet acknowledged.")
     consuming = gauge("heimdall_consuming", "1 while the worker consumes jobs.")
+    stalled = gauge(
+        "heimdall_stalled",
+        "1 while the worker holds jobs that have made no progress for a quarter of HEIMDALL_LIVE_TIMEOUT_S.",
+    )
     cache = counter(
         "heimdall_cache_lookups",
         "Cache lookups by result and level (`front`: by raw input, `row`: by features).",

@@ -17,7 +17,7 @@ from aio_pika.abc import AbstractIncomingMessage
 from heimdall.wire.control import CommandReply
 from tests.fuzz.mutations import as_json, odd_value, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.amqp.publishing import Publication
+from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.operate.control import Control
 from worker.operate.operations import Operations
@@ -77,9 +77,9 @@ class _FakeWorker:
     async def drain(self, *, fleet: bool) -> str:
         return self._note("drain")
 
-    async def publish(self, publications: list[Publication]) -> list[bool]:
+    async def deliver(self, publications: list[Publication], confirms: list[Confirm | None]) -> None:
         self.published += publications
-        return [True] * len(publications)
+        confirms[:] = [Confirm.ACCEPTED] * len(publications)
 
     def _note(self, action: str) -> str:
         self.done.append(action)

@@ -1,6 +1,8 @@
 """Tests of the reconnect loop, using fake sessions that fail at chosen moments."""
 
 import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -17,6 +19,7 @@ class Session:
     delivered = settled = held = 0
     refused = undeliverable = False
     reason = ""
+    housekeeper = SimpleNamespace(run=AsyncMock())
 
     def __init__(self):
         self.lost, self.replied = asyncio.Event(), asyncio.Event()
@@ -26,9 +29,6 @@ class Session:
         assert not one_by_one
         await asyncio.wait_for(self.replied.wait(), 15)
         await flow.wait(open_=False)
-
-    async def watch_topology(self):
-        """Do nothing."""
 
     def lose(self, _reason):
         """Mark the session as lost."""
@@ -52,10 +52,7 @@ async def test_amqp_session_is_replaced_if_it_is_lost_just_as_a_broker_reply_arr
         sessions.append(Session())
         return sessions[-1]
 
-    async def on_open(_session):
-        """Do nothing."""
-
-    broker = Broker(open_session, Flow(), lambda *_: None, on_open=on_open, prefetch_count=1)
+    broker = Broker(open_session, Flow(), lambda *_: None, on_open=Mock(), listen=AsyncMock(), prefetch_count=1)
     running = asyncio.create_task(broker.run())
     while broker.session is None:
         await asyncio.sleep(0)

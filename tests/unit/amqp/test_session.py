@@ -9,13 +9,14 @@ from uuid import uuid4
 
 import aio_pika
 import pytest
+from aiormq.exceptions import ConnectionInternalError
 from pamqp import commands, frame
 
 from heimdall.amqp import watched
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy
 from worker.amqp import connect as connecting
-from worker.amqp import publishing, session
+from worker.amqp import session, spare_channels
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.publishing import Publication
@@ -54,14 +55,25 @@ async def test_cleanup_timeout_does_not_hide_the_connection_error(broker, monkey
 
 async def test_heartbeat_and_confirm_timeouts_have_descriptive_messages():
     """The session supplies its own message, because the AMQP library's timeout exceptions have none."""
-    lost = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), 0.01)
+    lost = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
     lost._on_lost(None, asyncio.CancelledError())
     assert lost.reason == "no heartbeat from the broker"
-    unconfirmed = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), 0.01)
-    unconfirmed._publisher = SimpleNamespace(publish=lambda _: asyncio.Event().wait())
+    unconfirmed = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
+    unconfirmed._publisher = SimpleNamespace(publish=lambda *_: asyncio.Event().wait())
     with pytest.raises(Unavailable, match=r"^no confirm within 0.01 s$"):
         await unconfirmed.publish([])
     assert unconfirmed.reason == "no confirm within 0.01 s"
+
+
+@pytest.mark.parametrize(
+    ("text", "undeliverable"),
+    [("INTERNAL_ERROR", True), ("INTERNAL_ERROR - Could not add binding due to timeout", False)],
+)
+async def test_only_an_unexplained_internal_error_means_an_undeliverable_message(text, undeliverable):
+    """A timeout within the cluster has the same code, but must not make the worker take jobs one at a time."""
+    closed = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
+    closed._on_consumer_closed(None, ConnectionInternalError(text))
+    assert (closed.lost.is_set(), closed.undeliverable) == (True, undeliverable)
 
 
 async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
@@ -75,7 +87,7 @@ async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
         requested.set()
         await asyncio.Event().wait()
 
-    starting = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), 0.01)
+    starting = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
     starting.consumer.reader = SimpleNamespace(intercept=lambda *_: None)
     starting._inbox, starting._jobs = SimpleNamespace(number=1), SimpleNamespace(set_qos=set_qos)
     consuming = asyncio.ensure_future(starting.consume(Flow(), lambda _: None))
@@ -153,9 +165,9 @@ async def full_queue(url: str) -> AsyncIterator[aio_pika.abc.AbstractQueue]:
 @pytest.fixture
 def retried(monkeypatch):
     """Return a spy on publish retries, and extend the retry period so that slow machines stay within it."""
-    attempts = AsyncMock(wraps=publishing._accepts)
-    monkeypatch.setattr(publishing, "PATIENCE_S", 60.0)
-    monkeypatch.setattr(publishing, "_accepts", attempts)
+    attempts = AsyncMock(wraps=spare_channels._accepts)
+    monkeypatch.setattr(spare_channels, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(spare_channels, "_accepts", attempts)
     return attempts
 
 
@@ -196,11 +208,11 @@ async def test_nacked_publish_is_retried_only_while_the_session_is_new(broker, m
 
     After that time, a nack is final and does not affect other messages.
     """
-    monkeypatch.setattr(publishing, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(spare_channels, "PATIENCE_S", 0.5)
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         reply = Publication("", queue.name, b"reply", "application/json")
         assert await it.publish([reply]) == [False]
-        monkeypatch.setattr(publishing, "_accepts", None)
+        monkeypatch.setattr(spare_channels, "_accepts", None)
         assert await it.publish([reply, Publication("", it._topology.queue, b"", "application/json")]) == [False, True]
         assert not it.lost.is_set()
 

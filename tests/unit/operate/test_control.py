@@ -9,6 +9,7 @@ from heimdall.errors import ModelRejected
 from heimdall.wire.control import CommandReply
 from tests.support.graphs import load
 from tests.unit.jobs.messages import Message
+from worker.amqp.publishing import Confirm
 from worker.errors import Unavailable
 from worker.operate.control import Control
 from worker.rollout.plan import Rollout
@@ -25,19 +26,18 @@ class Session:
     error: Exception | None = None
     taken: bool = True
 
-    async def publish(self, publications):
+    async def deliver(self, publications, confirms):
         """Record the messages, or fail."""
         if self.error is not None:
             raise self.error
         self.published += publications
-        return [self.taken] * len(publications)
+        confirms[:] = [Confirm.ACCEPTED if self.taken else Confirm.DROPPED] * len(publications)
 
 
 class Desk:
     """A command handler that authorises one user, with fake operations that record their calls."""
 
     def __init__(self):
-        self.recurring = []
         self.reloads = []
         self.calls = []
         self.error = None

@@ -1,4 +1,5 @@
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,7 +13,7 @@ from worker.operate.operations import Operations
 class Session:
     """A fake AMQP session, with or without a consumer."""
 
-    missing = ()
+    housekeeper = SimpleNamespace(missing=(), trouble="")
 
     def __init__(self):
         self.idle = asyncio.Event()

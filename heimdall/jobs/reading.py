@@ -13,7 +13,8 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import ValidationError
 
-from heimdall.job_errors import MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
+from heimdall.job_errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
+from heimdall.jobs.json_iq import read_json_iq
 from heimdall.jobs.recording import JobDataset, StatedArrivals
 from heimdall.wire.geo import Receiver, Receivers
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arrivals, JsonJob
@@ -98,9 +99,17 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
             f"a JSON body has at most {limit} bytes, this one has {len(body)}: "
             "publish a SigMF Recording (application/octet-stream) instead"
         )
+    if (quick := read_json_iq(body)) is not None and not _has_arrivals(quick.document):
+        with suppress(JobError):  # It is found again below, where its message can quote the real document.
+            return _read_iq_job(quick.document, quick.samples)
     document = _parse_json(body, "the body")
     if _has_arrivals(document):
         return read_arrivals_job(_validate(Arrivals, document), body)
+    return _read_iq_job(document)
+
+
+def _read_iq_job(document: Any, samples: tuple[NDArray[np.complex64], ...] = ()) -> JobDataset:
+    """Read a parsed JSON job with IQ. If `samples` are given, they take the place of the document's IQ."""
     job = _validate(JsonJob, document)
     if (job.iq_data is None) == (job.iq_samples is None):
         raise MalformedMetadata(
@@ -108,9 +117,11 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
         )
     batch = job.iq_samples is not None
     lists = job.iq_samples if job.iq_samples is not None else [job.iq_data]
-    if len(lists) > MAX_SAMPLES_PER_JOB:
-        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, this one asks for {len(lists)}")
-    samples = tuple(_complex_array(iq, f"iq_samples/{i}" if batch else "iq_data") for i, iq in enumerate(lists))
+    if (count := len(samples or lists)) > MAX_SAMPLES_PER_JOB:
+        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, this one asks for {count}")
+    samples = samples or tuple(
+        _complex_array(iq, f"iq_samples/{i}" if batch else "iq_data") for i, iq in enumerate(lists)
+    )
     channels = {len(sample) for sample in samples}
     if len(channels) != 1:
         raise MalformedIq(f"iq_samples differ in their number of receivers: {sorted(channels)}")

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 from typing import Any, Final
+from unittest.mock import patch
 
 import numpy as np
 import orjson
@@ -31,6 +32,22 @@ _TIMES: Final = (
     "0001-01-01T00:00:00Z",
     "9999-12-31t23:59:59",
 )
+
+
+def _read_both_ways(body: bytes) -> JobDataset:
+    """Read a JSON job, and check that the short cut for its IQ changes neither samples nor error."""
+
+    def outcome() -> object:
+        try:
+            job = read_json(body)
+        except JobError as error:
+            return error.problem(None)
+        return job.describe(), [(part.shape, part.tobytes()) for part in job.body if isinstance(part, np.ndarray)]
+
+    with patch("heimdall.jobs.reading.read_json_iq", lambda _: None):
+        ordinary = outcome()
+    assert outcome() == ordinary
+    return read_json(body)
 
 
 def check_refusal(error: JobError) -> None:
@@ -131,5 +148,5 @@ JSON: Final = Target(
     "json",
     lambda rng: json.dumps(_json_job(rng)).encode(),
     lambda rng: valid_or_spoiled(rng, _json_job),
-    lambda data: _run(read_json, data),
+    lambda data: _run(_read_both_ways, data),
 )

@@ -12,8 +12,10 @@ from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage, AbstractQueue
+from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractQueue
 from aio_pika.exceptions import ChannelNotFoundEntity
+from aiormq.abc import AbstractChannel as BareChannel
+from aiormq.abc import DeliveredMessage
 from pydantic import ValidationError
 
 from heimdall.amqp.channel import nodes_of
@@ -64,18 +66,27 @@ class Feed:
     ) -> None:
         # Keep a reference: the connection only has weak ones.
         self.connection, self._channel, self.queue = connection, channel, queue
-        self.arrived: asyncio.Queue[AbstractIncomingMessage | None] = asyncio.Queue()
+        self.arrived: asyncio.Queue[DeliveredMessage | None] = asyncio.Queue()
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         channel.close_callbacks.add(self._on_close)
+        self._bare: BareChannel
         self._watching = asyncio.create_task(self._watch_binding(sentinel))
 
-    async def take(self) -> AbstractIncomingMessage | None:
-        """Acknowledge and return the next event. Return None once the connection is lost and no events remain."""
+    async def start(self) -> None:
+        """Start consuming. aiormq's own channel does it, because aio-pika's message objects would double the cost."""
+        self._bare = await self._channel.get_underlay_channel()
+        await self._bare.basic_consume(self.queue.name, self.arrived.put, timeout=_STEP_S)
+
+    async def take(self) -> RawEvent | None:
+        """Return the next event, or None once the connection is lost and no events remain."""
         message = await self.arrived.get()
-        if message is not None:
+        if message is None:
+            return None
+        assert message.delivery_tag is not None
+        if self.arrived.empty() or message.delivery_tag % (_HELD // 2) == 0:  # Under load, many at once.
             with self.lost_on_error():
-                await message.ack()
-        return message
+                await self._bare.basic_ack(message.delivery_tag, multiple=True)
+        return RawEvent(message.routing_key or "", message.body)
 
     @contextmanager
     def lost_on_error(self) -> Iterator[None]:
@@ -153,7 +164,7 @@ async def follow(  # noqa: PLR0913 - options of following
     options = {"connect_timeout": connect_timeout, "patience_s": patience_s}
     async with aclosing(listen(url, on_ready=on_ready, on_lost=on_lost, **options)) as events:
         async for raw in events:
-            event = _read(raw)
+            event = read_event(raw)
             if event is not None and session_id in (None, event.data.session_id):
                 yield event
 
@@ -173,8 +184,8 @@ async def listen(
         prepare, timeout = _subscribe_again, patience_s
         on_ready()
         try:
-            while (message := await feed.take()) is not None:
-                yield RawEvent(message.routing_key or "", message.body)
+            while (event := await feed.take()) is not None:
+                yield event
             on_lost(feed.lost.result())
             logger.warning("connection lost (%s): events are missed until it is restored", feed.lost.result())
         finally:
@@ -184,7 +195,7 @@ async def listen(
 async def subscribe(connection: AbstractConnection) -> Feed:
     """Declare an event queue on the connection and start consuming it. See `declare_feed` for the errors."""
     feed = await declare_feed(connection, _QUEUED)
-    await feed.queue.consume(feed.arrived.put, timeout=_STEP_S)
+    await feed.start()
     return feed
 
 
@@ -236,7 +247,8 @@ async def _purge(queue: AbstractQueue) -> bool:
     return bool((await queue.purge(timeout=_STEP_S)).message_count)
 
 
-def _read(raw: RawEvent) -> Event | None:
+def read_event(raw: RawEvent) -> Event | None:
+    """Parse an event. An invalid one is logged, and gives None."""
     model = CompleteEvent if raw.key == COMPLETE else FailedEvent
     try:
         return model.model_validate_json(raw.body, extra="ignore")  # Newer workers may add fields.

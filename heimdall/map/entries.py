@@ -4,6 +4,7 @@ from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
+from heimdall.amqp.subscriber import RawEvent
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import ModelReference
 
@@ -47,6 +48,19 @@ class Session:
     colour: int
     fixes: deque[KeptFix] = field(default_factory=deque)
     keys: set[str] = field(default_factory=set)
+    seen_s: float = 0.0
+
+
+@dataclass(slots=True)
+class Undrawn:
+    """The last results of one source that no viewer has asked for yet.
+
+    Attributes:
+        events: the time of arrival and the unparsed event of each, oldest first.
+    """
+
+    owner: str | None
+    events: deque[tuple[float, RawEvent]]
     seen_s: float = 0.0
 
 

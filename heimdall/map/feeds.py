@@ -12,7 +12,7 @@ from aio_pika.abc import AbstractConnection
 
 from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect, was_cancelled
-from heimdall.amqp.subscriber import follow
+from heimdall.amqp.subscriber import listen
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
 from heimdall.map.workers import Workers, ask_workers
@@ -26,7 +26,7 @@ _RETRY_TIMEOUT_S: Final = 5.0
 _FORGET_EVERY_S: Final = 1.0
 _PROBE_EVERY_S: Final = 2.0
 _PROBE_S: Final = 4.0
-"""Timeout for the broker to answer a liveness probe. AMQP heartbeats would take 30 s to detect a failure."""
+"""Timeout for the broker to answer a liveness probe. AMQP heartbeats would take 20 s to detect a failure."""
 
 
 @dataclass(slots=True)
@@ -86,7 +86,7 @@ async def _receive_events(feeds: Feeds) -> None:
 
     while not was_cancelled():  # The library may swallow it while it closes a connection.
         try:
-            async with aclosing(follow(feeds.url, patience_s=_RETRY_TIMEOUT_S, on_ready=ready, on_lost=lost)) as events:
+            async with aclosing(listen(feeds.url, patience_s=_RETRY_TIMEOUT_S, on_ready=ready, on_lost=lost)) as events:
                 async for event in events:
                     feeds.state.add(event, feeds.now_s())
         except BrokerUnreachable as error:

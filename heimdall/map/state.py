@@ -3,6 +3,8 @@
 There is no clock and no I/O here; times are arguments. Every change has a number, and a viewer asks for everything
 after the last number that it has seen, so slow viewers need no buffers.
 
+Drawing a fix takes milliseconds, so a result is only counted and set aside until a viewer asks for it.
+
 Publishers are kept apart: sessions with the same name from two publishers are two sessions. When a table is full, the
 publisher with the most entries loses its oldest. All publishers without a name count as one.
 """
@@ -15,11 +17,13 @@ from itertools import takewhile
 from typing import Any, Final
 
 import orjson
+from pydantic import BaseModel, ValidationError
 
+from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
-from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, forget, refresh
+from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, Undrawn, forget, refresh
 from heimdall.tracking.tracks import Tracks
-from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.events import COMPLETE, CompleteEvent, FailedEvent
 from heimdall.wire.result import ModelReference
 from heimdall.wire.text import printable
 
@@ -29,6 +33,8 @@ _RATE_S: Final = 10
 """Whole seconds over which the rate of results is averaged."""
 _FIXES_PER_UPDATE: Final = 500
 """Maximum number of fixes sent to a browser per update (about 1.5 MB). The rest follow in later updates."""
+_DRAWN_PER_UPDATE: Final = 250
+"""Maximum number of fixes drawn for one update, which keeps the server responsive when a browser opens the map."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +48,18 @@ class MapLimits:
     models: int = 20
     forget_s: float = 1800.0
     """Time after which an entry that has not been updated is removed."""
+
+
+class _Source(BaseModel):
+    publisher: str | None = None
+    session_id: str | None = None
+    model: ModelReference
+
+
+class _Heading(BaseModel):
+    """The few fields of a result event that are needed before it is drawn."""
+
+    data: _Source
 
 
 class LiveState:
@@ -66,28 +84,38 @@ class LiveState:
         self.failed = 0
         self.heard_s = -math.inf
         self._receivers: OrderedDict[Named, PlacedReceiver] = OrderedDict()
+        self._undrawn: OrderedDict[Named, Undrawn] = OrderedDict()
         self._tracks = Tracks()
         self._changes = 0
         self._receivers_changed = 0
         self._begun = 0
         self._per_second: deque[tuple[int, int]] = deque(maxlen=_RATE_S + 1)
 
-    def add(self, event: CompleteEvent | FailedEvent, now_s: float) -> None:
-        """Update the map's state with a worker's result or error event. Duplicate fixes are ignored."""
-        self.heard_s = now_s
-        if isinstance(event, FailedEvent):
+    def add(self, raw: RawEvent, now_s: float) -> None:
+        """Take in a worker's result or error event. Invalid events and duplicate fixes are ignored."""
+        heading = _heading_of(raw)
+        if heading is not None:
+            self._set_aside(raw, *heading, now_s)
+        elif isinstance(event := read_event(raw), FailedEvent):
+            self.heard_s = now_s
             self.failed += 1
             number = self._changed()
             self.failures[number] = Failure(number, now_s, event.data.publisher, event.data)
             refresh(self.failures, number, self.limits.failures)
-            return
-        self.results += 1
-        self._count(now_s)
-        self._see_model(event.data.model, now_s)
-        for identity, place in drawn_receivers(event.data).items():
-            self._see_receiver((event.data.publisher, identity), place, now_s)
-        drawn = drawn_fix(event.data, self._tracks.update(event.data))
-        self._see_fix(drawn, (event.data.publisher, event.data.session_id), now_s)
+
+    def draw(self) -> None:
+        """Draw the results that were set aside, oldest first, up to the limit of one update."""
+        for _ in range(_DRAWN_PER_UPDATE):
+            if not self._undrawn:
+                return
+            key, undrawn = min(self._undrawn.items(), key=lambda entry: entry[1].events[0][0])
+            arrived_s, raw = undrawn.events.popleft()
+            if not undrawn.events:
+                del self._undrawn[key]
+            if isinstance(event := read_event(raw), CompleteEvent):
+                for identity, place in drawn_receivers(event.data).items():
+                    self._see_receiver((event.data.publisher, identity), place, arrived_s)
+                self._see_fix(drawn_fix(event.data, self._tracks.update(event.data)), key, arrived_s)
 
     def forget(self, now_s: float) -> None:
         """Drop entries that were not updated for `limits.forget_s`."""
@@ -95,6 +123,7 @@ class LiveState:
         if forget(self._receivers, before_s):
             self._receivers_changed = self._changed()
         tables: tuple[OrderedDict[Any, Any], ...] = (self.sessions, self.models, self.failures)
+        forget(self._undrawn, before_s)
         if sum(forget(table, before_s) for table in tables):
             self._changed()
 
@@ -110,6 +139,7 @@ class LiveState:
             sessions that are not listed. `receivers` holds all receivers, or null if they did not change. Fixes without
             a session have an empty name. A viewer that is far behind gets the oldest fixes first.
         """
+        self.draw()
         if seen == self._changes:
             return None
         fixes = sorted(
@@ -148,6 +178,16 @@ class LiveState:
         self._changes += 1
         return self._changes
 
+    def _set_aside(self, raw: RawEvent, key: Named, model: ModelReference, now_s: float) -> None:
+        self.heard_s = now_s
+        self.results += 1
+        self._count(now_s)
+        self._see_model(model, now_s)
+        undrawn = self._undrawn.setdefault(key, Undrawn(key[0], deque(maxlen=self.limits.fixes_per_session)))
+        undrawn.events.append((now_s, raw))
+        undrawn.seen_s = now_s
+        refresh(self._undrawn, key, self.limits.sessions)
+
     def _count(self, now_s: float) -> None:
         second = int(now_s)
         if self._per_second and self._per_second[-1][0] == second:
@@ -184,6 +224,17 @@ class LiveState:
         session.fixes.append(KeptFix(number, fix.key, fix.text(number, session.identity), fix.cot))
         if len(session.fixes) > self.limits.fixes_per_session:
             session.keys.discard(session.fixes.popleft().key)
+
+
+def _heading_of(raw: RawEvent) -> tuple[Named, ModelReference] | None:
+    """Return a result's source and model, without parsing its geometry. Returns None for any other event."""
+    if raw.key != COMPLETE:
+        return None
+    try:
+        data = _Heading.model_validate_json(raw.body, extra="ignore").data
+    except ValidationError:
+        return None
+    return (data.publisher, data.session_id), data.model
 
 
 def _newer(fixes: deque[KeptFix], seen: int) -> Iterator[KeptFix]:

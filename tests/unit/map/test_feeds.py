@@ -7,25 +7,25 @@ from typing import Any
 
 import pytest
 
+from heimdall.amqp.subscriber import RawEvent
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.tasks import cancel_all
-from heimdall.wire.events import COMPLETE, CompleteEvent
 from tests.support.waiting import until
-from tests.unit.client.fakes import result
+from tests.unit.map.test_state import fix
 
 
 async def test_unexpected_feed_error_is_shown_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """The event feed reports an unexpected error and reconnects, instead of leaving the map empty for ever."""
     attempts: list[str | None] = []
 
-    async def follow(*_: Any, **__: Any) -> AsyncIterator[CompleteEvent]:
+    async def listen(*_: Any, **__: Any) -> AsyncIterator[RawEvent]:
         attempts.append(feeds.lost)
         if len(attempts) == 1:
             raise KeyError("it")
-        yield CompleteEvent(event=COMPLETE, timestamp="2026-01-09T15:00:03Z", data=result("job-1"))
+        yield fix()
 
-    monkeypatch.setattr("heimdall.map.feeds.follow", follow)
+    monkeypatch.setattr("heimdall.map.feeds.listen", listen)
     monkeypatch.setattr("heimdall.map.feeds._RETRY_S", 0.01)
     feeds = Feeds("amqp://127.0.0.1:1/", LiveState(MapLimits()))
     async with receiving(feeds):

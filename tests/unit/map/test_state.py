@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.map.feeds import Feeds
 from heimdall.map.panels import error_rows, model_rows, panel, status, worker_note, worker_rows
 from heimdall.map.state import LiveState, MapLimits
@@ -21,20 +22,18 @@ RING = {"type": "Polygon", "coordinates": [[[7.6, 45.0], [7.7, 45.0], [7.7, 45.1
 STAMP = "2026-01-09T15:00:03Z"
 
 
-def fix(
-    job_id: str = "job", session: str | None = "walk", publisher: str | None = None, **changes: Any
-) -> CompleteEvent:
+def fix(job_id: str = "job", session: str | None = "walk", publisher: str | None = None, **changes: Any) -> RawEvent:
     """Build a completion event whose result has one ellipse."""
     ring = {"type": "Feature", "geometry": RING, "properties": {"kind": "ellipse", "confidence": 0.95}}
     geojson = {"type": "FeatureCollection", "features": [ring]}
     data = result(job_id, **({"session_id": session, "geojson": geojson, "publisher": publisher} | changes))
-    return CompleteEvent(event=COMPLETE, timestamp=STAMP, data=data)
+    return RawEvent(COMPLETE, CompleteEvent(event=COMPLETE, timestamp=STAMP, data=data).model_dump_json().encode())
 
 
-def failure(job_id: str = "job", publisher: str | None = None) -> FailedEvent:
+def failure(job_id: str = "job", publisher: str | None = None) -> RawEvent:
     """Build a failure event."""
     data = problem(job_id, ErrorCode.TOO_FEW_SAMPLES).model_copy(update={"publisher": publisher})
-    return FailedEvent(event=FAILED, timestamp=STAMP, data=data)
+    return RawEvent(FAILED, FailedEvent(event=FAILED, timestamp=STAMP, data=data).model_dump_json().encode())
 
 
 def receivers(*names: str, longitude: float = 7.0) -> list[dict[str, Any]]:
@@ -93,6 +92,20 @@ def test_map_keeps_only_the_most_recent_fixes_for_each_session_id() -> None:
         state.add(fix(f"job-{number}"), now_s=number)
         viewer.look(state)
     assert viewer.jobs() == seen_whole(state) == {"walk": ["job-2", "job-3", "job-4"]}
+
+
+def test_nothing_is_drawn_until_a_viewer_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An unwatched map only counts. The first viewer then gets each source's last fixes, with their track."""
+    state, viewer = LiveState(MapLimits(fixes_per_session=3)), Viewer()
+    with monkeypatch.context() as patch:
+        patch.setattr("heimdall.map.state.read_event", None)
+        state.add(fix("rare", "balloon"), now_s=0.0)
+        for second in range(10):
+            state.add(fix(f"job-{second}", capture_time=f"2026-01-01T00:00:0{second}Z"), now_s=second)
+    assert (state.results, [seen.results for seen in state.models.values()]) == (11, [11])
+    viewer.look(state)
+    assert viewer.jobs() == {"balloon": ["rare"], "walk": ["job-7", "job-8", "job-9"]}
+    assert dict(list(viewer.fixes["1"].values())[-1]["rows"])["Track"].startswith("3 fixes, ")
 
 
 def test_duplicate_result_is_stored_once() -> None:
@@ -199,9 +212,9 @@ def test_large_backlog_is_sent_in_several_updates() -> None:
     for number in range(1203):
         state.add(fix(f"{number}", f"s{number % 5}"), now_s=0.0)
     viewer, sizes = Viewer(), []
-    while (text := state.since(viewer.seen)) is not None:
-        sizes.append(len(orjson.loads(text)["fixes"]))
-        viewer.look(state)
+    while viewer.look(state):
+        sizes.append(sum(map(len, viewer.jobs().values())) - sum(sizes))
+    assert len(orjson.loads(state.since(0))["fixes"]) == 500
     assert max(sizes) <= 500
     assert sum(sizes) == sum(map(len, viewer.jobs().values())) == 1203
 
@@ -322,7 +335,7 @@ def test_control_characters_in_displayed_text_are_escaped() -> None:
     hostile_feeds.state.add(
         fix("one", model={"name": hostile, "version": "3", "digest": "sha256:0", "alias": "production"}), 0.0
     )
-    hostile_feeds.state.add(FailedEvent(event=FAILED, timestamp=STAMP, data=problem(hostile, ErrorCode.INTERNAL)), 0.0)
+    hostile_feeds.state.add(failure(hostile), 0.0)
     hostile_feeds.workers.add(reply(hostile), 0.0)
     shown = json.dumps(panel(hostile_feeds, 1.0), ensure_ascii=False) + (hostile_feeds.state.since(0) or b"").decode()
     assert "\u202e" not in shown
@@ -400,4 +413,5 @@ def test_local_model_is_shown_without_a_version() -> None:
     state = LiveState(MapLimits())
     state.add(event, now_s=100.0)
     assert model_rows(state, 100.0)[0]["model"] == "builtin (local)"
-    assert ("Model", "builtin (local)") in fix_rows(event.data, event.data)
+    data = read_event(event).data
+    assert ("Model", "builtin (local)") in fix_rows(data, data)

@@ -68,7 +68,7 @@ app = command_app()
     "login. Your other heimdall commands find it when no URL "
     f"is given. Registry, queues and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. "
     "Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual "
-    "settings from the environment."
+    "settings from the environment, and has one process per core unless HEIMDALL_PROCESSES is set."
 )
 def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = None) -> None:
     """Run RabbitMQ, Redis, a model registry, a worker, the gateway and the map on this machine, until Ctrl-C."""

@@ -1,6 +1,7 @@
 """Choose the number of worker processes, and check it against the machine's cores and memory."""
 
 import os
+from typing import Final
 
 import structlog
 
@@ -9,6 +10,11 @@ from worker.errors import SettingRefused
 from worker.memory import BASE_BYTES, memory_limit, read_cgroups
 
 log = structlog.get_logger(__name__)
+
+_SERVERS_BYTES: Final = 2 << 30
+"""Memory that is left to the other programs of `heimdall up`."""
+_FOR_ONE_PROCESS: Final = frozenset({"instance", "providers", "intra_op_threads"})
+"""Settings that give the worker a name to command it by, or a GPU or several threads of its own."""
 
 
 def usable_cores() -> int:
@@ -24,6 +30,17 @@ def wanted_processes(settings: Settings) -> int:
     if settings.processes != "auto":
         return settings.processes
     return max(1, min(usable_cores(), (memory_limit() - BASE_BYTES) // settings.memory_budget_bytes))
+
+
+def processes_beside_servers(settings: Settings) -> int:
+    """Return the number of processes for a worker that shares its machine with RabbitMQ, Redis, a gateway and a map.
+
+    It is one per core, as far as memory allows, unless the settings are meant for a single process.
+    """
+    if settings.model_fields_set & _FOR_ONE_PROCESS or not settings.eager:
+        return 1
+    fitting = (memory_limit() - _SERVERS_BYTES) // (settings.memory_budget_bytes + BASE_BYTES)
+    return max(1, min(usable_cores(), fitting))
 
 
 def count_processes(settings: Settings) -> int:

@@ -18,6 +18,8 @@ from heimdall.commands.common.up_state import LOCK, STATE
 from heimdall.errors import ModelRejected
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
+from worker.config import Settings
+from worker.processes.count import processes_beside_servers
 from worker.rollout.plan import VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
@@ -197,6 +199,7 @@ def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: E
         "HEIMDALL_CONTROL_USERS": user,
         "HEIMDALL_TRUTH_USERS": os.environ.get("HEIMDALL_TRUTH_USERS", user),
         "HEIMDALL_STATE_DIR": str(stack.directory / "worker"),
+        "HEIMDALL_PROCESSES": os.environ.get("HEIMDALL_PROCESSES") or str(_processes()),
     }
 
     def start(name: str, *argv: str) -> ServiceProcess:
@@ -215,6 +218,13 @@ def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: E
     gateway.wait_ready()
     live_map.wait_ready(path="/")
     return {"worker": worker, "gateway": gateway, "map": live_map}
+
+
+def _processes() -> int:
+    try:
+        return processes_beside_servers(Settings())
+    except ValueError:  # The worker says which setting is wrong.
+        return 1
 
 
 @contextmanager

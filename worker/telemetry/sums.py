@@ -54,11 +54,11 @@ class Snapshot:
 
 
 def snapshot(registry: CollectorRegistry) -> Snapshot:
-    """Return a snapshot of a registry's metrics, without the `_created` series."""
+    """Return a snapshot of a registry's metrics."""
     return Snapshot(
         os.getpid(),
         [
-            (family.name, family.type, family.documentation, [sample[:3] for sample in _samples(family)])
+            (family.name, family.type, family.documentation, [sample[:3] for sample in family.samples])
             for family in registry.collect()
         ],
     )
@@ -109,6 +109,8 @@ class Sums(Collector):
         return hits / max(hits + misses, 1)
 
     def _sum(self, family: Metric, series: Series, found: list[float]) -> float:
+        if series[0].endswith(_CREATED):
+            return min(found)
         if family.type in _COUNTED:
             return self._total(series)
         if family.name == _RATIO:
@@ -119,10 +121,6 @@ class Sums(Collector):
         return self._before[series] + sum(counted[series] for _, counted in self._counted.values())
 
 
-def _samples(family: Metric) -> Iterable[Sample]:
-    return (sample for sample in family.samples if not sample.name.endswith(_CREATED))
-
-
 def _series(samples: Iterable[tuple[str, dict[str, str], float | None]]) -> Iterable[tuple[Series, float]]:
     for name, labels, value in samples:
         yield (name, frozenset(labels.items())), nan if value is None else value  # JSON has no NaN.
@@ -130,4 +128,5 @@ def _series(samples: Iterable[tuple[str, dict[str, str], float | None]]) -> Iter
 
 def _counters(latest: Snapshot) -> Counter[Series]:
     counted = (samples for _, kind, _, samples in latest.families if kind in _COUNTED)
-    return Counter({series: value for samples in counted for series, value in _series(samples)})
+    found = (entry for samples in counted for entry in _series(samples))
+    return Counter({series: value for series, value in found if not series[0].endswith(_CREATED)})

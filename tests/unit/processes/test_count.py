@@ -6,7 +6,7 @@ from worker import memory
 from worker.config import Settings
 from worker.errors import SettingRefused
 from worker.memory import BASE_BYTES
-from worker.processes.count import count_processes, usable_cores, wanted_processes
+from worker.processes.count import count_processes, processes_beside_servers, usable_cores, wanted_processes
 
 GIB = 2**30
 FILES = {
@@ -96,3 +96,21 @@ def test_process_count_that_exceeds_the_memory_limit_is_rejected(machine):
         count_processes(Settings(processes=5))
     machine(memory=GIB // 2)
     assert count_processes(Settings()) == 1
+
+
+@pytest.mark.parametrize(
+    ("gibibytes", "settings", "expected"),
+    [
+        (64, {}, 8),
+        (8, {}, 4),
+        (2, {}, 1),
+        (64, {"max_wait_ms": 20}, 1),
+        (64, {"instance": "roof"}, 1),
+        (64, {"providers": "CUDAExecutionProvider"}, 1),
+    ],
+)
+def test_up_uses_the_cores_within_the_memory(monkeypatch, gibibytes, settings, expected):
+    """A batching window, a name or a GPU keeps the single process for which it was set."""
+    monkeypatch.setattr("worker.processes.count.usable_cores", lambda: 8)
+    monkeypatch.setattr("worker.processes.count.memory_limit", lambda: gibibytes << 30)
+    assert processes_beside_servers(Settings(**settings)) == expected

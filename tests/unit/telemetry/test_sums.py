@@ -41,9 +41,9 @@ def counted(jobs, hits=0):
 
 
 def test_metrics_of_a_single_process_are_unchanged(sums):
-    """Every series is kept with its value, except the `_created` timestamps."""
+    """Every series is kept with its value."""
     metrics = counted(3, hits=3)
-    alone = {series: value for series, value in read(metrics.render()).items() if not series[0].endswith("_created")}
+    alone = read(metrics.render())
     shown = read(sums.render({"a": sent(metrics, 1)}))
     changing = {series for series in alone if series[0].startswith("process_")}
     assert {s: v for s, v in shown.items() if s not in changing} == {

@@ -34,6 +34,7 @@ _JOB_PROPERTIES: Final = {
     "correlation_id": _CORRELATION_ID,
     "reply_to": _REPLY_TO,
     "user_id": _USER_ID,
+    "priority": {"type": "integer", "description": "5 or more makes the job urgent: it overtakes normal jobs."},
 }
 _DEAD_HEADERS: Final = {
     "type": "object",

@@ -37,6 +37,7 @@ LABELS: Final = {
     "result": "cache: `hit`, `miss`; commands: `done`, `refused`; swaps: `succeeded`, `failed`; "
     "shadow: `compared`, `failed`, `dropped`; truth: `scored`, `no_fix`, `repeated`, `invalid`, `dropped`, `failed`; "
     "kept: `kept`, `over_memory`, `over_quota`, `failed`",
+    "priority": "`urgent`: the job's AMQP `priority` is 5 or more; `normal`",
     "cause": "`no_user_id`: the job names no user; `untrusted`: its user is not in `HEIMDALL_TRUTH_USERS`",
     "publisher": "one of `HEIMDALL_TRUTH_USERS`",
     "flag": "the flags of a result, in [wire.md](wire.md)",

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -24,6 +25,7 @@ from heimdall.options import (
     PublishOptions,
     check_options,
     places,
+    with_priority,
 )
 from heimdall.receivers.listed import clock_of
 from heimdall.steps.cut import batches_of
@@ -32,13 +34,15 @@ from heimdall.steps.prepare import Locatable, job_of, transmission_of
 from heimdall.steps.queue import QueueTransport, is_batch
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
-from heimdall.wire.job import JOB_ID, ROUTING_KEY, Arrivals
+from heimdall.wire.job import JOB_ID, ROUTING_KEY, Arrivals, Priority
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
 
 DEFAULT_CONCURRENCY: Final = 32
 _SEVERAL_SAMPLES: Final = "the capture names several samples to locate: use locate_batch"
+_PRIORITY: Final[ContextVar[Priority]] = ContextVar("priority", default="urgent")
+"""The default priority of a call. `locate_many` sets it here, since a subclass's `locate` may not take the option."""
 
 
 class HeimdallClient:
@@ -144,7 +148,9 @@ class HeimdallClient:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
         (request,) = await _requests([_identified(capture, options.get("job_id"))], options)
-        (outcome,) = after_transport([request], [await self._transport.result(request, options)])
+        (outcome,) = after_transport(
+            [request], [await self._transport.result(request, with_priority(options, _PRIORITY.get()))]
+        )
         return cast(JobResult, outcome.result)
 
     async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
@@ -304,6 +310,7 @@ class ConcurrentJobs:
 
     async def _answer(self, request: Request) -> JobResult | HeimdallError:
         """Locate one request, and return its result or error. This calls `locate`, which a subclass may override."""
+        _PRIORITY.set("normal")  # For this task alone.
         options = self._options.copy()
         if request.transmission.job_id is not None:
             options["job_id"] = request.transmission.job_id

@@ -7,7 +7,7 @@ from typing import Final, Protocol, TypedDict, Unpack
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
 from heimdall.wire.geo import Point
-from heimdall.wire.job import Arrivals
+from heimdall.wire.job import Arrivals, Priority
 from heimdall.wire.result import JobResult
 from heimdall.wire.transmitter import Within
 
@@ -37,6 +37,8 @@ class CommonOptions(TypedDict, total=False):
             result. As text, it may include its uncertainty: `"45.044,7.672,sigma=50m"`.
         within: a soft prior on where the transmitter can be: a radius in metres around the receivers' centroid, or
             latitude, longitude and radius. It affects only poorly constrained fixes.
+        priority: `"urgent"` jobs overtake `"normal"` ones in the queue and in the workers. Default: urgent for a single
+            call that waits for its result, and normal for `locate_many` and for publishing.
     """
 
     session_id: str | None
@@ -46,6 +48,7 @@ class CommonOptions(TypedDict, total=False):
     compact: bool
     truth: Place | None
     within: Circle | None
+    priority: Priority | None
 
 
 class JobOptions(CommonOptions, total=False):
@@ -88,6 +91,11 @@ class PublishOptions(CommonOptions, total=False):
     deadline_ms: int | None
     patience_s: float
     store: ClaimStore | None
+
+
+def with_priority(options: JobOptions, default: Priority) -> JobOptions:
+    """Return the options with a priority, unless the caller has chosen one."""
+    return options if options.get("priority") is not None else options | {"priority": default}
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -21,7 +21,7 @@ from heimdall.local import ModelPath, load_here
 from heimdall.locating.members import encode_members
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_PATIENCE_S
 from heimdall.steps.queue import is_batch
-from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY, Arrivals, JobHeaders
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY, Arrivals, JobHeaders, Priority
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, REASON_TABLE, ErrorCode, Problem, error_row
 from heimdall.wire.result import JobResult
 from heimdall.wire.sigmf import SigmfMetadata
@@ -40,6 +40,7 @@ class ReceivedJob:
         wants_reply: true for a job of `locate`, false for one of `publish`.
         outcome: its result or error; None while it is being located.
         routing_key: the key that the client was made with.
+        priority: `urgent` or `normal`.
     """
 
     job_id: str
@@ -48,6 +49,7 @@ class ReceivedJob:
     wants_reply: bool
     outcome: JobResult | Exception | None = None
     routing_key: str = ROUTING_KEY
+    priority: Priority = "normal"
 
 
 class LocalClient(HeimdallClient):
@@ -123,7 +125,7 @@ class LocalClient(HeimdallClient):
         if self._is_closed:
             raise HeimdallError("the client is closed: use it inside its `async with` block")
         job = ReceivedJob(message.job_id, _content(message), message.headers, message.reply_to is not None)
-        job.routing_key = self._connection.routing_key
+        job.routing_key, job.priority = self._connection.routing_key, message.priority
         self.jobs.append(job)
         failure = self._failures.popleft() if self._failures else None
         if isinstance(failure, Exception):

@@ -255,6 +255,9 @@ components:
         user_id: &id003
           type: string
           description: The publisher, as the broker validated it.
+        priority:
+          type: integer
+          description: '5 or more makes the job urgent: it overtakes normal jobs.'
     jobJson:
       title: 'Job: JSON, to try things by hand'
       contentType: application/json

@@ -153,27 +153,83 @@ tests:
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 50m, alertname: HeimdallErrors, exp_alerts: [] }
-  - name: HeimdallSlow
+  - name: HeimdallSlow, without a backlog
     interval: 1m
     input_series:
-      - series: 'heimdall_job_seconds_bucket{job="heimdall-worker",instance="w:8080",version="1",le="0.1"}'
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_job_seconds_bucket{job="heimdall-worker",instance="w:8080",version="1",le="0.5"}'
-        values: 0+60x20 1200x40
-      - series: 'heimdall_job_seconds_bucket{job="heimdall-worker",instance="w:8080",version="1",le="5.0"}'
-        values: 0+60x20 1200x40
-      - series: 'heimdall_job_seconds_bucket{job="heimdall-worker",instance="w:8080",version="1",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_job_seconds_bucket{job="heimdall-worker",instance="w:8080",version="1",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="0.5"}'
+        values: 0+60x20 1200x40
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="30.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="+Inf"}'
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
       - eval_time: 40m
         alertname: HeimdallSlow
         exp_alerts:
-          - exp_labels: { severity: warning }
+          - exp_labels: { severity: warning, priority: urgent }
             exp_annotations:
-              summary: Jobs take more than 0.5 s (95th percentile) from delivery until they are settled.
+              summary: Jobs of the priority urgent take more than 0.5 s (95th percentile).
+              runbook: docs/runbook.md#heimdallslow
+          - exp_labels: { severity: warning, priority: normal }
+            exp_annotations:
+              summary: Jobs of the priority normal take more than 0.5 s (95th percentile).
+              runbook: docs/runbook.md#heimdallslow
+  - name: HeimdallSlow, in a backlog that urgent jobs overtake
+    interval: 1m
+    input_series:
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="0.5"}'
+        values: 0+60x20 1200x40
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="30.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="+Inf"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="1.0"}'
+        values: 0+60x20 1200x40
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="100.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="+Inf"}'
+        values: 0+60x60
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: HeimdallSlow
+        exp_alerts: []
+  - name: HeimdallSlow, in a backlog that urgent jobs cannot overtake
+    interval: 1m
+    input_series:
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="1.0"}'
+        values: 0+60x20 1200x40
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="100.0"}'
+        values: 0+60x60
+      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="+Inf"}'
+        values: 0+60x60
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: HeimdallSlow
+        exp_alerts:
+          - exp_labels: { severity: warning, priority: urgent }
+            exp_annotations:
+              summary: Jobs of the priority urgent take more than 0.5 s (95th percentile).
               runbook: docs/runbook.md#heimdallslow
   - name: HeimdallEventLoopLags
     interval: 1m

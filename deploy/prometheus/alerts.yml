@@ -68,11 +68,16 @@ groups:
           summary: Over a fifth of the jobs end with an error.
           runbook: docs/runbook.md#heimdallerrors
       - alert: HeimdallSlow
-        expr: histogram_quantile(0.95, sum by (le) (rate(heimdall_job_seconds_bucket[5m]))) > 0.5
+        # Urgent jobs are also late if they wait in the queue; its age is known only to the second. Normal jobs are slow
+        # in any backlog, which HeimdallJobsWait reports.
+        expr: >-
+          histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[5m]))) > 2
+          or histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_job_seconds_bucket[5m]))) > 0.5
+          unless histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket[5m]))) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Jobs take more than 0.5 s (95th percentile) from delivery until they are settled.
+          summary: "Jobs of the priority {{ $labels.priority }} take more than 0.5 s (95th percentile)."
           runbook: docs/runbook.md#heimdallslow
       - alert: HeimdallEventLoopLags
         expr: >-

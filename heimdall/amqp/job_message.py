@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 import orjson
 from pydantic import ValidationError
@@ -27,6 +27,7 @@ from heimdall.wire.job import (
     SIGMF_CONTENT_TYPE,
     Arrivals,
     JobHeaders,
+    Priority,
 )
 from heimdall.wire.labels import MAX_TRUTH_SIGMA_M, TRUTH_SIGMA_HEADER
 from heimdall.wire.transmitter import Within
@@ -43,6 +44,7 @@ MAX_BODY_BYTES: Final = 16 * 1024 * 1024
 RabbitMQ 4 closes the channel on a larger message, which also loses the replies to all other jobs on that channel.
 """
 _PERSISTENT: Final = 2
+_URGENT: Final = 9  # The highest priority of AMQP 0-9-1.
 _KEPT_OF_ID: Final = 100
 _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
 
@@ -58,6 +60,7 @@ class JobMessage:
         headers: see `heimdall.wire.job.JobHeaders`.
         user_id: the publishing user, which the broker validates, or None to omit it.
         reply_to: the reply address, or None if no reply is wanted.
+        priority: whether the job overtakes normal ones.
     """
 
     job_id: str
@@ -67,6 +70,7 @@ class JobMessage:
     user_id: str | None
     reply_to: str | None = REPLY_TO
     content_type: str = SIGMF_CONTENT_TYPE
+    priority: Priority = "normal"
 
     def properties(self) -> "spec.Basic.Properties":
         """Return the AMQP properties of the message, with persistent delivery mode."""
@@ -76,6 +80,7 @@ class JobMessage:
             content_type=self.content_type,
             headers=dict(self.headers),
             delivery_mode=_PERSISTENT,
+            priority=_URGENT if self.priority == "urgent" else None,
             correlation_id=self.correlation_id,
             reply_to=self.reply_to,
             message_id=self.job_id,
@@ -113,6 +118,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     compact: bool = False,
     truth: Place | None = None,
     within: Within | None = None,
+    priority: Priority | None = None,
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
 ) -> JobMessage:
@@ -128,6 +134,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         compact: whether to omit the GeoJSON features from the result.
         truth: the transmitter's ground-truth position.
         within: the area in which the transmitter is known to be.
+        priority: whether the job overtakes normal ones. By default, it does not.
         reply_to: the reply address, or None if no reply is wanted.
         max_body_bytes: maximum size of the body.
 
@@ -146,6 +153,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         user_id=user_id,
         job_id=job_id,
         reply_to=reply_to,
+        priority=priority,
         session_id=session_id,
         confidence=confidence_header(confidence),
         deadline_ms=None if deadline_ms is None else int(deadline_ms),  # A float would be sent with 32 bits.
@@ -159,13 +167,14 @@ def make_job(  # noqa: PLR0913 - the options of a job
     )
 
 
-def make_raw_job(
+def make_raw_job(  # noqa: PLR0913 - the properties of a job
     body: bytes,
     content_type: str,
     *,
     user_id: str | None,
     job_id: str | None = None,
     reply_to: str | None = REPLY_TO,
+    priority: Priority | None = None,
     **headers: Any,
 ) -> JobMessage:
     """Build a job message from a body that is already serialised.
@@ -174,15 +183,25 @@ def make_raw_job(
         body: a SigMF dataset or a JSON document.
         job_id: 1-128 characters of `[A-Za-z0-9._-]`. By default, a new id is generated.
         reply_to: the reply address, or None if no reply is wanted.
+        priority: whether the job overtakes normal ones. By default, it does not.
         **headers: see `heimdall.wire.job.JobHeaders`. Headers whose value is None are omitted.
 
     Raises:
-        CaptureError: the id or a header is not valid.
+        CaptureError: the id, the priority or a header is not valid.
     """
     checked_id = new_job_id() if job_id is None else check_job_id(job_id)
     present_headers = {name: value for name, value in headers.items() if value is not None}
     _check(present_headers)
-    return JobMessage(checked_id, uuid.uuid4().hex, body, present_headers, user_id, reply_to, content_type)
+    return JobMessage(
+        checked_id, uuid.uuid4().hex, body, present_headers, user_id, reply_to, content_type, check_priority(priority)
+    )
+
+
+def check_priority(priority: object) -> Priority:
+    """Return a valid priority, with None standing for `normal`, or raise CaptureError."""
+    if priority not in (None, *get_args(Priority)):
+        raise CaptureError(f"the priority is {priority!r}; it must be 'urgent' or 'normal'")
+    return "urgent" if priority == "urgent" else "normal"
 
 
 def check_job_options(job_id: str | None, session_id: str | None, confidence: float | Sequence[float] | None) -> None:

@@ -126,6 +126,7 @@ def locate(  # noqa: PLR0913 - a command's options
     session: p.Session = None,
     truth: p.Truth = None,
     timeout: p.Timeout = DEFAULT_TIMEOUT_S,
+    priority: p.JobPriority = None,
     job_id: p.JobId = None,
 ) -> None:
     """Locate a transmitter from simultaneous recordings of three or more receivers.
@@ -138,7 +139,7 @@ def locate(  # noqa: PLR0913 - a command's options
     """
     messages = stderr()
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
-    options |= {"truth": truth, "within": within}
+    options |= {"truth": truth, "within": within, "priority": priority}
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")

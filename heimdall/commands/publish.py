@@ -139,6 +139,7 @@ def publish(  # noqa: PLR0913 - a command's options
     ] = None,
     truth: p.Truth = None,
     within: p.Within = None,
+    priority: p.JobPriority = None,
     window_ms: p.WindowMs = None,
     windows_per_s: Annotated[
         str | None, p.windows("--windows-per-s N", "Windows per second of recording; default: back to back.")
@@ -163,6 +164,7 @@ def publish(  # noqa: PLR0913 - a command's options
             "confidence": confidence or None,
             "truth": truth,
             "within": within,
+            "priority": priority,
             "store": None if flow.claims is None else ClaimStore(flow.claims, above_bytes=flow.claims_above),
             "patience_s": flow.patience,
         }

@@ -210,4 +210,4 @@ def expired_job(user_id: str | None) -> JobMessage:
     """Build a test job, which a worker answers without computing it."""
     where = receiver("heimdall-doctor", latitude=0.0, longitude=0.0)
     capture = Capture(samples=np.zeros((1, _SAMPLES), np.complex64), sample_rate=_RATE, receivers=[where])
-    return make_job(capture, user_id=user_id, deadline_ms=_LONG_AGO_MS)
+    return make_job(capture, user_id=user_id, deadline_ms=_LONG_AGO_MS, priority="urgent")

@@ -10,7 +10,7 @@ from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.quantities import given_receivers, parse_quantity
-from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, SessionId
+from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, Priority, SessionId
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.time import parse_datetime_ns
 from heimdall.wire.transmitter import Propagation, Transmitter
@@ -48,6 +48,7 @@ class JobQuery(BaseModel):
     timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
         None, description="Seconds to wait for the reply; default: the gateway's."
     )
+    priority: Priority = Field("urgent", description="Urgent jobs overtake normal ones. Use `normal` for bulk work.")
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
     truth: Annotated[str, Field(max_length=128)] | None = Field(

@@ -195,6 +195,7 @@ class Submission:
         }
         from_query: dict[str, Any] = {
             "session_id": query.session_id,
+            "priority": query.priority,
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,
             "continue_on_error": None if query.continue_on_error else False,

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final, Protocol, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.job_message import check_job_id, new_job_id, truth_headers
+from heimdall.amqp.job_message import check_job_id, check_priority, new_job_id, truth_headers
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.loop_thread import LoopThread
-from heimdall.options import JobOptions, check_options
+from heimdall.options import JobOptions, check_options, with_priority
 from heimdall.steps.complete import Answer, Outcome
 from heimdall.steps.pipeline import Request, after_transport, before_transport, with_job_id
 from heimdall.steps.prepare import Locatable, job_of
@@ -123,6 +123,7 @@ class Workers:
     async def _answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> list[Answer]:
         has_recordings = any(isinstance(request.transmission.job, Capture) for request in requests)
         slots = asyncio.Semaphore(_CONCURRENT_RECORDINGS if has_recordings else _CONCURRENT_ARRIVALS)
+        options = with_priority(options, "urgent" if len(requests) == 1 else "normal")
         done = 0
 
         async def answer(request: Request) -> Answer:
@@ -141,6 +142,7 @@ def _job_id(transmission: Transmission) -> str:
 
 
 def _headers(options: JobOptions) -> JobHeaders:
+    check_priority(options.get("priority"))  # It has no effect here, but a test should not pass with a wrong one.
     headers = {name: options.get(name) for name in ("session_id", "confidence", "continue_on_error")}
     headers["answer"] = "compact" if options.get("compact") else None
     try:

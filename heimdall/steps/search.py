@@ -13,7 +13,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.journal import Journal
 from heimdall.omissions import log_skipped
-from heimdall.options import JobOptions
+from heimdall.options import JobOptions, with_priority
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
@@ -70,7 +70,7 @@ class Search:
             raise named_error(recording, error) from None
         self._recording = replace(recording, job=self._search.steadied, ignored=(*recording.ignored, *lapsed))
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
-        self._options = options | {"compact": True, "expire": False, "resample": True}
+        self._options = with_priority(options, "normal") | {"compact": True, "expire": False, "resample": True}
 
     def run(
         self,

@@ -29,6 +29,10 @@ from heimdall.wire.transmitter import Transmitter, Within
 
 EXCHANGE: Final = "heimdall.iq"
 ROUTING_KEY: Final = "localize"
+Priority = Literal["urgent", "normal"]
+"""Whether a caller is waiting for a job. Urgent jobs overtake normal ones."""
+MIN_URGENT_PRIORITY: Final = 5
+"""Lowest value of the AMQP property `priority` that makes a job urgent, as it does in RabbitMQ's quorum queues."""
 SIGMF_CONTENT_TYPE: Final = "application/octet-stream"
 JSON_CONTENT_TYPE: Final = "application/json"
 PROBLEM_CONTENT_TYPE: Final = "application/problem+json"

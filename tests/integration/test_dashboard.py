@@ -200,6 +200,7 @@ def measured_values(world: Station) -> dict[str, dict[str, float]]:
         "Job latency": latency_s,
         "Stages, p95": {"total": latency_s["p95"]},
         "Latency by version, p95": {"1": latency_s["p95"]},
+        "Latency by priority, p95": {"normal": latency_s["p95"]},
         "Memory": {"worker": process.memory_info().rss},
         "Open files": {"worker": process.num_fds()},
     }

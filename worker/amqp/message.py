@@ -61,6 +61,7 @@ class Message:
     message_type: str | None = None
     headers: dict[str, Any] = field(default_factory=dict)
     timestamp: datetime | None = None
+    priority: int = 0
 
 
 def tolerate_bad_content() -> None:
@@ -160,6 +161,7 @@ def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
         message_type=properties.get("message_type") or None,
         headers=properties.get("headers") or {},
         timestamp=properties.get("timestamp"),
+        priority=properties.get("priority", 0),
     )
 
 

@@ -1,22 +1,34 @@
 """Collect items into micro-batches and run them.
 
+Urgent items have a lane of their own, whose batches start beside those of normal items. Neither kind can therefore
+starve the other. With a batching window, both kinds share one lane, so that they also share the window's ONNX run.
+
 A suspected poison message (a "suspect") runs alone, while no other batch is running. If the process then dies, the
 crash can be attributed to that message.
 """
 
 import asyncio
+import math
 import time
+from bisect import insort
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from heimdall.tasks import cancel_all
 from worker.batch.plan import BatchPolicy
 
 Item = TypeVar("Item")
 _CANCEL_AGAIN_S: Final = 1.0
+_SMOOTHING: Final = 0.25
+"""Weight of the latest batch in the time per item. Batches that overlap often end together, so one alone misleads."""
+_HEAD_START_S: Final = 5.0
+"""In a shared lane, an urgent item overtakes the normal ones that arrived up to so many seconds before it."""
+_CALLERS_NEAR_S: Final = 60.0
+"""Seconds after an urgent item during which further ones are expected, so that normal batches are kept short."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,10 +40,36 @@ class BatchSlot:
     Attributes:
         leave_features: the batch no longer occupies the features stage, so that the next one can be dispatched.
         leave_flight: the rest of the batch runs at low priority, and no longer counts towards `max_in_flight`.
+        urgent: whether the batch is of the urgent lane, and must not queue behind the others' work.
     """
 
     leave_features: Callable[[], None]
     leave_flight: Callable[[], None]
+    urgent: bool = False
+
+
+class _Waiting(NamedTuple, Generic[Item]):
+    """An item that is not yet in a batch. Items with a lower `rank` go first."""
+
+    rank: float
+    arrival: float
+    item: Item
+
+
+@dataclass(eq=False, slots=True)
+class _Lane(Generic[Item]):
+    """The waiting items and running batches of one priority.
+
+    Attributes:
+        in_features: token of the batch that occupies the features stage.
+        item_s: seconds per item in recent batches, without the time that they overlapped.
+    """
+
+    waiting: deque[_Waiting[Item]] = field(default_factory=deque)
+    running: set[asyncio.Task[None]] = field(default_factory=set)
+    in_features: object | None = None
+    ended_at: float = 0.0
+    item_s: float = 0.0
 
 
 class MicroBatcher(Generic[Item]):
@@ -43,11 +81,12 @@ class MicroBatcher(Generic[Item]):
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
         is_suspect: whether an item must run alone.
+        is_urgent: whether a caller is waiting for an item.
         size_of: size of an item in bytes, for the policy.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the callbacks are keywords
         self,
         policy: BatchPolicy,
         run_batch: Callable[[list[Item], BatchSlot], Awaitable[None]],
@@ -55,17 +94,20 @@ class MicroBatcher(Generic[Item]):
         is_suspect: Callable[[Item], bool],
         size_of: Callable[[Item], int],
         on_crash: Callable[[BaseException], None],
+        is_urgent: Callable[[Item], bool] = lambda _: False,
     ) -> None:
         self._policy = policy
         self._run_batch = run_batch
         self._is_suspect = is_suspect
-        self._size_of: Callable[[tuple[float, Item]], int] = lambda waiting: size_of(waiting[1])
+        self._is_urgent = is_urgent
+        self._size_of: Callable[[_Waiting[Item]], int] = lambda waiting: size_of(waiting.item)
         self._on_crash = on_crash
-        self._waiting: deque[tuple[float, Item]] = deque()
+        self._urgent: _Lane[Item] = _Lane()
+        self._normal: _Lane[Item] = _Lane()
+        self._lanes = (self._urgent, self._normal)
+        self._urgent_at = -math.inf
         self._suspects: deque[Item] = deque()
-        self._running: set[asyncio.Task[None]] = set()
         self._background: set[asyncio.Task[None]] = set()
-        self._in_features: object | None = None
         self._wake = asyncio.Event()
         self.progress_at = time.monotonic()
         """Monotonic time of the last progress, for the liveness check.
@@ -75,23 +117,29 @@ class MicroBatcher(Generic[Item]):
 
     def put(self, item: Item) -> None:
         """Queue an item for a later batch."""
+        now = time.monotonic()
         if self.idle:
-            self.progress_at = time.monotonic()
+            self.progress_at = now
         if self._is_suspect(item):
             self._suspects.append(item)
+        elif not self._is_urgent(item):
+            self._normal.waiting.append(_Waiting(now, now, item))
+        elif self._policy.eager:
+            self._urgent_at = now
+            self._urgent.waiting.append(_Waiting(now, now, item))
         else:
-            self._waiting.append((time.monotonic(), item))
+            insort(self._normal.waiting, _Waiting(now - _HEAD_START_S, now, item), key=attrgetter("rank"))
         self._wake.set()
 
     @property
     def waiting(self) -> int:
         """Number of queued items that are not yet in a batch."""
-        return len(self._waiting) + len(self._suspects)
+        return len(self._normal.waiting) + len(self._urgent.waiting) + len(self._suspects)
 
     @property
     def in_flight(self) -> int:
         """Number of running batches, including low-priority batches of large jobs."""
-        return len(self._running) + len(self._background)
+        return len(self._normal.running) + len(self._urgent.running) + len(self._background)
 
     @property
     def idle(self) -> bool:
@@ -105,9 +153,11 @@ class MicroBatcher(Generic[Item]):
             if self._suspects:
                 await self._run_next_alone()
                 continue
-            due = self._due_in()
+            if self._due_in(self._urgent) == 0.0:
+                self._dispatch(self._urgent)
+            due = self._due_in(self._normal)
             if due == 0.0:
-                self._dispatch()
+                self._dispatch(self._normal)
                 # Receive what the broker has already sent before the next decision.
                 await asyncio.sleep(0)
                 continue
@@ -116,71 +166,87 @@ class MicroBatcher(Generic[Item]):
     async def drain(self) -> None:
         """Wait until the queue is empty and all batches have finished. `run` must be active meanwhile."""
         while not self.idle:
-            running = self._running | self._background
-            if running:
+            if running := self._batches():
                 await asyncio.wait(running, timeout=0.1)
             else:
                 await asyncio.sleep(0.01)
 
     async def cancel(self) -> None:
         """Cancel the running batches, and wait until they have ended."""
-        await cancel_all(self._running | self._background, _CANCEL_AGAIN_S)
+        await cancel_all(self._batches(), _CANCEL_AGAIN_S)
 
     def withdraw(self) -> list[Item]:
         """Remove and return all waiting items, so that the caller can requeue them."""
-        withdrawn = [*self._suspects, *(item for _, item in self._waiting)]
-        self._suspects.clear()
-        self._waiting.clear()
-        return withdrawn
+        return self.drop(lambda _: True)
 
     def drop(self, lost: Callable[[Item], bool]) -> list[Item]:
         """Remove and return the waiting items for which the predicate `lost` is true."""
-        dropped = [item for item in (*self._suspects, *(entry[1] for entry in self._waiting)) if lost(item)]
+        waiting = [entry.item for lane in self._lanes for entry in lane.waiting]
+        dropped = [item for item in (*self._suspects, *waiting) if lost(item)]
         self._suspects = deque(item for item in self._suspects if not lost(item))
-        self._waiting = deque(entry for entry in self._waiting if not lost(entry[1]))
+        for lane in self._lanes:
+            lane.waiting = deque(entry for entry in lane.waiting if not lost(entry.item))
         return dropped
 
-    def _due_in(self) -> float | None:
+    def _batches(self) -> set[asyncio.Task[None]]:
+        return self._urgent.running | self._normal.running | self._background
+
+    def _due_in(self, lane: _Lane[Item]) -> float | None:
+        if not lane.waiting:
+            return None
         return self._policy.due_in(
-            waiting=len(self._waiting),
-            first_arrival=self._waiting[0][0] if self._waiting else 0.0,
+            waiting=len(lane.waiting),
+            first_arrival=0.0 if self._policy.eager else min(entry.arrival for entry in lane.waiting),
             now=time.monotonic(),
-            stage_free=self._in_features is None and len(self._running) < self._policy.max_in_flight,
+            stage_free=lane.in_features is None and len(lane.running) < self._policy.max_in_flight,
         )
 
     async def _wait(self, seconds: float | None) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._wake.wait(), seconds)
 
-    def _dispatch(self) -> asyncio.Task[None]:
-        return self._start([item for _, item in self._policy.cut(self._waiting, self._size_of)])
+    def _dispatch(self, lane: _Lane[Item]) -> None:
+        is_short = lane is self._normal and time.monotonic() < self._urgent_at + _CALLERS_NEAR_S
+        most = self._policy.short_size(lane.item_s) if is_short else None
+        self._start(lane, [entry.item for entry in self._policy.cut(lane.waiting, self._size_of, most)])
 
     async def _run_next_alone(self) -> None:
-        while running := self._running | self._background:
+        while running := self._batches():
             await asyncio.wait(running)
         if self._suspects:  # A suspect stays queued until it starts, so that `drain` and `withdraw` see it.
-            await asyncio.wait({self._start([self._suspects.popleft()])})
+            await asyncio.wait({self._start(self._normal, [self._suspects.popleft()])})
 
-    def _start(self, batch: list[Item]) -> asyncio.Task[None]:
+    def _start(self, lane: _Lane[Item], batch: list[Item]) -> asyncio.Task[None]:
         # Occupy the features stage before the task first runs, or a second batch would be dispatched too early.
-        self._in_features = token = object()
+        lane.in_features = token = object()
+        self.progress_at = started = time.monotonic()
+        size = len(batch)
 
         def leave_features() -> None:
-            if self._in_features is token:
-                self._in_features = None
+            if lane.in_features is token:
+                lane.in_features = None
                 self._wake.set()
 
         def leave_flight() -> None:
             leave_features()
-            if task in self._running:
-                self._running.discard(task)
+            if task in lane.running:
+                lane.running.discard(task)
                 self._background.add(task)
                 self._wake.set()
 
-        self.progress_at = time.monotonic()
-        task = asyncio.create_task(self._run_guarded(batch, BatchSlot(leave_features, leave_flight)))
-        self._running.add(task)
-        task.add_done_callback(self._on_batch_done)
+        def on_done(ended: asyncio.Task[None]) -> None:
+            self.progress_at = now = time.monotonic()
+            if ended in lane.running:
+                item_s = (now - max(started, lane.ended_at)) / size
+                lane.item_s, lane.ended_at = lane.item_s + _SMOOTHING * (item_s - lane.item_s), now
+            lane.running.discard(ended)
+            self._background.discard(ended)
+            self._wake.set()
+
+        slot = BatchSlot(leave_features, leave_flight, urgent=lane is self._urgent)
+        task = asyncio.create_task(self._run_guarded(batch, slot))
+        lane.running.add(task)
+        task.add_done_callback(on_done)
         return task
 
     async def _run_guarded(self, batch: list[Item], slot: BatchSlot) -> None:
@@ -190,9 +256,3 @@ class MicroBatcher(Generic[Item]):
             self._on_crash(error)
         finally:
             slot.leave_features()
-
-    def _on_batch_done(self, task: asyncio.Task[None]) -> None:
-        self._running.discard(task)
-        self._background.discard(task)
-        self.progress_at = time.monotonic()
-        self._wake.set()

@@ -37,6 +37,7 @@ class Intake:
             policy,
             self._run,
             is_suspect=lambda delivery: delivery.suspect,
+            is_urgent=lambda delivery: delivery.urgent,
             size_of=lambda delivery: delivery.weight_bytes,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
         )
@@ -51,7 +52,7 @@ class Intake:
         delivery = read_delivery(session, message, self._max_body_bytes)
         self._metrics.delivered(redelivered=message.redelivered)
         if message.timestamp is not None:  # Whole seconds, from the publisher's clock.
-            self._metrics.queue_age.observe(max(0.0, time.time() - message.timestamp.timestamp()))
+            self._metrics.waited(max(0.0, time.time() - message.timestamp.timestamp()), urgent=delivery.urgent)
         self._claims.take(delivery, self._batcher.put)
 
     @property

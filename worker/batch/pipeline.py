@@ -58,6 +58,20 @@ With two, one run can compute its features while the model processes the other.
 """
 
 
+class _Threads:
+    """The threads that compute the features, run the model and encode the results of one priority's batches."""
+
+    def __init__(self, prefix: str, cache: OutputCache | None, metrics: Metrics) -> None:
+        self.features, self.session, self.geometry = (
+            Stage(prefix + name) for name in ("features", "session", "geometry")
+        )
+        self.executor = Executor(cache, metrics, self.features, self.session)
+
+    def close(self) -> None:
+        for stage in (self.features, self.session, self.geometry):
+            stage.close()
+
+
 @dataclass(slots=True)
 class _Batch:
     """A micro-batch in progress.
@@ -69,6 +83,7 @@ class _Batch:
 
     deliveries: Sequence[Delivery]
     slot: BatchSlot
+    threads: _Threads
     rollout: Rollout[ModelVersion]
     canary_error: JobError | None
     canary_runner: CanaryRunner | None
@@ -105,21 +120,23 @@ class Pipeline:
         self._limits = limits
         self._rules = AdmissionRules(cache is not None, limits.max_overlap)
         self._memory = MemoryBudget(limits.memory_bytes)
-        self._features, self._session, self._geometry = Stage("features"), Stage("session"), Stage("geometry")
+        self._normal, self._urgent = _Threads("", cache, metrics), _Threads("urgent-", cache, metrics)
         self._canary = TimeLimitedStage("canary")
-        self._executor = Executor(cache, metrics, self._features, self._session)
-        self._large_executor = Executor(cache, metrics, LowPriority(self._features), LowPriority(self._session))
-        self._large_geometry = LowPriority(self._geometry)
+        features, session = LowPriority(self._normal.features), LowPriority(self._normal.session)
+        self._large_executor = Executor(cache, metrics, features, session)
+        self._large_geometry = LowPriority(self._normal.geometry)
         self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
     def progress_at(self) -> float:
         """Monotonic time at which any batch last completed a step."""
-        return max(self._executor.progress_at, self._large_executor.progress_at)
+        return max(
+            executor.progress_at for executor in (self._normal.executor, self._urgent.executor, self._large_executor)
+        )
 
     def close(self) -> None:
         """Stop the threads of all pipeline stages."""
-        for stage in (self._features, self._session, self._geometry, self._canary):
+        for stage in (self._normal, self._urgent, self._canary):
             stage.close()
 
     async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot, canary_error: JobError | None = None) -> None:
@@ -135,7 +152,8 @@ class Pipeline:
         try:
             with self._models.lease() as rollout:
                 canary_involved = rollout.canary is not None and canary_error is None
-                batch = _Batch(held, slot, rollout, canary_error, self._canary_runner(rollout))
+                threads = self._urgent if slot.urgent else self._normal
+                batch = _Batch(held, slot, threads, rollout, canary_error, self._canary_runner(rollout))
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
@@ -173,11 +191,11 @@ class Pipeline:
             jobs = await self._rescue_from_canary(batch, jobs, batch.rollout.canary)
         with tracing.stage("geometry"):
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
-            answers = await self._geometry_lane(group).run(encode, small=True)
+            answers = await self._geometry_lane(batch, group).run(encode, small=True)
         if batch.rollout.canary is not None:
             self._monitor.judge_canary(batch.rollout.canary, jobs, batch.canary_runner)
         await self._monitor.judge_production(jobs, batch.rollout)
-        caching = [self._executor.remember(jobs, batch.outputs)] if self._rules.caching else []
+        caching = [batch.threads.executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
         self._monitor.compare(jobs, batch.rollout)
 
@@ -203,8 +221,8 @@ class Pipeline:
         try:
             await asyncio.sleep(0)  # Send the lookup now, because parsing may block the event loop.
             with tracing.stage("read"):
-                await self._features.run_each(parse, list(map(_parsing_size, batch.deliveries)), SMALL_BYTES)
-            await self._executor.recall([job for job in parsed if isinstance(job, AdmittedJob)], batch.outputs)
+                await batch.threads.features.run_each(parse, list(map(_parsing_size, batch.deliveries)), SMALL_BYTES)
+            await batch.threads.executor.recall([job for job in parsed if isinstance(job, AdmittedJob)], batch.outputs)
             stored = await lookup
         finally:
             lookup.cancel()
@@ -242,12 +260,12 @@ class Pipeline:
             await self._compute_large(batch, group)
         elif group.runs:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
-                filled = await self._executor.fill(group.runs, batch.outputs)
+                filled = await batch.threads.executor.fill(group.runs, batch.outputs)
                 batch.slot.leave_features()
-                await self._executor.infer(filled, batch.outputs, batch.canary_runner)
+                await batch.threads.executor.infer(filled, batch.outputs, batch.canary_runner)
                 del filled  # Frees the tensors with their reservation.
-        self._executor.count_hits(group.jobs, batch.outputs)
-        return await self._geometry_lane(group).run(
+        batch.threads.executor.count_hits(group.jobs, batch.outputs)
+        return await self._geometry_lane(batch, group).run(
             partial(read_outputs, group.jobs, batch.outputs.samples), small=True
         )
 
@@ -270,9 +288,9 @@ class Pipeline:
                     raise Unavailable("the session was lost; the broker delivers the job again")
                 await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.canary_runner)
 
-    def _geometry_lane(self, group: JobGroup) -> Lane:
+    def _geometry_lane(self, batch: _Batch, group: JobGroup) -> Lane:
         is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
-        return self._geometry if is_small else self._large_geometry
+        return batch.threads.geometry if is_small else self._large_geometry
 
     # The canary
 
@@ -300,7 +318,7 @@ class Pipeline:
         """Recompute the given canary jobs with the production model."""
         reassigned = [hand_over(tried.job, tried.results, batch.rollout.primary, self._rules) for tried in jobs]
         admitted = [job for job in reassigned if isinstance(job, AdmittedJob)]
-        await self._executor.recall(admitted, batch.outputs)
+        await batch.threads.executor.recall(admitted, batch.outputs)
         groups = plan(admitted, batch.outputs.samples, self._limits)
         computed = iter([job for group in groups for job in await self._compute(batch, group)])
         return [ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(computed) for job in reassigned]

@@ -22,6 +22,13 @@ TURN_IQ: Final = 2_250_000
 
 This is about 30 ms of work. It fits a full batch of typical jobs, each with 7 receivers of 10,000 IQ values.
 """
+SHORT_BATCH_S: Final = 0.03
+"""Work that a batch of normal jobs should take while callers are waiting, in seconds.
+
+The broker delivers an urgent job only when an acknowledgement makes room for it, so it waits for one batch to end.
+"""
+_SMALLEST_SHARE: Final = 4
+"""A short batch is at least this fraction of a full one. Each batch has a fixed cost, which may be most of its time."""
 _DECODED_BYTES: Final = 16
 """Memory needed per IQ value during decoding, in bytes. It covers the reordered input and the decoded value."""
 _TENSOR_COPIES: Final = 2
@@ -70,17 +77,25 @@ class BatchPolicy:
             return 0.0
         return max(0.0, first_arrival + self.max_wait - now)
 
-    def cut(self, waiting: "deque[Waiting]", size_of: Callable[[Waiting], int]) -> list[Waiting]:
+    def short_size(self, item_s: float) -> int:
+        """Return the size of a batch that takes about `SHORT_BATCH_S`, if each item takes `item_s` seconds."""
+        fitting = int(SHORT_BATCH_S / item_s) if item_s > 0 else self.max_batch_size
+        return min(self.max_batch_size, max(fitting, self.max_batch_size // _SMALLEST_SHARE, 1))
+
+    def cut(
+        self, waiting: "deque[Waiting]", size_of: Callable[[Waiting], int], most: int | None = None
+    ) -> list[Waiting]:
         """Remove and return the next batch, which consists of the oldest item and all later items that fit.
 
         Args:
             waiting: items in order of arrival.
             size_of: size of an item in bytes.
+            most: number of items, if that is to be less than `max_batch_size`.
         """
         batch: list[Waiting] = []
         deferred: list[Waiting] = []
         batch_bytes = 0
-        while waiting and len(batch) < self.max_batch_size:
+        while waiting and len(batch) < (most or self.max_batch_size):
             item = waiting.popleft()
             size = size_of(item)
             if not batch or size * self.max_batch_size <= self.max_bytes or batch_bytes + size <= self.max_bytes:

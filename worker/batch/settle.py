@@ -9,6 +9,8 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
+from operator import not_
 
 import structlog
 
@@ -245,6 +247,9 @@ class Settler:
         self._metrics.fixed(version, [sigma_area_m2(fix.covariance_m2) for fix in fixes])
         steps = zip(*[computed.job.times.seconds for computed in jobs], strict=True)
         self._metrics.located(version, totals, zip(STEPS, steps, strict=True))
+        urgent = [delivery.urgent for delivery in deliveries]
+        self._metrics.took(list(compress(totals, urgent)), urgent=True)
+        self._metrics.took(list(compress(totals, map(not_, urgent))), urgent=False)
         version_log = log.bind(version=version)  # Bound once, because this creates a logger even if nothing is logged.
         for delivery in deliveries:
             version_log.debug("job.located", job_id=delivery.job_id, correlation_id=delivery.message.correlation_id)

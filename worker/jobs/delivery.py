@@ -19,6 +19,7 @@ from heimdall.wire.job import (
     LENIENT_HEADERS,
     MAX_CORRELATION_ID,
     MAX_SIGMF_HEADER_BYTES,
+    MIN_URGENT_PRIORITY,
     JobHeaders,
 )
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
@@ -104,6 +105,11 @@ class Delivery:
     def suspect(self) -> bool:
         """Whether this is a suspected poison message, meaning that it was delivered at least twice before."""
         return self.message.redelivered and earlier_deliveries(self.message) >= _SUSPICIOUS_DELIVERIES
+
+    @property
+    def urgent(self) -> bool:
+        """Whether a caller is waiting for the job, according to its priority."""
+        return self.message.priority >= MIN_URGENT_PRIORITY
 
     @property
     def publisher(self) -> str | None:

@@ -132,6 +132,15 @@ class Metrics:
     queue_age = histogram(
         "heimdall_queue_age_seconds", "Time from publishing to delivery, for jobs with a timestamp.", QUEUE_SECONDS
     )
+    priority_job = histogram(
+        "heimdall_priority_job_seconds", "As heimdall_job_seconds, but by the job's priority.", SECONDS, "priority"
+    )
+    priority_queue_age = histogram(
+        "heimdall_priority_queue_age_seconds",
+        "As heimdall_queue_age_seconds, but by the job's priority.",
+        QUEUE_SECONDS,
+        "priority",
+    )
     in_flight = gauge("heimdall_in_flight", "Jobs that are delivered but not yet acknowledged.")
     consuming = gauge("heimdall_consuming", "1 while the worker consumes jobs.")
     stalled = gauge(
@@ -257,6 +266,9 @@ class Metrics:
         # A lookup by label takes as long as the observation itself.
         self._stages = {name: self.stage.labels(name) for name in STAGES}
         self._outcomes = {name: self.jobs.labels(name) for name in ("result", "error")}
+        priorities = {True: "urgent", False: "normal"}
+        self._job_seconds = {urgent: self.priority_job.labels(name) for urgent, name in priorities.items()}
+        self._queue_ages = {urgent: self.priority_queue_age.labels(name) for urgent, name in priorities.items()}
         self._hits = self._misses = 0
 
     def serving(self, parts: Iterable[tuple[str, str, str]], accuracy_m: object) -> None:
@@ -299,6 +311,16 @@ class Metrics:
         self.up_requests.inc()
         if redelivered:
             self.redeliveries.inc()
+
+    def waited(self, age_s: float, *, urgent: bool) -> None:
+        """Record a job's time from publishing to delivery."""
+        self.queue_age.observe(age_s)
+        self._queue_ages[urgent].observe(age_s)
+
+    def took(self, totals_s: Sequence[float], *, urgent: bool) -> None:
+        """Record the times from delivery to acknowledgement of successful jobs of one priority."""
+        if totals_s:
+            self._job_seconds[urgent].observe_all(totals_s)
 
     def ended(self, *, results: int, errors: int) -> None:
         """Count finished jobs, separately for results and errors."""

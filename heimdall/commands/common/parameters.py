@@ -5,6 +5,8 @@ from typing import Annotated, Any
 
 import typer
 
+from heimdall.wire.job import Priority
+
 
 def panel(title: str | None) -> Callable[..., Any]:
     """Return a factory for Typer options that `--help` lists under the given title.
@@ -69,6 +71,13 @@ Within = Annotated[
     panel("What is known of the transmitter")(
         "--within [LAT,LON,]RADIUS",
         "A circle that contains the transmitter, such as 5km; default centre: that of the receivers.",
+    ),
+]
+JobPriority = Annotated[
+    Priority | None,
+    broker(
+        "--priority urgent|normal",
+        "Urgent jobs overtake normal ones. Default: urgent for a lone job of `locate`, otherwise normal.",
     ),
 ]
 Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per file, seconds.", min=0.1)]

@@ -2,6 +2,8 @@ import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
+
 from worker.batch.batcher import MicroBatcher
 from worker.batch.plan import BatchPolicy
 
@@ -62,11 +64,12 @@ async def settle():
 
 @asynccontextmanager
 async def running(stage, policy, *, max_in_flight=2):
-    """Run a batcher on a fake pipeline. Items that start with `!` are suspected poison messages."""
+    """Run a batcher on a fake pipeline. Items that start with `!` are suspects, and capitals are urgent."""
     batcher = MicroBatcher(
         replace(policy, max_in_flight=max_in_flight),
         stage.run_batch,
         is_suspect=lambda arrival: str(arrival).startswith("!"),
+        is_urgent=lambda arrival: str(arrival).isupper(),
         size_of=len,
         on_crash=stage.crashes.append,
     )
@@ -387,3 +390,43 @@ async def test_first_item_after_an_idle_period_resets_the_progress_time():
         first = batcher.progress_at
         batcher.put("b")
         assert batcher.progress_at == first > 0.0
+
+
+async def test_urgent_batch_starts_beside_the_normal_ones():
+    """It waits neither for the features stage nor for a place in flight, and holds up no normal batch either."""
+    stage = Stage(hold=True)
+    async with running(stage, BatchPolicy(max_batch_size=4), max_in_flight=1) as batcher:
+        for arrival in "abcdef":
+            batcher.put(arrival)
+        await stage.until(lambda: stage.batches)
+        for arrival in "ABCDE":
+            batcher.put(arrival)
+        await stage.until(lambda: len(stage.batches) == 2)
+        stage.let_go()
+        await stage.until(lambda: len(stage.batches) == 3)
+        assert stage.batches[:2] == [list("abcd"), list("ABCD")]
+        assert stage.batches[2][0] == "e"
+
+
+@pytest.mark.parametrize(("first", "sizes"), [("a", [8, 8]), ("A", [8, 2])])
+async def test_slow_batches_are_shortened_only_while_callers_are_near(monkeypatch, first, sizes):
+    """Without urgent jobs, a backlog drains in full batches."""
+    monkeypatch.setattr("worker.batch.plan.SHORT_BATCH_S", 1e-9)
+    stage = Stage()
+    async with running(stage, BatchPolicy(max_batch_size=8), max_in_flight=1) as batcher:
+        for arrival in first * 8 + "b" * 16:
+            batcher.put(arrival)
+        await batcher.drain()
+        assert [len(batch) for batch in stage.batches if "b" in batch][:2] == sizes
+
+
+async def test_in_a_batching_window_urgent_items_go_first_but_not_for_ever(monkeypatch):
+    """A normal item that has waited longer than the head start is no longer overtaken."""
+    stage = Stage()
+    async with running(stage, FOREVER) as batcher:
+        for arrival in "abA":
+            batcher.put(arrival)
+        monkeypatch.setattr("worker.batch.batcher._HEAD_START_S", 0.0)
+        batcher.put("B")
+        await stage.until(lambda: stage.batches)
+        assert stage.batches == [list("AabB")]

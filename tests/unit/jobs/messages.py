@@ -25,6 +25,7 @@ class Message:
     routing_key: str | None = None
     content_encoding: str | None = None
     message_type: str | None = None
+    priority: int = 0
 
 
 def sigmf_message(channels: int = 1, *, seed: int = 0, info: dict[str, Any] | None = None, **changes: Any) -> Message:

@@ -18,6 +18,7 @@ QUICK ?=
 ROOTS ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
+LOAD_ARGS ?=
 AUDIT ?=
 TARGET ?= worker
 PARTS ?=
@@ -165,6 +166,10 @@ IN_MEMORY = $(shell test -w /dev/shm && df -Pk /dev/shm | awk 'END { exit $$4 < 
 .PHONY: swaps
 swaps: $(READY) ## Change the model 50 times under load on two workers; ends with a line of figures (SWAPS=50)
 	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench.swaps --swaps $(SWAPS)
+
+.PHONY: load
+load: $(READY) ## Time 100 concurrent requests against the promised latency (LOAD_ARGS="--model … --recording …")
+	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench.load $(LOAD_ARGS)
 
 .PHONY: bench
 bench: $(READY) ## Compare the worker with a plain script and its peers; report in out/bench (QUICK=1 BENCH_ARGS=…)

@@ -1,0 +1,1 @@
+"""`make load`: the acceptance test of the promised latency."""

@@ -1,0 +1,129 @@
+"""`make load`: time 100 concurrent requests, and callers behind a backlog, against the promised latency.
+
+The exit code is 0 if every case keeps the promise, 1 if one does not, and 2 for a wrong option.
+"""
+
+import argparse
+import asyncio
+import os
+import sys
+import tempfile
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+import numpy as np
+
+import heimdall
+from bench.load.callers import CALLERS, Call, Callers
+from bench.load.jobs import Jobs, capture_of
+from bench.workloads import WORKLOADS
+from deploy.local.command import run_command
+from heimdall.commands.common.messages import silence_amqp
+from worker.stack.installation import running
+
+PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
+SCENE: Final = Path("examples/scene.sigmf-meta")
+TOKEN_VARIABLE: Final = "HEIMDALL_GATEWAY_TOKEN"  # noqa: S105 - the name of a variable
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run all cases, print a table, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="python -m bench.load", description=__doc__)
+    parser.add_argument("--model", type=Path, help="an ONNX model for `heimdall up`; default: the built-in one")
+    parser.add_argument("--recording", type=Path, help=f"a recording that the model takes; default: {SCENE}")
+    parser.add_argument(
+        "--workload",
+        choices=[name for name, workload in WORKLOADS.items() if workload.plan.n_samples],
+        help="the model and recording of a benchmark workload",
+    )
+    parser.add_argument("--amqp-url", help="test this deployment instead of starting `heimdall up`")
+    parser.add_argument("--gateway-url", help=f"that deployment's gateway; a token is read from {TOKEN_VARIABLE}")
+    parser.add_argument("--rounds", type=int, default=3, help="bursts per case; default 3")
+    options = parser.parse_args(argv)
+    if options.workload and (options.model or options.recording):
+        parser.error("--workload has its own model and recording: omit --model and --recording")
+    if options.amqp_url and options.model:
+        parser.error("--model is for `heimdall up`: the deployment of --amqp-url serves its own")
+    if options.gateway_url and not options.amqp_url:
+        parser.error("--gateway-url needs the same deployment's --amqp-url")
+    if options.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    try:
+        return run_command(lambda: _run(options))
+    except (heimdall.HeimdallError, OSError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+
+
+def _run(options: argparse.Namespace) -> int:
+    silence_amqp()
+    warnings.simplefilter("ignore", ResourceWarning)  # aiohttp warns of bodies above 1 MiB.
+    capture = capture_of(WORKLOADS[options.workload] if options.workload else options.recording or SCENE)
+    with _deployment(options) as (amqp_url, gateway_url):
+        print(f"{CALLERS} callers at once; each job has {capture.num_channels} x {capture.length:,} samples\n")
+        print(
+            "| case | mean, ms | P95, ms | P99, ms | successes | cache hits | promise |\n|---|--:|--:|--:|--:|--:|---|"
+        )
+        print(f"| promised | {' | '.join(f'< {limit}' for limit in PROMISED_MS.values())} | all | | |", flush=True)
+        missed = asyncio.run(_measure(amqp_url, gateway_url, capture, options.rounds))
+    print(f"\nload: missed={missed}")
+    return int(missed > 0)
+
+
+@contextmanager
+def _deployment(options: argparse.Namespace) -> Iterator[tuple[str, str | None]]:
+    """Yield the URLs of the broker and the gateway."""
+    if options.amqp_url:
+        yield options.amqp_url, options.gateway_url and options.gateway_url.rstrip("/")
+        return
+    model = WORKLOADS[options.workload].model().absolute() if options.workload else options.model
+    if model is not None:
+        heimdall.Locator(model)  # A model that cannot serve is named now, and not after the servers have started.
+    with (
+        tempfile.TemporaryDirectory(prefix="heimdall-load-") as folder,
+        running(Path(folder), model, temporary=True, source=None, say=lambda text: print(text, file=sys.stderr)) as up,
+    ):
+        yield up.variables["HEIMDALL_AMQP_URL"], up.services["gateway"].http_url
+
+
+async def _measure(amqp_url: str, gateway_url: str | None, capture: heimdall.Capture, rounds: int) -> int:
+    """Print a row for each case, and return how many miss the promise."""
+    token = os.environ.get(TOKEN_VARIABLE)
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    async with (
+        heimdall.HeimdallClient(amqp_url) as client,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), headers=headers) as http,
+    ):
+        missed = 0
+        for name, case in Callers(client, http, gateway_url, Jobs(capture, client.user), rounds).cases().items():
+            if isinstance(case, str):
+                print(f"| {name} | | | | | | not run: {case} |", flush=True)
+                continue
+            cells, is_kept = judged(await case())
+            print(f"| {name} | {' | '.join(cells)} |", flush=True)
+            missed += not is_kept
+    return missed
+
+
+def judged(calls: Sequence[Call]) -> tuple[list[str], bool]:
+    """Return the table cells of a case, and whether it keeps the promise."""
+    latencies_ms = 1000 * np.array([call.latency_s for call in calls])
+    figures = [float(latencies_ms.mean()), *np.quantile(latencies_ms, [0.95, 0.99])]
+    errors = [call.error for call in calls if call.error is not None]
+    late = [name for (name, limit), figure in zip(PROMISED_MS.items(), figures, strict=True) if figure >= limit]
+    verdict = f"failed: {errors[0]}" if errors else f"missed: {', '.join(late)}" if late else "kept"
+    hits = sum(call.cache_hit for call in calls) / len(calls)
+    cells = [
+        *(f"{figure:,.0f}" for figure in figures),
+        f"{len(calls) - len(errors)} of {len(calls)}",
+        f"{100 * hits:.0f} %",
+    ]
+    return [*cells, verdict], not errors and not late
+
+
+if __name__ == "__main__":
+    sys.exit(main())

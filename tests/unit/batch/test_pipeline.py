@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 import numpy as np
 import pytest
+from structlog.testing import capture_logs
 
 from heimdall.job_errors import NoCommonSignal
 from heimdall.locating.loading import load_model
@@ -267,6 +268,22 @@ async def test_production_model_is_not_rolled_back_if_the_previous_version_also_
     await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 40, 4))), 60)
     assert [answer.outcome.error for answer in line.settler.answered.values()] == ["inference_failed"] * 40
     assert line.failed == []
+
+
+async def test_out_of_distribution_fixes_of_the_previous_version_are_no_evidence(line, bad, folder):
+    """The previous version gives a position for the failed jobs, but flags it: the jobs are bad, not production."""
+    statistics = {"names": ["level_db.mean"], "mean": [0.0], "precision": [[1.0]]}
+    line.previous = load(folder(), checks=[{"flag": "unfamiliar", "statistics": statistics, "above": 100.0}])
+    line.models.replace(Rollout(bad))
+    with capture_logs() as logs:
+        await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 12, 4))), 60)
+    assert [entry["reason"] for entry in logs if entry["event"] == "model.not_rolled_back"] == [
+        "version 7 locates 0 of the last 4"
+    ]
+    assert (len(line.settler.answered), line.failed) == (12, [])
+    line.models.replace(Rollout(line.previous))
+    await line.run("located")
+    assert "unfamiliar" in line.result("located").flags
 
 
 async def test_production_model_answers_a_job_when_the_canary_hangs(line, good, folder):

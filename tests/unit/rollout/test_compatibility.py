@@ -63,3 +63,12 @@ def test_replacing_the_builtin_model_reports_the_new_restrictions():
     text = "; ".join(newly_refused(builtin, changed()))
     assert all(kind in text for kind in ("other than rx0, rx1, rx2", "other than 48000 Hz", "times of arrival"))
     assert newly_refused(builtin, builtin) == []
+
+
+def test_only_a_smaller_limit_on_times_of_arrival_is_reported():
+    """A timing model for fewer receivers refuses jobs that production takes. One for more receivers does not."""
+    builtin = load_model(BUILTIN, SessionOptions())[0].contract
+    limits = builtin.receivers.set.model_copy(update={"max": 8})
+    smaller = builtin.model_copy(update={"receivers": builtin.receivers.model_copy(update={"set": limits})})
+    assert newly_refused(builtin, smaller) == ["jobs with more than 8 times of arrival (production: 32)"]
+    assert newly_refused(smaller, builtin) == []

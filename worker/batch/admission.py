@@ -28,8 +28,8 @@ log = structlog.get_logger(__name__)
 
 
 @record
-class CanaryAttempt:
-    """The canary model's result for each item of a job that was then retried on the production model."""
+class Attempt:
+    """A version's result for each item of a job that was then handed over to another version."""
 
     version: ModelVersion
     results: Sequence[LocatedSample | JobError]
@@ -41,7 +41,7 @@ class AdmittedJob:
 
     Attributes:
         front_keys: each batch item's cache key, derived from its raw input. Empty if the cache is not used.
-        canary_attempt: the canary's results, if the job went to the canary first and failed there.
+        first_attempt: the results of the version that got the job first, if the job failed there.
     """
 
     delivery: Delivery
@@ -51,7 +51,7 @@ class AdmittedJob:
     times: StepTimes
     body_digest: bytes
     front_keys: Sequence[bytes]
-    canary_attempt: CanaryAttempt | None = None
+    first_attempt: Attempt | None = None
 
     @property
     def identity(self) -> JobIdentity:
@@ -88,15 +88,10 @@ class AdmissionRules:
     max_overlap: float = math.inf
 
 
-def admit(
-    delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules, canary_error: JobError | None = None
-) -> AdmittedJob | RefusedJob:
-    """Decompress, hash, parse and validate a job.
+def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules) -> AdmittedJob | RefusedJob:
+    """Decompress, hash and parse a job, and validate it against the version that the roll-out chooses for it.
 
-    If the canary model rejects the job, the production model is used. Errors are returned as a `RefusedJob`.
-
-    Args:
-        canary_error: the error that ended an earlier attempt at this job. If given, the job bypasses the canary.
+    Errors are returned as a `RefusedJob`.
     """
     body, error = delivery.decompressed()
     body_digest, digest = _digests(delivery, body)
@@ -108,8 +103,7 @@ def admit(
         else:
             spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
             version = rollout.choose(spec.session_id or spec.job_id)
-            job = _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
-            return job if version is rollout.primary else _bypass_canary(job, rollout.primary, rules, canary_error)
+            return _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
 
 
@@ -119,25 +113,14 @@ def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> A
 
 
 def hand_over(
-    job: AdmittedJob, results: Sequence[LocatedSample | JobError], production: ModelVersion, rules: AdmissionRules
+    job: AdmittedJob, results: Sequence[LocatedSample | JobError], successor: ModelVersion, rules: AdmissionRules
 ) -> AdmittedJob | RefusedJob:
-    """Reassign a job from the canary model to the production model, keeping the canary's results with the job."""
-    readmitted, attempt = readmit(job, production, rules), CanaryAttempt(job.version, results)
+    """Reassign a job to another version, keeping the first version's results with the job."""
+    readmitted, attempt = readmit(job, successor, rules), Attempt(job.version, results)
     if isinstance(readmitted, RefusedJob):
-        return replace(
-            readmitted, parsed=replace(job, version=production, samples=(), front_keys=(), canary_attempt=attempt)
-        )
-    return replace(readmitted, canary_attempt=attempt)
-
-
-def _bypass_canary(
-    job: AdmittedJob | RefusedJob, production: ModelVersion, rules: AdmissionRules, error: JobError | None
-) -> AdmittedJob | RefusedJob:
-    """Reassign a job to the production model if the canary rejected the job or previously failed with `error`."""
-    if isinstance(job, RefusedJob):
-        assert job.parsed is not None, "a version has refused it"
-        error, job = job.error, job.parsed
-    return job if error is None else hand_over(job, [error] * len(job.spec.recording.ranges), production, rules)
+        parsed = replace(job, version=successor, samples=(), front_keys=(), first_attempt=attempt)
+        return replace(readmitted, parsed=parsed)
+    return replace(readmitted, first_attempt=attempt)
 
 
 def refuse(delivery: Delivery, error: JobError) -> RefusedJob:

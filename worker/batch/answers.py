@@ -61,14 +61,6 @@ class ComputedJob:
         return sum([not isinstance(result, JobError) for result in self.results])
 
     @property
-    def rescued(self) -> list[tuple[JobError, LocatedSample]]:
-        """(Canary model's error, production model's fix) for each job item on which only the canary failed."""
-        if self.job.canary_attempt is None or self.error is not None:
-            return []
-        pairs = zip(self.job.canary_attempt.results, self.results, strict=True)
-        return [(error, fix) for error, fix in pairs if isinstance(error, JobError) and not isinstance(fix, JobError)]
-
-    @property
     def model_failures(self) -> int:
         """Number of the job's items (transmissions) on which the model failed."""
         return sum([isinstance(result, InferenceFailed) for result in self.results])
@@ -144,7 +136,7 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
     for job in jobs:
         job.times.geometry += elapsed_s
         job_results = [results[sample] for sample in job.samples]
-        attempts = (job_results,) if job.canary_attempt is None else (job_results, job.canary_attempt.results)
+        attempts = (job_results,) if job.first_attempt is None else (job_results, job.first_attempt.results)
         failed = [
             index for attempt in attempts for index, result in enumerate(attempt) if isinstance(result, InferenceFailed)
         ]

@@ -5,7 +5,7 @@ feature tensors skips only inference, which helps if the model is slower than th
 """
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -15,9 +15,9 @@ from heimdall.locating.runs import Run, Sample
 from heimdall.model.features import row_digest
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
-from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.plan import PlannedRun
 from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Lane, all_of
+from worker.rollout.versions import ModelVersion
 from worker.store.cache import FrontEntry, OutputCache, row_key
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
@@ -121,12 +121,16 @@ class Executor:
         self._metrics.up_preprocessing.observe(1000 * (time.perf_counter() - started))
         return filled
 
-    async def infer(self, runs: Sequence[FilledRun], outputs: BatchOutputs, canary: CanaryRunner | None = None) -> None:
+    async def infer(
+        self, runs: Sequence[FilledRun], outputs: BatchOutputs, lanes: Mapping[ModelVersion, Lane] | None = None
+    ) -> None:
         """Run inference, and record each batch item's raw model output or error in `outputs`.
 
-        The canary model is run through the `canary` argument, which enforces a timeout.
+        Args:
+            lanes: the versions that run on a lane of their own, instead of the inference thread.
         """
-        await all_of([self._infer(filled, outputs, canary) for filled in runs])
+        own = lanes or {}
+        await all_of([self._infer(filled, outputs, own.get(filled.planned.version, self._session)) for filled in runs])
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
         """Cache the raw model outputs of the batch items that produced a position fix."""
@@ -161,7 +165,7 @@ class Executor:
                 digest = row_digest(run.tensors, row, run.decoded[sample][0])
                 outputs.row_keys[sample] = row_key(planned.version.cache_scope, digest)
 
-    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
+    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, lane: Lane) -> None:
         if self._cache is not None and not filled.quick:  # A quick run takes less time than the lookup.
             filled = await self._recall_rows(self._cache, filled, outputs)
         if not filled.run.samples:
@@ -169,7 +173,7 @@ class Executor:
         started = time.perf_counter()
         self._waiting[filled] = True
         try:
-            await self._infer_or_bisect(filled, outputs, canary)
+            await self._infer_or_bisect(filled, outputs, lane)
         finally:
             self._waiting.pop(filled, None)
         elapsed_s = time.perf_counter() - started
@@ -188,16 +192,13 @@ class Executor:
                 outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
-    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
+    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, lane: Lane) -> None:
         """Run the model on a batch. If it fails, retry each half recursively to isolate the faulty batch item."""
         samples = filled.run.samples
         try:
             with tracing.stage("inference"):
-                if canary is not None and canary.version is filled.planned.version:
-                    await canary.run(partial(self._compute_merged, filled))
-                else:
-                    await self._session.run(partial(self._compute_merged, filled), small=filled.quick)
-        except InferenceFailed as error:  # The canary has timed out, so halves would only wait again.
+                await lane.run(partial(self._compute_merged, filled), small=filled.quick)
+        except InferenceFailed as error:  # The lane has timed out, so halves would only wait again.
             outputs.samples.update(dict.fromkeys(samples, error))
         except RuntimeError as error:
             if len(samples) == 1:
@@ -205,8 +206,8 @@ class Executor:
                 return
             self._metrics.splits.inc()
             middle = len(samples) // 2
-            await self._infer_or_bisect(filled.part(range(middle)), outputs, canary)
-            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, canary)
+            await self._infer_or_bisect(filled.part(range(middle)), outputs, lane)
+            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, lane)
         else:
             outputs.samples.update(zip(samples, filled.outputs, strict=True))
 

@@ -3,22 +3,23 @@
     Delivery → AdmittedJob → PlannedRun → FilledRun → ComputedJob → Answer → store → reply and event → acknowledgement
 
 `Pipeline._run` and `Pipeline._answer` implement this main path. The sections after them handle the special cases: large
-jobs, the canary, a faulty model version, and unexpected exceptions.
+jobs, a faulty production version, and unexpected exceptions. All about the canary is in `worker.batch.canary`.
 """
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
 from heimdall.job_errors import CrashesWorker, JobError
 from heimdall.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, hand_over, job_error, refuse
+from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, job_error, refuse
 from worker.batch.answers import (
     Answer,
     ComputedJob,
@@ -29,11 +30,11 @@ from worker.batch.answers import (
     stored_answer,
 )
 from worker.batch.batcher import BatchSlot
-from worker.batch.canary_timeout import CanaryRunner
+from worker.batch.canary import Canary, Fallback
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
 from worker.batch.settle import Settler
-from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, TimeLimitedStage, all_of
+from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, all_of
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.errors import Unavailable
 from worker.jobs.delivery import Delivery
@@ -72,12 +73,18 @@ class _Threads:
             stage.close()
 
 
+class _Attempt(NamedTuple):
+    """Jobs that are to run together, and the exception that ended the last attempt if a lone job may survive it."""
+
+    deliveries: Sequence[Delivery]
+    earlier_error: JobError | None = None
+
+
 @dataclass(slots=True)
 class _Batch:
     """A micro-batch in progress.
 
     Attributes:
-        canary_error: the crash or exception that ended the last attempt at a lone job. The canary is then bypassed.
         settled: collects the answers that were sent.
     """
 
@@ -85,8 +92,7 @@ class _Batch:
     slot: BatchSlot
     threads: _Threads
     rollout: Rollout[ModelVersion]
-    canary_error: JobError | None
-    canary_runner: CanaryRunner | None
+    fallback: Fallback
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
 
@@ -121,7 +127,7 @@ class Pipeline:
         self._rules = AdmissionRules(cache is not None, limits.max_overlap)
         self._memory = MemoryBudget(limits.memory_bytes)
         self._normal, self._urgent = _Threads("", cache, metrics), _Threads("urgent-", cache, metrics)
-        self._canary = TimeLimitedStage("canary")
+        self._canary = Canary(monitor.begin_to_fail, metrics, limits.canary_timeout_s)
         features, session = LowPriority(self._normal.features), LowPriority(self._normal.session)
         self._large_executor = Executor(cache, metrics, features, session)
         self._large_geometry = LowPriority(self._normal.geometry)
@@ -139,25 +145,32 @@ class Pipeline:
         for stage in (self._normal, self._urgent, self._canary):
             stage.close()
 
-    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot, canary_error: JobError | None = None) -> None:
+    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
         """Run one micro-batch to completion.
 
         Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
         """
-        held = [delivery for delivery in deliveries if delivery.held]
+        attempts = deque([_Attempt(deliveries)])
+        while attempts:
+            attempts.extendleft(reversed(await self._attempt(attempts.popleft(), slot)))
+
+    async def _attempt(self, attempt: _Attempt, slot: BatchSlot) -> list[_Attempt]:
+        """Run jobs once. Return the further attempts that are needed to finish them."""
+        held = [delivery for delivery in attempt.deliveries if delivery.held]
         if not held:
-            return
+            return []
         self._metrics.batch_size.observe(len(held))
-        canary_involved = False
+        may_fall_back = False
         try:
             with self._models.lease() as rollout:
-                canary_involved = rollout.canary is not None and canary_error is None
-                threads = self._urgent if slot.urgent else self._normal
-                batch = _Batch(held, slot, threads, rollout, canary_error, self._canary_runner(rollout))
+                fallback = Fallback(self._canary, rollout, self._rules, attempt.earlier_error)
+                may_fall_back = bool(fallback.lanes) and attempt.earlier_error is None
+                batch = _Batch(held, slot, self._urgent if slot.urgent else self._normal, rollout, fallback)
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
-            await self._keep_for_next_version(held, slot, fault)
+            await self._wait_for_next_version(held, slot, fault)
+            return [_Attempt(held)]
         except Unavailable as error:
             log.warning("batch.released", jobs=len(held), reason=str(error))
             await self._settler.release(held)
@@ -166,11 +179,8 @@ class Pipeline:
             raise
         except Exception as error:
             unsettled = [delivery for delivery in held if delivery.open]
-            if canary_involved and len(unsettled) == 1:
-                await self._settler.clear_suspects(unsettled)
-                await self.run(unsettled, slot, job_error(error, unsettled[0]))
-            else:
-                await self._isolate_bug(unsettled, slot, error)
+            return await self._isolate_bug(unsettled, error, may_fall_back=may_fall_back)
+        return []
 
     async def _run(self, batch: _Batch) -> None:
         jobs, answers = await self._admit(batch)
@@ -186,14 +196,11 @@ class Pipeline:
             await all_of([self._answer(batch, group) for group in large])
 
     async def _answer(self, batch: _Batch, group: JobGroup) -> None:
-        jobs = await self._compute(batch, group)
-        if batch.rollout.canary is not None:
-            jobs = await self._rescue_from_canary(batch, jobs, batch.rollout.canary)
+        jobs = await batch.fallback.complete(await self._compute(batch, group), partial(self._compute_anew, batch))
         with tracing.stage("geometry"):
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
             answers = await self._geometry_lane(batch, group).run(encode, small=True)
-        if batch.rollout.canary is not None:
-            self._monitor.judge_canary(batch.rollout.canary, jobs, batch.canary_runner)
+        batch.fallback.judge(jobs)
         await self._monitor.judge_production(jobs, batch.rollout)
         caching = [batch.threads.executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
@@ -212,10 +219,7 @@ class Pipeline:
         def parse(part: range) -> None:
             for index in part:
                 delivery, error = batch.deliveries[index], rejections[index]
-                if error is None:
-                    parsed.append(admit(delivery, batch.rollout, self._rules, batch.canary_error))
-                else:
-                    parsed.append(refuse(delivery, error))
+                parsed.append(batch.fallback.admit(delivery) if error is None else refuse(delivery, error))
 
         lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
         try:
@@ -250,7 +254,9 @@ class Pipeline:
             if crashes >= _MAX_SOLO_CRASHES:
                 error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")
             elif crashes > 0:  # A suspect is alone in its batch.
-                batch.canary_error = CrashesWorker("the worker process died while it worked on this job alone")
+                batch.fallback.earlier_error = CrashesWorker(
+                    "the worker process died while it worked on this job alone"
+                )
             rejections.append(error)
         return rejections
 
@@ -262,12 +268,19 @@ class Pipeline:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
                 filled = await batch.threads.executor.fill(group.runs, batch.outputs)
                 batch.slot.leave_features()
-                await batch.threads.executor.infer(filled, batch.outputs, batch.canary_runner)
+                await batch.threads.executor.infer(filled, batch.outputs, batch.fallback.lanes)
                 del filled  # Frees the tensors with their reservation.
         batch.threads.executor.count_hits(group.jobs, batch.outputs)
         return await self._geometry_lane(batch, group).run(
             partial(read_outputs, group.jobs, batch.outputs.samples), small=True
         )
+
+    async def _compute_anew(self, batch: _Batch, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
+        """Compute jobs that the batch's plan does not hold, because they have changed their version."""
+        await batch.threads.executor.recall(jobs, batch.outputs)
+        groups = plan(jobs, batch.outputs.samples, self._limits)
+        computed = {id(done.job): done for group in groups for done in await self._compute(batch, group)}
+        return [computed[id(job)] for job in jobs]
 
     async def _settle(self, batch: _Batch, answers: Sequence[Answer]) -> None:
         settled = await self._settler.settle(answers, batch.deliveries)
@@ -286,67 +299,44 @@ class Pipeline:
             async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the session was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.canary_runner)
+                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.fallback.lanes)
 
     def _geometry_lane(self, batch: _Batch, group: JobGroup) -> Lane:
         is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
         return batch.threads.geometry if is_small else self._large_geometry
 
-    # The canary
-
-    def _canary_runner(self, rollout: Rollout[ModelVersion]) -> CanaryRunner | None:
-        return None if rollout.canary is None else CanaryRunner(self._canary, rollout, self._limits.canary_timeout_s)
-
-    async def _rescue_from_canary(
-        self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion
-    ) -> list[ComputedJob]:
-        """Use the production model to retry the jobs on which the canary failed. Return all jobs, retried or not."""
-        incomplete = {
-            index: computed
-            for index, computed in enumerate(jobs)
-            if computed.job.version is canary and computed.fixes < len(computed.results)
-        }
-        final = list(jobs)
-        for index, retried in zip(
-            incomplete, await self._retry_on_production(batch, list(incomplete.values())), strict=True
-        ):
-            if retried.rescued or jobs[index].error is not None:  # Otherwise the canary's partial result is no worse.
-                final[index] = retried
-        return final
-
-    async def _retry_on_production(self, batch: _Batch, jobs: Sequence[ComputedJob]) -> list[ComputedJob]:
-        """Recompute the given canary jobs with the production model."""
-        reassigned = [hand_over(tried.job, tried.results, batch.rollout.primary, self._rules) for tried in jobs]
-        admitted = [job for job in reassigned if isinstance(job, AdmittedJob)]
-        await batch.threads.executor.recall(admitted, batch.outputs)
-        groups = plan(admitted, batch.outputs.samples, self._limits)
-        computed = iter([job for group in groups for job in await self._compute(batch, group)])
-        return [ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(computed) for job in reassigned]
-
     # Faults
 
-    async def _keep_for_next_version(self, held: Sequence[Delivery], slot: BatchSlot, fault: VersionAtFault) -> None:
-        """Hold the jobs until the faulty model version has been replaced, then run them again."""
+    async def _wait_for_next_version(self, held: Sequence[Delivery], slot: BatchSlot, fault: VersionAtFault) -> None:
+        """Hold the jobs until the faulty model version has been replaced, or their session is lost."""
         log.warning("batch.kept", jobs=len(held), reason=str(fault))
         slot.leave_features()
         await self._settler.clear_suspects(held)
         lost = [session.lost.wait() for session in {delivery.session for delivery in held}]
         await first_of(self._models.replaced(fault.rollout), *lost)
-        await self.run(held, slot)
 
-    async def _isolate_bug(self, deliveries: Sequence[Delivery], slot: BatchSlot, error: Exception) -> None:
-        """Handle an unexpected exception by rerunning each job alone, so that only the jobs that trigger it fail."""
+    async def _isolate_bug(
+        self, deliveries: Sequence[Delivery], error: Exception, *, may_fall_back: bool
+    ) -> list[_Attempt]:
+        """Handle an unexpected exception, so that only the jobs that trigger it fail. Return the next attempts.
+
+        Several jobs are run again, each alone. A lone job gets one more attempt, on production, if `may_fall_back`.
+        """
         if len(deliveries) > 1:
             log.error("batch.internal_error", jobs=len(deliveries), exc_info=error)
-            for delivery in deliveries:
-                await self.run([delivery], slot)
-        elif deliveries:
-            job = refuse(deliveries[0], job_error(error, deliveries[0]))
-            try:
-                await self._settler.settle([error_answer(job, job.error)], deliveries)
-            except Exception as settle_error:
-                log.exception("batch.released", jobs=1, reason=str(settle_error))
-                await self._settler.release(deliveries)
+            return [_Attempt([delivery]) for delivery in deliveries]
+        if not deliveries:
+            return []
+        if may_fall_back:
+            await self._settler.clear_suspects(deliveries)
+            return [_Attempt(deliveries, job_error(error, deliveries[0]))]
+        job = refuse(deliveries[0], job_error(error, deliveries[0]))
+        try:
+            await self._settler.settle([error_answer(job, job.error)], deliveries)
+        except Exception as settle_error:
+            log.exception("batch.released", jobs=1, reason=str(settle_error))
+            await self._settler.release(deliveries)
+        return []
 
 
 def _parsing_size(delivery: Delivery) -> int:

@@ -223,7 +223,7 @@ class Settler:
     def _count_failure(self, answer: Answer) -> None:
         delivery, code = answer.delivery, answer.outcome.error or ""
         self._metrics.failed(answer.outcome.reason or code)
-        attempt = answer.failed.job.canary_attempt if answer.failed else None
+        attempt = answer.failed.job.first_attempt if answer.failed else None
         # Charge the error to the version that got the job first, so that canary and production compare fairly.
         assigned = attempt.version if attempt else answer.version
         if assigned is not None:
@@ -254,7 +254,7 @@ class Settler:
         for delivery in deliveries:
             version_log.debug("job.located", job_id=delivery.job_id, correlation_id=delivery.message.correlation_id)
         self._performance.record(version, totals, len(fixes))
-        attempts = [computed.job.canary_attempt for computed in jobs if computed.job.canary_attempt is not None]
+        attempts = [computed.job.first_attempt for computed in jobs if computed.job.first_attempt is not None]
         self._performance.count_jobs(version, located=len(jobs) - len(attempts))
         for attempt in attempts:
             self._performance.count_jobs(attempt.version.label, rescued=1)

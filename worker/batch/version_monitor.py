@@ -7,13 +7,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
-from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal, NonFiniteIq
-from heimdall.locating.fixes import LocatedSample
+from heimdall.job_errors import NoCommonSignal
 from worker.batch.answers import ComputedJob
-from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
-from worker.rollout.verdict import CanaryWatch, ProductionWatch
+from worker.rollout.verdict import ProductionWatch
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
@@ -27,7 +25,7 @@ class VersionAtFault(HeimdallError):
 
 
 class VersionMonitor:
-    """Tracks the inference failures of each model version, and triggers rollbacks.
+    """Tracks the inference failures of the production version, and starts the rollback of any version.
 
     Args:
         fail: marks a version as failed and switches to another version.
@@ -48,7 +46,6 @@ class VersionMonitor:
         self._checking = asyncio.Lock()
         self._shadow = shadow
         self._metrics = metrics
-        self._canary_watches: dict[ModelVersion, CanaryWatch] = {}
         self._production_watches: dict[ModelVersion, ProductionWatch] = {}
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
@@ -84,34 +81,6 @@ class VersionMonitor:
                 [computed for computed in jobs if computed.job.version is rollout.primary], rollout.shadow
             )
 
-    def judge_canary(
-        self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None
-    ) -> None:
-        """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
-
-        Samples that the production model cannot locate either are not counted.
-        """
-        handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
-        answered = [computed for computed in jobs if computed.job.version is version]
-        errors = [
-            error
-            for computed in handed_over
-            if not computed.absurd
-            for error in _canary_failures(computed)
-            if not (runner and runner.excuses(error, computed.job.times.inference))
-        ]
-        self._metrics.reruns.inc(len(handed_over))
-        self._metrics.failures.labels(version.label).inc(len(errors))
-        locatable = sum(computed.fixes for computed in answered + handed_over)
-        reason = self._canary_watches.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
-        if any(isinstance(error, CrashesWorker) for error in errors):  # Counters reset on a crash, so act at once.
-            self.begin_to_fail(version, "it crashed the worker process on a job that production then located")
-        elif runner and runner.timeout and runner.timeout in errors:
-            self.begin_to_fail(version, f"{runner.timeout.detail} for a job that production then located")
-        elif reason is not None and errors:
-            last = errors[-1]
-            self.begin_to_fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
-
     def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
         """Start rolling back a version in the background, unless its rollback is already in progress."""
         if version not in self._failing:
@@ -121,7 +90,6 @@ class VersionMonitor:
 
     def forget(self, version: ModelVersion) -> None:
         """Discard the failure statistics of a retired version."""
-        self._canary_watches.pop(version, None)
         self._production_watches.pop(version, None)
 
     async def close(self) -> None:
@@ -130,25 +98,6 @@ class VersionMonitor:
             task.cancel()
         await asyncio.gather(*self._failing.values(), return_exceptions=True)
         await self._shadow.close()
-
-
-def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """Return the canary model's errors on the batch items for which the production model found a fix.
-
-    A "no usable signal" error counts only if the production model also checked for a signal and found one. Some models
-    return a position even for pure noise, so without this rule a quiet channel would roll back the better model.
-    """
-    return [
-        error
-        for error, fix in computed.rescued
-        if not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(computed.job.version, fix)
-    ]
-
-
-def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
-    contract = version.model.contract
-    checks_input = any(check.flag == "unfamiliar" for check in contract.checks)
-    return (contract.needs_arrivals or checks_input) and "unfamiliar" not in fix.flags
 
 
 def _count_samples_with_signal(jobs: Sequence[ComputedJob]) -> int:

@@ -6,8 +6,9 @@ import pytest
 from heimdall.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
-from worker.batch.admission import CanaryAttempt
+from worker.batch.admission import Attempt
 from worker.batch.answers import ComputedJob
+from worker.batch.canary import Canary
 from worker.batch.plan import ComputeLimits
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
@@ -32,6 +33,7 @@ class Desk:
         self.metrics = Metrics()
         shadow = Shadow(self.metrics, ComputeLimits(8), lambda: True)
         self.monitor = VersionMonitor(self.fail, self.evidence, shadow, self.metrics)
+        self.canaries = Canary(self.monitor.begin_to_fail, self.metrics, 1.0)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):
@@ -50,8 +52,8 @@ class Desk:
     def canary(self, samples, rescued):
         """Report a canary batch of `samples` jobs. `rescued` of them had to be rerun on the production model."""
         canary = self.rollout.canary
-        handed_over = job(self.rollout.primary, canary_attempt=CanaryAttempt(canary, [bad()]))
-        self.monitor.judge_canary(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
+        handed_over = job(self.rollout.primary, first_attempt=Attempt(canary, [bad()]))
+        self.canaries.judge(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
 
     def failures(self, version):
         """Return the number of failed batch items counted for a model version."""
@@ -64,9 +66,9 @@ async def desk():
     return Desk()
 
 
-def job(version, error=None, canary_attempt=None):
+def job(version, error=None, first_attempt=None):
     """Build a job with one sample."""
-    return ComputedJob(SimpleNamespace(version=version, canary_attempt=canary_attempt), [error], error)
+    return ComputedJob(SimpleNamespace(version=version, first_attempt=first_attempt), [error], error)
 
 
 def bad():
@@ -137,11 +139,11 @@ async def test_a_canary_that_fails_is_rolled_back_once(desk):
 
 async def test_failure_history_of_a_retired_version_is_cleared(desk):
     """A version that is deployed again starts without recorded failures."""
-    canary, batch = desk.rollout.canary, desk.production(*[bad()] * 8)
+    batch = desk.production(*[bad()] * 8)
     desk.canary(4, 4)
     await desk.monitor.judge_production(batch, desk.rollout)
     await desk.monitor.judge_production(batch, desk.rollout)
-    desk.monitor.forget(canary)
+    desk.rollout = Rollout(desk.rollout.primary, Version("2"), 50.0)  # Loaded again.
     desk.monitor.forget(desk.rollout.primary)
     desk.monitor.forget(Version("9"))
     desk.canary(1, 1)
@@ -193,6 +195,6 @@ async def test_signal_missed_by_canary_counts_as_a_failure_only_if_production_mo
     production, canary = desk.rollout.versions
     contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
     production.model = SimpleNamespace(contract=contract)
-    handed_over = job(production, canary_attempt=CanaryAttempt(canary, [NoCommonSignal("noise")]))
-    desk.monitor.judge_canary(canary, [ComputedJob(handed_over.job, [SimpleNamespace(flags=flags)], None)])
+    handed_over = job(production, first_attempt=Attempt(canary, [NoCommonSignal("noise")]))
+    desk.canaries.judge(canary, [ComputedJob(handed_over.job, [SimpleNamespace(flags=flags)], None)])
     assert desk.failures("2") == failures

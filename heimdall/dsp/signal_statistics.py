@@ -62,9 +62,14 @@ def job_statistics(samples: npt.NDArray[np.complex64]) -> Floats:
 
     `samples` has one row per receiver, with at least `SEGMENT` samples each.
     """
-    figures = signal_figures(samples)
-    mean = figures.mean(axis=0)
-    return np.concatenate([mean, figures.std(axis=0), np.abs(figures - mean).max(axis=0)])
+    return over_receivers(signal_figures(samples))
+
+
+def over_receivers(figures: Floats) -> Floats:
+    """Reduce figures of shape (…, receivers, FIGURES) to statistics of shape (…, STATISTICS)."""
+    mean = figures.mean(axis=-2)
+    worst = np.abs(figures - mean[..., np.newaxis, :]).max(axis=-2)
+    return np.concatenate([mean, figures.std(axis=-2), worst], axis=-1)
 
 
 def signal_figures(samples: npt.NDArray[np.complex64]) -> Floats:

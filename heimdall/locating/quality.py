@@ -33,7 +33,7 @@ from heimdall.locating.signal_warnings import (
 from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
-from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
+from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, OUTLIER, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
@@ -312,6 +312,8 @@ class _Evidence:
             value = values[check.flag] = _value(check, self._row, fix, geometry)
             if check.raised(value):
                 flags[check.flag] = _reason(check, value)
+        if "unfamiliar" in flags:
+            flags["unfamiliar"] += self._outlier()
         if "inconsistent" in flags:
             flags.update(self._clock_warnings())
         notes, heard = [*flags.values(), *warnings], sum(self._heard)
@@ -328,6 +330,15 @@ class _Evidence:
             "receivers_heard": heard,
             "notes": notes,
         }
+
+    def _outlier(self) -> str:
+        """Return the clause that names the receiver which makes the job unfamiliar, or nothing if none stands out."""
+        row, without = self._row[OUTLIER].tolist() if OUTLIER in self._row else (-1, 0)  # Older cached rows lack it.
+        if row < 0:
+            return ""
+        channel, receivers = self._rows.channels[int(row)], self._recording.receivers
+        name = receivers[channel].id if receivers else f"channel {channel}"
+        return f"; {name} stands out (without it: {without:.3g})"
 
     def _clock_warnings(self) -> Iterator[tuple[str, str]]:
         """Yield clock-offset warnings for an IQ job. Supplied timestamps are checked before solving instead."""

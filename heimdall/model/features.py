@@ -6,7 +6,7 @@ Tensors have a canonical axis order (batch, receiver, then the feature's axes), 
 
 import math
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import numpy as np
@@ -29,7 +29,7 @@ from heimdall.model.contract.inputs import (
 )
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, Measures
 from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
-from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner
+from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
 from heimdall.model.stated_arrivals import STATED_DELAY
 
 Tensors = dict[str, NDArray[np.generic]]
@@ -58,6 +58,8 @@ class FeaturePlan:
         self.uses_within = contract.needs_within
         self.assigner = RowAssigner(contract)
         """Assigns a job's receivers to rows of the input tensors."""
+        # Other contracts already find the receivers without a signal, by its time of arrival or its SNR.
+        self._looks_for_dead = not contract.needs_arrivals and not contract.needs_signals
         self._measures = Measures(contract)
         self._columns = ReceiverColumns(contract)
         self._log_mels = {n: LogMel(i.spec) for n, i in contract.inputs.items() if isinstance(i, LogMelInput)}
@@ -75,8 +77,16 @@ class FeaturePlan:
         """Names of the auxiliary tensors, which feed the quality checks and the result instead of the graph."""
         return self._measures.names
 
-    def item(self, capture: IqCapture) -> Item:
-        """Assign a capture's receivers to tensor rows, measuring their SNR first if the contract requires it."""
+    def item(self, capture: IqCapture, *, keep_dead: bool = False) -> Item:
+        """Assign a capture's receivers to tensor rows, measuring their SNR first if the contract requires it.
+
+        A named receiver whose samples are constant is left out if the contract can do without it, unless `keep_dead`.
+        """
+        spare = len(capture.receivers) - self._contract.receivers.min_present
+        dead = dead_channels(capture.samples) if spare > 0 and self._looks_for_dead and not keep_dead else ()
+        if 0 < len(dead) <= spare:
+            powers = partial(mean_power, capture.samples)
+            return Item(capture, self.assigner.assign_without(capture.receivers, dead, powers))
         measured: dict[str, ReceiverFeatures] = {}
 
         def silent(channels: Sequence[int]) -> tuple[int, ...]:

@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.dsp.signal_statistics import CURRENT, STATISTICS, job_statistics
+from heimdall.dsp.signal_statistics import CURRENT, STATISTICS, over_receivers, signal_figures
 from heimdall.model.contract.checks import Check, Statistics
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.receiver_columns import ItemArrivals
@@ -23,6 +23,10 @@ For models without times of arrival, it is 1 unless the receiver is known to hav
 """
 UNFAMILIARITY: Final = "heimdall.unfamiliarity"
 """Name of the (batch, 1) tensor with each job's squared Mahalanobis distance from the training data."""
+OUTLIER: Final = "heimdall.outlier"
+"""Name of the (batch, 2) tensor with the row of the one receiver that makes a job unfamiliar, and the job's
+unfamiliarity without it. It is -1 if there is no such receiver.
+"""
 ARRIVALS: Final = "heimdall.arrivals"
 """Name of the (batch, 3, receiver) tensor with each arrival's coherence, time and frequency offset, or NaN."""
 ARRIVAL_FIGURES: Final = ("arrival_coherence", "arrival_ns", "arrival_offset_hz")
@@ -44,6 +48,9 @@ SHRINKAGE: Final = 0.02
 
 The correlations between signal statistics are reduced by this fraction, because estimates from few jobs are noisy.
 """
+_STANDS_OUT: Final = 2.0
+"""A receiver stands out if the job is this many times more unfamiliar with it, whichever other one is left out."""
+_FEWEST_FOR_OUTLIER: Final = 3
 _DIGITS: Final = 6
 
 Floats = NDArray[np.float64]
@@ -53,13 +60,15 @@ class Measures:
     """Computes the auxiliary tensors that the quality checks and the result need."""
 
     def __init__(self, contract: ModelContract) -> None:
-        statistics = next((check.statistics for check in contract.checks if check.statistics), None)
+        self._check = next((check for check in contract.checks if check.statistics), None)
+        statistics = self._check and self._check.statistics
         self._familiarity = None if statistics is None else Familiarity(statistics)
         self._layout: dict[str, tuple[tuple[int, ...], float, type]] = {}
         if contract.checks or contract.needs_arrivals:
             self._layout[HEARD] = (contract.capacity,), 0.0, np.float32
         if statistics is not None:
             self._layout[UNFAMILIARITY] = (1,), 0.0, np.float32
+            self._layout[OUTLIER] = (2,), -1.0, np.float32
         if contract.needs_arrivals:
             self._layout[ARRIVALS] = (len(ARRIVAL_FIGURES), contract.capacity), np.nan, np.float64
             self._layout[SIGNAL] = (6,), np.nan, np.float64
@@ -92,8 +101,11 @@ class Measures:
                 _write_arrivals(row, group.rows, arrivals[index])
             if item.rows.silent:
                 row[HEARD][group.silent_rows(item)] = 0.0
-            if self._familiarity is not None:
-                row[UNFAMILIARITY][:] = self._familiarity(job_statistics(samples))
+            if self._familiarity is not None and self._check is not None:
+                figures = signal_figures(samples)
+                row[UNFAMILIARITY][:] = unfamiliarity = self._familiarity(over_receivers(figures))
+                if self._check.raised(unfamiliarity) and (found := self._familiarity.outlier(figures)):
+                    row[OUTLIER][:] = group.rows[found[0]], found[1]
 
 
 def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.intp], arrivals: ItemArrivals) -> None:
@@ -125,6 +137,18 @@ class Familiarity:
         """Return the squared Mahalanobis distance of a job's statistics, given in the order of `STATISTICS`."""
         off = values[self._chosen] - self._mean
         return float(off @ self._precision @ off)
+
+    def outlier(self, figures: Floats) -> tuple[int, float] | None:
+        """Return the index of the receiver that stands out, if one does, and the job's unfamiliarity without it."""
+        count = len(figures)
+        if count < _FEWEST_FOR_OUTLIER:
+            return None
+        others = np.nonzero(~np.eye(count, dtype=bool))[1].reshape(count, count - 1)
+        off = over_receivers(figures[others])[:, self._chosen] - self._mean
+        without = ((off @ self._precision) * off).sum(axis=1)
+        best, second = np.argsort(without)[:2].tolist()
+        with_it = min(without[second], self(over_receivers(figures)))
+        return (best, float(without[best])) if with_it > _STANDS_OUT * without[best] else None
 
 
 def fit(trained: Floats, held_out: Floats, false_alarm: float) -> Check:

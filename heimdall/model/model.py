@@ -54,14 +54,18 @@ class Model:
         except ValueError as error:
             raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
 
-    def item(self, recording: JobDataset, index: int = 0) -> Item:
+    def item(self, recording: JobDataset, index: int = 0, *, keep_dead: bool = False) -> Item:
         """Decode one window of a recording, and assign its receivers to tensor rows.
+
+        Args:
+            keep_dead: give the model even the receivers whose samples are constant.
 
         Raises:
             JobError: its samples are not valid, or the model does not accept its receivers.
         """
         may_stream = recording.is_streamed and self._only_times(recording.channels)
-        return self.plan.item(decode_capture(recording, index, self.contract.level, may_stream=may_stream))
+        capture = decode_capture(recording, index, self.contract.level, may_stream=may_stream)
+        return self.plan.item(capture, keep_dead=keep_dead)
 
     def _only_times(self, channels: int) -> bool:
         """Return whether the IQ is needed only to measure times of arrival, so that it can be streamed."""
@@ -119,15 +123,23 @@ class Model:
             bound = self.contract.inputs  # Already in the graph's axis order.
             feed = {name: np.asarray(golden.tensors[name], dtype=bound[name].dtype) for name in bound}
             return self.session.run(names, feed), feed, None
-        if golden.arrivals is not None:
-            recording = read_json(orjson.dumps(golden.arrivals))
-        else:
-            recording = read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
+        recording = golden_recording(golden)
         self.admission.check(recording)
-        item = self.item(recording)
+        item = self.item(recording, keep_dead=True)  # Registered vectors expect the outputs for all their channels.
         feed = self.plan.feed(self.features(item))
         outputs = self.session.run(names, feed)
         return {name: values[0] for name, values in outputs.items()}, feed, item
+
+
+def golden_recording(golden: Golden) -> JobDataset:
+    """Read the job of a golden vector that is not given as tensors.
+
+    Raises:
+        JobError, ValueError: it is not a valid job.
+    """
+    if golden.arrivals is not None:
+        return read_json(orjson.dumps(golden.arrivals))
+    return read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
 
 
 def _body(golden: Golden) -> bytes:

@@ -20,6 +20,7 @@ Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """A callback that takes channel indices and returns the ones without a signal."""
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
+_DEAD: Final = "its samples are constant, without any signal or noise: check the receiver"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +31,8 @@ class ReceiverRows:
         channels: the channel index in each row, or -1 for an empty row.
         ignored: the (id, reason) of each unused receiver.
         origin: (latitude, longitude) in degrees of the origin for relative positions, or None if they are absolute.
-        silent: the channels that have a row but no signal, if the contract distinguishes them.
+        silent: the channels without a signal. They keep their row if the contract distinguishes them. Otherwise they
+            are the dead ones, and have none.
     """
 
     channels: tuple[int, ...]
@@ -90,6 +92,16 @@ class RowAssigner:
             return self._assign(receivers, n_channels, powers, silent)
         return self._assign_all(receivers, n_channels)
 
+    def assign_without(
+        self, receivers: tuple[Receiver, ...], dead: tuple[int, ...], powers: Callable[[], NDArray[np.float64]]
+    ) -> ReceiverRows:
+        """Assign rows as if the job did not have the `dead` channels, and report those as ignored."""
+        alive = [channel for channel in range(len(receivers)) if channel not in dead]
+        rows = self.assign(tuple(receivers[channel] for channel in alive), len(alive), lambda: powers()[alive])
+        channels = tuple(alive[index] if index >= 0 else -1 for index in rows.channels)
+        ignored = tuple((receivers[channel].id, _DEAD) for channel in dead)
+        return ReceiverRows(channels, ignored + rows.ignored, rows.origin, dead)
+
     def _assign(
         self,
         receivers: Sequence[Receiver],
@@ -118,6 +130,8 @@ class RowAssigner:
         """Rebuild the row assignment of an identical earlier job from its channel list, without reading samples."""
         kept = set(channels)
         powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
+        if silent and not self._needs_signals:
+            return self.assign_without(receivers, silent, lambda: powers)
         return self.assign(receivers, n_channels, lambda: powers, lambda _: silent)
 
     def _with_signals(
@@ -150,6 +164,12 @@ class RowAssigner:
                 return centroid([receivers[channel].geolocation for channel in with_signal])
             case None:
                 return None
+
+
+def dead_channels(samples: NDArray[np.complex64]) -> tuple[int, ...]:
+    """Return the channels whose samples are all the same, which no working receiver delivers."""
+    suspects = (samples[:, 0] == samples[:, -1]).nonzero()[0].tolist()
+    return tuple(channel for channel in suspects if (samples[channel] == samples[channel, 0]).all())
 
 
 def slot_rows(contract: ModelContract) -> dict[str, int]:

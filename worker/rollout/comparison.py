@@ -1,7 +1,7 @@
 """Sequential tests that use ground truth to decide whether a canary model is clearly worse than the production model.
 
 Both models locate the same samples, which gives pairs of fixes. Four checks look for larger errors, ellipses that are
-too small, ellipses that are too large, and gross errors.
+too small, ellipses that are too large, and frequent gross errors. A fifth, `Blunders`, looks for rare but huge ones.
 
 Each check gives every pair a score, whose mean is at most 0 if the canary is as good as the production model. The check
 keeps a running product, called an e-value, of the factors 1 + stake * score, where the stake is a fixed weight. For a
@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 ODDS: Final = 1000
 """Evidence threshold (e-value) at which a sequential test rejects the canary model.
 
-By Ville's inequality, a good canary reaches this threshold with a probability of at most 1/1000. There are four tests,
-so the total false-alarm probability is at most 0.4 %.
+By Ville's inequality, a good canary reaches this threshold with a probability of at most 1/1000. There are five tests,
+so the total false-alarm probability is at most 0.5 %.
 """
 PLACES: Final = 256
 """Maximum number of distinct transmitter positions that are remembered."""
@@ -56,6 +56,17 @@ The ratio applies if the production model's ellipse also misses the true positio
 position must then be four times the production model's. Such a large margin adds few false alarms, even with
 heavy-tailed errors.
 """
+_BLUNDER: Final = -2 * math.log(1e-4)
+"""Squared Mahalanobis distance beyond which a fix is a blunder: outside the 99.99 % ellipse, or 4.3 sigmas away.
+
+A calibrated model's bias at one beacon hardly ever gets that far.
+"""
+_BLUNDER_FLOOR: Final = 0.01
+"""Rate of blunders that any canary is allowed on top of twice production's, which is only an estimate."""
+_PRIOR_PAIRS: Final = 30
+"""Production's rate is estimated as if this many earlier fixes had held half a blunder."""
+_BLUNDER_STAKE: Final = 0.12
+"""The e-value grows fastest for a canary that blunders in about this share of its fixes."""
 # The squared Mahalanobis distance of a calibrated fix stays below -2 ln(1 - p) with probability p.
 _ELLIPSE_20, _ELLIPSE_80, _ELLIPSE_95, _ELLIPSE_99 = (-2 * math.log1p(-p) for p in (0.2, 0.8, 0.95, 0.99))
 _SCATTER_SIGMAS: Final = 1.2
@@ -209,6 +220,11 @@ class Comparison:
     errors_m: list[float] = field(default_factory=lambda: [0.0, 0.0])
     covered: list[int] = field(default_factory=lambda: [0, 0])
 
+    @property
+    def favours_canary(self) -> bool:
+        """Whether the canary's mean error is clearly smaller than the production model's."""
+        return _LARGER_MEAN * self.errors_m[0] < self.errors_m[1]
+
     def observe(self, pair: Pair) -> str | None:
         """Update the tests with one pair of fixes. Return the reason if the canary is rejected, or else None."""
         # Merge positions that neither model can resolve. The radius is symmetric, so it favours neither model.
@@ -242,9 +258,49 @@ class Comparison:
         if finding is None:
             return None
         count = f"at {losses} of {self.places} places" if check.per_place else f"in {losses} of {self.pairs} fixes"
-        canary_m, production_m = (round(total / self.pairs, 1) for total in self.errors_m)
+        return f"{finding} {count}; {self.totals}"
+
+    @property
+    def totals(self) -> str:
+        """Both versions' mean error and coverage, as text for a verdict."""
+        canary_m, production_m = (round(total / max(self.pairs, 1), 1) for total in self.errors_m)
         return (
-            f"{finding} {count}; over {self.pairs} fixes with a truth, its mean error is {canary_m} m "
-            f"(production: {production_m} m), and its 95 % ellipse held "
-            f"{self.covered[0]} (production: {self.covered[1]})"
+            f"over {self.pairs} fixes with a truth, its mean error is {canary_m} m (production: {production_m} m), "
+            f"and its 95 % ellipse held {self.covered[0]} (production: {self.covered[1]})"
+        )
+
+
+@dataclass(slots=True)
+class Blunders:
+    """Running state of the sequential test of a canary's rate of blunders against production's own rate.
+
+    It finds a canary that is far off in one region, or for one set of receivers, and right elsewhere. Workers share it
+    as JSON.
+
+    Attributes:
+        canary: the number of the canary's blunders where production was far closer.
+        production: the number of production's blunders.
+        capital: the logarithm of the e-value.
+    """
+
+    pairs: int = 0
+    canary: int = 0
+    production: int = 0
+    capital: float = 0.0
+
+    def observe(self, pair: Pair) -> str | None:
+        """Update the test with one pair of fixes. Return the reason if the canary is rejected, or else None."""
+        # From earlier pairs only, as the e-value requires.
+        tolerated = min(1.0, _BLUNDER_FLOOR + CLEARLY * (self.production + 0.5) / (self.pairs + _PRIOR_PAIRS))
+        canary_m, production_m = _errors_m(pair)
+        is_blunder = canary_m > CLEARLY * production_m and max(pair.canary.squared, pair.crossed) > _BLUNDER
+        self.capital += math.log1p(_BLUNDER_STAKE * (is_blunder / tolerated - 1))
+        self.pairs += 1
+        self.canary += is_blunder
+        self.production += pair.production.squared > _BLUNDER
+        if self.capital < math.log(ODDS):
+            return None
+        return (
+            f"it missed the truth by far in {self.canary} of {self.pairs} fixes, "
+            f"and production did so in {self.production}"
         )

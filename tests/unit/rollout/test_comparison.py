@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 
-from worker.rollout.comparison import PLACES, Comparison, Pair, Score
+from worker.rollout.comparison import PLACES, Blunders, Comparison, Pair, Score
 
 SIGMA_M = 100.0
 
@@ -39,10 +39,11 @@ class World:
             noise /= at_95 * np.sqrt(rng.chisquare(self.freedom, (jobs, 1)) / self.freedom)
         return np.sqrt(self.lasting) * bias + np.sqrt(1 - self.lasting) * noise
 
-    def verdict(self, seed, jobs, *, shift=0.0, error=1.0, ellipse=1.0):
+    def verdict(self, seed, jobs, *, shift=0.0, error=1.0, ellipse=1.0, is_lost_at_times=False, with_blunders=True):
         """Simulate one canary rollout, and return the reason for its rollback, or None if it survives.
 
         If `shift` is given, each canary fix is the production model's fix moved by `shift` times the median error.
+        If it `is_lost_at_times`, the canary misses every tenth beacon by ten sigmas.
         """
         rng, axes_m = np.random.default_rng(seed), SIGMA_M * np.array([self.long, 1.0])
         theirs = self.errors(rng, jobs) * axes_m
@@ -50,12 +51,13 @@ class World:
         angle = rng.uniform(0, 2 * np.pi)
         moved = theirs + shift * usual_m * np.array([np.cos(angle), np.sin(angle)])
         ours = moved if shift else error * self.errors(rng, jobs) * axes_m
+        ours[::10] += [10 * SIGMA_M * is_lost_at_times, 0]
         axes_m /= self.overconfidence
         columns = scores(theirs, axes_m), scores(ours, ellipse * axes_m), scores(ours, axes_m), theirs.tolist()
-        comparison = Comparison()
+        comparison, blunders = Comparison(), Blunders()
         for job, (production, canary, crossed, offset_m) in enumerate(zip(*columns, strict=True)):
             pair = Pair((1e4 * (job % self.beacons), 0), production, canary, crossed.squared, offset_m)
-            if reason := comparison.observe(pair):
+            if reason := comparison.observe(pair) or (with_blunders and blunders.observe(pair)):
                 return reason
         return None
 
@@ -87,9 +89,24 @@ def test_canary_with_larger_errors_or_miscalibrated_ellipses_fails(canary, findi
     The rollback reason gives the mean error and the coverage of both versions.
     """
     for seed in range(20):
-        reason = World(200).verdict(seed, 200, **canary)
+        reason = World(200).verdict(seed, 200, with_blunders=False, **canary)
         assert finding in reason
         assert re.search(r"\d+ of \d+ .* mean error is [\d.]+ m \(production: [\d.]+ m\).* held \d+", reason)
+
+
+@pytest.mark.parametrize("world", [World(10, lasting=0.5), World(300)], ids=str)
+def test_a_canary_that_is_far_off_at_a_tenth_of_the_places_is_rolled_back_within_300_jobs(world):
+    """Its rate of gross errors is tested against production's, which has none."""
+    reasons = [world.verdict(seed, 300, is_lost_at_times=True) for seed in range(20)]
+    assert None not in reasons
+    assert any(
+        re.fullmatch(r"it missed the truth by far in \d+ of \d+ fixes, .* did so in 0", text) for text in reasons
+    )
+
+
+def test_gross_errors_that_production_makes_as_often_are_tolerated():
+    """With such heavy tails, both versions are far off in about one fix of fifty."""
+    assert share_failed(World(300, freedom=2), 20, 600) == 0
 
 
 def test_single_beacon_detects_a_smaller_bias_within_200_jobs():
@@ -143,7 +160,7 @@ def test_one_misplaced_beacon_does_not_fail_a_far_better_canary():
 def test_rollback_reason_is_consistent_with_its_statistics(world, error, ellipse):
     """A rollback for accuracy quotes a larger error, and a rollback for calibration quotes lower coverage."""
     for seed in range(10):
-        finding, figures = world.verdict(seed, 300, error=error, ellipse=ellipse).split(";")
+        finding, figures = world.verdict(seed, 300, error=error, ellipse=ellipse, with_blunders=False).split(";")
         errors_m, covered = (
             map(float, pair) for pair in re.findall(r"([\d.]+)(?: m)? \(production: ([\d.]+)", figures)
         )

@@ -33,7 +33,6 @@ from worker.batch.batcher import BatchSlot
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.jobs.delivery import Delivery, read_delivery
 from worker.memory import tune_memory
@@ -175,9 +174,7 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
 
     outcomes = OutcomeStore(cast(StoreConnection, EmptyStore()), 3600)
     settler = Settler(outcomes, metrics, Performance(), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0))
-    return Pipeline(
-        models, settler, VersionMonitor(never, never, cast(Shadow, None), metrics), metrics, ComputeLimits(BATCH)
-    )
+    return Pipeline(models, settler, VersionMonitor(never, never, metrics), metrics, ComputeLimits(BATCH))
 
 
 def _version(directory: Path) -> ModelVersion:

@@ -20,8 +20,10 @@ from worker.batch.version_monitor import VersionMonitor
 from worker.child import ChildLimits
 from worker.config import Settings
 from worker.feedback.accuracy import Accuracy
+from worker.feedback.agreement import Agreement
 from worker.feedback.feedback import Feedback
 from worker.feedback.keeper import Keeper, KeepPolicy
+from worker.feedback.receivers import ReceiverHealth
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.rollout.loading import LoadOptions
@@ -89,12 +91,16 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     monitor: VersionMonitor,
     metrics: Metrics,
     performance: Performance,
+    under_load: Callable[[], bool],
 ) -> Feedback:
-    """Build the component that scores jobs against their ground truth and saves jobs for retraining."""
+    """Build the component that learns about versions and receivers from answered jobs, and saves such jobs."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
-    accuracy = Accuracy(models, evidence, metrics, performance, compute_limits(settings), monitor.begin_to_fail)
+    limits, fail = compute_limits(settings), monitor.begin_to_fail
+    accuracy = Accuracy(models, evidence, metrics, performance, limits, fail)
+    agreement = Agreement(models, evidence, metrics, performance, limits, under_load, accuracy.favours, fail)
     keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
-    return Feedback(settings.truth_users, accuracy, Keeper(keep, metrics) if settings.keep_to else None)
+    keeper = Keeper(keep, metrics) if settings.keep_to else None
+    return Feedback(settings.truth_users, accuracy, agreement, ReceiverHealth(metrics), keeper)
 
 
 def build_swapper(

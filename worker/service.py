@@ -16,7 +16,6 @@ from heimdall.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.session import AmqpSession
 from worker.batch.fault_check import FaultCheck
-from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.child import giving_way
 from worker.config import Settings
@@ -81,13 +80,13 @@ class Service:
         self._shared_pages = SharedPages(self._pages, self._store, board, settings.routing_key)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
-        # `_intake` is created below. The lambda is first called once jobs are running.
-        shadow = Shadow(metrics, compute_limits(settings), under_load=lambda: self._intake.waiting > 0)
         fault_check = FaultCheck(self._swapper.load_previous, compute_limits(settings))
-        self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, shadow, metrics)
+        self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, metrics)
         self._quotas = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._quotas, metrics, self._performance)
-        self._feedback = build_feedback(settings, self._models, self._store, self._monitor, metrics, self._performance)
+        self._feedback = build_feedback(
+            settings, self._models, self._store, self._monitor, metrics, self._performance, self._is_under_load
+        )
         self._pipeline = build_pipeline(
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
         )
@@ -105,7 +104,13 @@ class Service:
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )
         self._control = Control(
-            settings.instance, settings.control_users, self._operations, self._models, metrics, self._performance
+            settings.instance,
+            settings.control_users,
+            self._operations,
+            self._models,
+            metrics,
+            self._performance,
+            self._feedback.receivers.figures,
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
@@ -176,6 +181,7 @@ class Service:
             self._relay.follow_registry(),
             self._intake.run(),
             self._feedback.accuracy.run(),
+            self._feedback.agreement.run(),
             self._broker.run(),
         ]
 
@@ -227,6 +233,7 @@ class Service:
             self._readiness.on_serving()
         labels = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]
         primary = rollout.primary
+        self._performance.serve(primary.label, [version.label for version in rollout.versions])
         self._metrics.running_on(primary.model.session.providers, len(primary.missing_providers))
         self._metrics.serving(labels, primary.model.contract.card.get("accuracy_m"))
 
@@ -238,6 +245,9 @@ class Service:
             log.info("model.retired", name=version.record.name, version=version.label)
             self._metrics.retire(version.label)
             self._performance.retire(version.label)
+
+    def _is_under_load(self) -> bool:
+        return self._intake.waiting > 0
 
     def _can_progress(self) -> bool:
         """Return whether the worker has jobs in progress and everything that it needs to finish them."""

@@ -114,6 +114,22 @@ class Distribution(BaseModel):
     counts: list[int]
 
 
+class ComparisonFigures(BaseModel):
+    """How a canary or shadow compares with production on the same samples. Distributions cover the most recent."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    production: str = Field(description="The version that it was compared with.")
+    fixes: int = Field(description="Samples that both versions located.")
+    no_fixes: int = Field(description="Samples that only production located, when they were repeated for comparison.")
+    places: int = Field(description="Distinct transmitter positions among the whole fleet's comparisons.")
+    distances_m: Distribution
+    distances_sigmas: Distribution = Field(description="The distances, by the sum of both fixes' covariances.")
+    width_ratios: Distribution = Field(description="Mean radius of its ellipse, relative to production's.")
+    contradictions: int = Field(description="Fixes in `distances_m` that are too far apart for both to be right.")
+    offset_sigmas: tuple[float, float] = Field(description="Sum of those fixes' offsets to the east and the north.")
+
+
 class VersionFigures(BaseModel):
     """Statistics of a model version in one process since it was loaded. Distributions cover the most recent jobs."""
 
@@ -128,6 +144,21 @@ class VersionFigures(BaseModel):
     truth_no_fixes: int = Field(description="Samples with a ground truth that it could not locate.")
     truth_errors_m: Distribution
     truth_covered: int = Field(description="Fixes in `truth_errors_m` whose 95 % ellipse contains the ground truth.")
+    comparison: ComparisonFigures | None = Field(None, description="Only for a canary or a shadow.")
+
+
+class ReceiverFigures(BaseModel):
+    """A receiver's health, from the last jobs that one process has sampled. Unknown values are null."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    jobs: int = Field(description="Sampled jobs in which it has taken part, since the process started.")
+    takes_part: float | None = Field(description="Share of the jobs within its reach that include it.")
+    detects: float | None = Field(description="Share of its jobs in which it detects the signal.")
+    excluded: float | None = Field(description="Share of its jobs whose fix was made without it.")
+    level_db: float | None = Field(description="Its level above what the other receivers and its distance suggest.")
+    residual_ns: float | None = Field(description="How much later than predicted the signal reaches it; the median.")
+    faults: dict[str, str] = Field(description="Kind → how it departs from its own past.")
 
 
 class CommandReply(BaseModel):
@@ -149,4 +180,7 @@ class CommandReply(BaseModel):
     rollbacks: list[Rollback] = Field(
         default_factory=list, description="Versions that have an alias, but were rolled back."
     )
-    figures: dict[str, VersionFigures] | None = Field(None, description="By version; only in the reply to `info`.")
+    figures: dict[str, VersionFigures] | None = Field(
+        None, description="By version, including the last that served; only in the reply to `info`."
+    )
+    receivers: dict[str, ReceiverFigures] | None = Field(None, description="By id; only in the reply to `info`.")

@@ -19,7 +19,6 @@ from worker.batch.fault_check import FaultCheck
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
@@ -73,9 +72,7 @@ class Settling(RuleBasedStateMachine):
         self.broker, self.store, self.flow, metrics = MemoryBroker(), MemoryStore(), Flow(), Metrics()
         self.crashes = []
         check = FaultCheck(self._load_previous, ComputeLimits(MAX_BATCH))
-        self.monitor = VersionMonitor(
-            self._replace, check.evidence, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics
-        )
+        self.monitor = VersionMonitor(self._replace, check.evidence, metrics)
         self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
         settler = Settler(self.store, metrics, Performance(), AnswerPolicy("w-1", True, 10.0))

@@ -14,7 +14,7 @@ from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.loading import check_golden
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
-from worker.batch.shadow import locate_each
+from worker.batch.recompute import locate_each
 from worker.batch.threads import TimeLimitedStage
 from worker.rollout.verdict import MOSTLY
 from worker.rollout.versions import ModelVersion

@@ -204,7 +204,6 @@ class Pipeline:
         await self._monitor.judge_production(jobs, batch.rollout)
         caching = [batch.threads.executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
-        self._monitor.compare(jobs, batch.rollout)
 
     async def _admit(self, batch: _Batch) -> tuple[list[AdmittedJob], list[Answer]]:
         """Parse and validate the batch's jobs.

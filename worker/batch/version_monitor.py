@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from heimdall.errors import HeimdallError
 from heimdall.job_errors import NoCommonSignal
 from worker.batch.answers import ComputedJob
-from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import ProductionWatch
 from worker.rollout.versions import ModelVersion
@@ -31,20 +30,17 @@ class VersionMonitor:
         fail: marks a version as failed and switches to another version.
         evidence: takes the production version and its failed jobs, and describes the evidence that the version is
             faulty. Returns None if there is no evidence.
-        shadow: compares the shadow version with production.
     """
 
     def __init__(
         self,
         fail: Callable[[ModelVersion, str], Awaitable[None]],
         evidence: Callable[[ModelVersion, Sequence[ComputedJob]], Awaitable[str | None]],
-        shadow: Shadow,
         metrics: Metrics,
     ) -> None:
         self._fail = fail
         self._evidence = evidence
         self._checking = asyncio.Lock()
-        self._shadow = shadow
         self._metrics = metrics
         self._production_watches: dict[ModelVersion, ProductionWatch] = {}
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
@@ -74,13 +70,6 @@ class VersionMonitor:
             self.begin_to_fail(version, f"{reason}; {watch.evidence}")
             raise VersionAtFault(rollout)
 
-    def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
-        """Pass the production model's finished jobs to the shadow model, if any, for a background comparison."""
-        if rollout.shadow is not None:
-            self._shadow.offer(
-                [computed for computed in jobs if computed.job.version is rollout.primary], rollout.shadow
-            )
-
     def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
         """Start rolling back a version in the background, unless its rollback is already in progress."""
         if version not in self._failing:
@@ -93,11 +82,10 @@ class VersionMonitor:
         self._production_watches.pop(version, None)
 
     async def close(self) -> None:
-        """Cancel any rollbacks in progress, and stop the shadow model's thread."""
+        """Cancel any rollbacks in progress."""
         for task in self._failing.values():
             task.cancel()
         await asyncio.gather(*self._failing.values(), return_exceptions=True)
-        await self._shadow.close()
 
 
 def _count_samples_with_signal(jobs: Sequence[ComputedJob]) -> int:

@@ -6,10 +6,11 @@ Scoring runs in its own thread after a job is acknowledged, so it neither change
 import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
-from typing import Final
+from typing import Final, TypeVar
 
 import numpy as np
 import orjson
@@ -25,11 +26,11 @@ from heimdall.wire.geo import Point
 from heimdall.wire.labels import Annotation
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
-from worker.batch.shadow import locate_each
+from worker.batch.recompute import locate_each
 from worker.batch.threads import TimeLimitedStage
 from worker.feedback.kept import JOB_BYTES, dataset_bytes
 from worker.feedback.truths import Truths
-from worker.rollout.comparison import Comparison, Pair, Score
+from worker.rollout.comparison import Blunders, Comparison, Pair, Score
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.evidence import EvidenceStore
@@ -40,7 +41,10 @@ log = structlog.get_logger(__name__)
 
 WAITING_BYTES: Final = 128 << 20
 """Memory limit for jobs waiting to be scored, enough for over 200 typical jobs. Excess jobs are not scored."""
+_CATCH_UP_S: Final = 5.0
+"""Longest wait for queued jobs to be scored. Under a steady stream of beacons the queue may never be empty."""
 
+_Test = TypeVar("_Test", Comparison, Blunders)
 _Waiting = tuple[ComputedJob, Truths]
 _Fixes = Mapping[tuple[int, int], tuple[Estimate, Annotation]]
 """One model version's fixes with their ground truth, keyed by (job index, index of the batch item in the job)."""
@@ -68,10 +72,10 @@ class Accuracy:
 
     def offer(self, job: ComputedJob, truths: Truths) -> None:
         """Queue a finished job for scoring without blocking. The job is skipped if the queue is full."""
-        if self._bytes + _size(job) > WAITING_BYTES and self._bytes:
+        if self._bytes + held_bytes(job) > WAITING_BYTES and self._bytes:
             self.metrics.truth_jobs.labels("dropped").inc()
             return
-        self._bytes += _size(job)
+        self._bytes += held_bytes(job)
         self._waiting.put_nowait((job, truths))
 
     async def run(self) -> None:
@@ -81,6 +85,13 @@ class Accuracy:
                 await self._take_batch()
         finally:
             self._stage.close()
+
+    async def favours(self, canary: ModelVersion, production: ModelVersion) -> bool:
+        """Return whether the canary is clearly more accurate on the beacons so far, including those still queued."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._waiting.join(), _CATCH_UP_S)
+        stored = await self.evidence.read(evidence_name(canary, production))
+        return Comparison(**orjson.loads(stored or b"{}")).favours_canary
 
     async def _take_batch(self) -> None:
         batch = [await self._waiting.get()]
@@ -92,7 +103,9 @@ class Accuracy:
         except Exception as error:
             self.metrics.truth_jobs.labels("failed").inc(len(batch))
             log.warning("truth.failed", jobs=len(batch), error=repr(error))
-        self._bytes -= sum(_size(job) for job, _ in batch)
+        self._bytes -= sum(held_bytes(job) for job, _ in batch)
+        for _ in batch:
+            self._waiting.task_done()
 
     async def _score(self, batch: Sequence[_Waiting], rollout: Rollout[ModelVersion]) -> None:
         # Deduplicate by content rather than job ID, so that each recording counts exactly once per version.
@@ -115,13 +128,21 @@ class Accuracy:
                 for key, canary_fix in fixes[canary].items()
                 if key in production_fixes
             ]
-            name = blake3(_scope(canary) + _scope(rollout.primary)).hexdigest(16)
-            if reason := await self.evidence.update(name, partial(_judge, pairs)):
-                self.fail(canary, reason)
+            await self._judge(pairs, canary, rollout.primary)
         unlocated = sum(job.error is not None for job, _ in compress(batch, wanted))
         self.metrics.truth_jobs.labels("no_fix").inc(unlocated)
         self.metrics.truth_jobs.labels("scored").inc(sum(wanted) - unlocated)
         self.metrics.truth_jobs.labels("repeated").inc(len(batch) - sum(wanted))
+
+    async def _judge(self, pairs: Sequence[Pair], canary: ModelVersion, production: ModelVersion) -> None:
+        """Add pairs of fixes to the fleet's sequential tests, and roll the canary back if one of them rejects it."""
+        name = evidence_name(canary, production)
+        comparison, reason = await self.evidence.update(name, partial(_observe, Comparison, pairs))
+        _, finding = await self.evidence.update(f"{name}:blunders", partial(_observe, Blunders, pairs))
+        if reason or finding:
+            self.fail(canary, reason or f"{finding}; {comparison.totals}")
+            for stale in (name, f"{name}:blunders"):  # The tests start afresh if the version is deployed again.
+                await self.evidence.clear(stale)
 
     def _locate(self, batch: Sequence[_Waiting], chosen: Sequence[bool], version: ModelVersion) -> _Fixes:
         """Return the fixes that a given model version produces for the selected jobs.
@@ -141,15 +162,11 @@ class Accuracy:
         }
 
 
-def _judge(pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, str | None]:
-    """Add pairs of fixes to the statistical test that compares the canary model with the production model.
-
-    Return the test's new state, and the reason to roll the canary back (None if there is no reason). A rollback clears
-    the state, so that the test starts afresh if the version is deployed again.
-    """
-    comparison = Comparison(**orjson.loads(stored or b"{}"))
-    reason = next(filter(None, map(comparison.observe, pairs)), None)
-    return b"" if reason else orjson.dumps(comparison), reason
+def _observe(test: type[_Test], pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, tuple[_Test, str | None]]:
+    """Add pairs to a stored test. Return what to store, and the test with its reason for a rollback, if any."""
+    state = test(**orjson.loads(stored or b"{}"))
+    reason = next(filter(None, map(state.observe, pairs)), None)
+    return orjson.dumps(state), (state, reason)
 
 
 def _offset_m(fix: Estimate, truth: Point) -> tuple[float, ...]:
@@ -180,6 +197,11 @@ def _pair(production: Estimate, canary: Estimate, annotation: Annotation) -> Pai
     )
 
 
+def evidence_name(candidate: ModelVersion, production: ModelVersion) -> str:
+    """Return the name under which workers share their evidence on a pair of versions."""
+    return blake3(_scope(candidate) + _scope(production)).hexdigest(16)
+
+
 def _scope(version: ModelVersion) -> bytes:
     return orjson.dumps([version.record.name, version.label]) + version.cache_scope
 
@@ -190,7 +212,7 @@ def _digest(computed: ComputedJob, version: ModelVersion) -> str:
     return blake3(b"".join(parts)).hexdigest(16)
 
 
-def _size(computed: ComputedJob) -> int:
+def held_bytes(computed: ComputedJob) -> int:
     """Estimate a job's memory use in bytes, including the decompressed or parsed copy of its dataset."""
     delivered, recording = computed.job.delivery.dataset, computed.job.spec.recording
     return JOB_BYTES + len(delivered) + (0 if recording.body is delivered else dataset_bytes(recording))

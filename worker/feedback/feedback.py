@@ -1,4 +1,4 @@
-"""Pass finished jobs on for accuracy scoring and for saving as training data."""
+"""Pass finished jobs on to everything that learns from them after they have been answered."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -10,8 +10,10 @@ from heimdall.errors import reason_of
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import Answer
 from worker.feedback.accuracy import Accuracy
+from worker.feedback.agreement import Agreement
 from worker.feedback.keeper import Keeper
 from worker.feedback.kept import KeptJob
+from worker.feedback.receivers import ReceiverHealth
 from worker.feedback.truths import Truths, states_truth, truths_of
 
 log = structlog.get_logger(__name__)
@@ -25,7 +27,7 @@ The limit bounds memory use and log size.
 
 @dataclass(frozen=True, slots=True)
 class Feedback:
-    """Routes newly finished jobs to accuracy scoring and to the training data store.
+    """Routes newly finished jobs to scoring, the comparison of versions, the receivers' health, and the training data.
 
     Attributes:
         users: the publishers whose ground truth is trusted.
@@ -34,11 +36,17 @@ class Feedback:
 
     users: Collection[str]
     accuracy: Accuracy
+    agreement: Agreement
+    receivers: ReceiverHealth
     keeper: Keeper | None
     _warned_about: set[str | None] = field(default_factory=set)
 
     def offer(self, answers: Sequence[Answer]) -> None:
-        """Queue finished jobs for scoring and saving, without blocking."""
+        """Queue finished jobs for scoring, comparing and saving, without blocking."""
+        self.receivers.offer(answers)
+        rollout = self.accuracy.models.current
+        if rollout is not None and (rollout.canary or rollout.shadow):
+            self.agreement.offer([answer.computed for answer in answers if answer.computed is not None], rollout)
         for answer in answers:
             truths = self._score(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
             if self.keeper is None or answer.computed is None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import suppress
 from secrets import token_hex
 from typing import Any, Final
@@ -23,6 +24,7 @@ from heimdall.wire.control import (
     Pause,
     Ping,
     Prove,
+    ReceiverFigures,
     Reload,
     Resume,
     ServedVersion,
@@ -71,6 +73,7 @@ class Control:
     Args:
         users: users who may send commands. The broker validates the sender.
         models: the model versions that serve.
+        receivers: returns the health of each receiver.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -81,6 +84,7 @@ class Control:
         models: Models,
         metrics: Metrics,
         performance: Performance,
+        receivers: Callable[[], dict[str, ReceiverFigures]] = dict,
     ) -> None:
         self._instance = instance
         self._process = token_hex(4)
@@ -89,6 +93,7 @@ class Control:
         self._models = models
         self._metrics = metrics
         self._performance = performance
+        self._receivers = receivers
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -165,8 +170,10 @@ class Control:
             if len(self._replies) > _REMEMBERED:
                 self._replies.popitem(last=False)
         done = await shield(reply)
+        if not isinstance(command, Info):
+            return done
         # Added last, because figures are too large to be remembered with each reply.
-        return done.model_copy(update={"figures": self._performance.figures()}) if isinstance(command, Info) else done
+        return done.model_copy(update={"figures": self._performance.all_figures(), "receivers": self._receivers()})
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:

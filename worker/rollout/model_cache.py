@@ -123,7 +123,8 @@ class ModelCache:
             canary, shadow = (
                 VersionRecord(**part) if part else None for part in (document["canary"], document["shadow"])
             )
-            return Rollout(VersionRecord(**document["primary"]), canary, float(document["canary_weight"]), shadow)
+            weight, expects_change = float(document["canary_weight"]), bool(document.get("expects_change"))
+            return Rollout(VersionRecord(**document["primary"]), canary, weight, shadow, expects_change)
         except (OSError, ValueError, TypeError, LookupError) as error:
             raise Unavailable(f"no last-known roll-out: {type(error).__name__}: {error}") from error
 

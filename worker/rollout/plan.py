@@ -17,6 +17,8 @@ SHADOW: Final = "shadow"
 
 WEIGHT_TAG: Final = "heimdall.canary_weight"
 """Tag on the canary version that gives the percentage of sessions routed to it."""
+EXPECT_CHANGE_TAG: Final = "heimdall.expect_change"
+"""Tag on the canary version that says that it is meant to contradict production. Its value does not matter."""
 PREVIOUS_TAG: Final = "heimdall.previous"
 """Tag on the production version that names its predecessor."""
 SERVED_TAG: Final = "heimdall.served"
@@ -53,12 +55,14 @@ class Rollout(Generic[Version]):
         canary: the version that answers a share of the sessions, or None.
         canary_weight: share of sessions for the canary, percent.
         shadow: a version that runs for comparison and never answers, or None.
+        expects_change: whether the canary may contradict production without being withdrawn.
     """
 
     primary: Version
     canary: Version | None = None
     canary_weight: float = 0.0
     shadow: Version | None = None
+    expects_change: bool = False
 
     def choose(self, key: str) -> Version:
         """Choose the canary or the production model for a job, based on its session ID or job ID.
@@ -148,8 +152,9 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
     """
     primary = _primary(view)
     canary, shadow = _version_in_role(view, CANARY, primary), _version_in_role(view, SHADOW, primary)
-    weight = _weight(canary) if canary else 0.0
-    return Rollout(primary, canary if weight else None, weight, shadow)
+    weight = weight_of(canary) if canary else 0.0
+    expects_change = canary is not None and EXPECT_CHANGE_TAG in canary.tags
+    return Rollout(primary, canary if weight else None, weight, shadow, expects_change)
 
 
 def planned_parts(view: RegistryView) -> dict[str, str]:
@@ -219,7 +224,7 @@ def _version_in_role(view: RegistryView, alias: str, primary: VersionRecord) -> 
     return replace(record, alias=alias)
 
 
-def _weight(canary: VersionRecord) -> float:
+def weight_of(canary: VersionRecord) -> float:
     """Return the canary's percentage of sessions, or 0 if its tag is missing or not a number from 0 to 100."""
     try:
         weight = float(canary.tags.get(WEIGHT_TAG, "0"))

@@ -80,9 +80,10 @@ class Installer:
         canary, shadow = (
             version if version and self._failures.reason(version.label) is None else None for version in optional
         )
-        rollout = Rollout(primary, canary, plan.canary_weight if canary else 0.0, shadow)
+        weight, expects_change = (plan.canary_weight, plan.expects_change) if canary else (0.0, False)
+        rollout = Rollout(primary, canary, weight, shadow, expects_change)
         served = Rollout(
-            plan.primary, plan.canary if canary else None, rollout.canary_weight, plan.shadow if shadow else None
+            plan.primary, plan.canary if canary else None, weight, plan.shadow if shadow else None, expects_change
         )
         if self.at_fault or self._models.current != rollout:
             self.at_fault = False

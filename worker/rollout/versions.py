@@ -85,7 +85,8 @@ class Models:
             return
         canary = None if current.canary is version else current.canary
         shadow = None if current.shadow is version else current.shadow
-        self.replace(Rollout(current.primary, canary, current.canary_weight if canary else 0.0, shadow))
+        weight, expects_change = (current.canary_weight, current.expects_change) if canary else (0.0, False)
+        self.replace(Rollout(current.primary, canary, weight, shadow, expects_change))
 
     async def replaced(self, rollout: Rollout[ModelVersion]) -> None:
         """Wait until this roll-out is replaced."""

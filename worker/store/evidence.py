@@ -40,15 +40,26 @@ class EvidenceStore:
         marks = [("SET", key, "", "NX", "EX", self._counted_ttl_s) for key in keys]
         return list(map(bool, await self._commands.pipeline(marks)))
 
+    async def read(self, name: str) -> bytes:
+        """Return a stored value, which is empty at first."""
+        return await self._commands.execute("GET", _key(name)) or b""
+
+    async def clear(self, name: str) -> None:
+        """Make a stored value empty again."""
+        await self._commands.execute("SET", _key(name), b"", "EX", _EVIDENCE_TTL_S)
+
     async def update(self, name: str, change: Callable[[bytes], tuple[bytes, Verdict]]) -> Verdict:
         """Update a stored value with compare-and-set, retrying if another worker wrote it concurrently.
 
         The callback `change` receives the old value, which is empty at first. It returns a pair: the new value to
         store, and a verdict that this method passes back to its caller.
         """
-        key = f"{KEY_PREFIX}canary:{name}"
         while True:
-            before = await self._commands.execute("GET", key) or b""
+            before = await self.read(name)
             after, verdict = change(before)
-            if await self._commands.run_script(_REPLACE, [key], [before, after, _EVIDENCE_TTL_S]):
+            if await self._commands.run_script(_REPLACE, [_key(name)], [before, after, _EVIDENCE_TTL_S]):
                 return verdict
+
+
+def _key(name: str) -> str:
+    return f"{KEY_PREFIX}canary:{name}"

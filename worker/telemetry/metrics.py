@@ -1,8 +1,10 @@
 """The worker's Prometheus metrics.
 
-Labels must have low cardinality, so never label by job, session or receiver. A model version's series are removed when
-it is retired. The `heimdall_*` metrics use base units. The attributes that start with `up_` (for "upstream") repeat
-some values under the names that existing dashboards of the Heimdall system use.
+Labels must have low cardinality, so never label by job or session. `worker.feedback.receivers` bounds the number of
+receivers. A model version's series are removed when it is retired.
+
+The `heimdall_*` metrics use base units. The attributes that start with `up_` (for "upstream") repeat some values under
+the names that existing dashboards of the Heimdall system use.
 """
 
 import collections
@@ -168,6 +170,17 @@ class Metrics:
     rollbacks = counter("heimdall_model_rollbacks", "Model versions rolled back automatically, by role.", "alias")
     failures = counter("heimdall_model_failures", "Samples on which the model failed, by version.", "version")
     reruns = counter("heimdall_canary_reruns", "Jobs retried on production after the canary rejected or failed them.")
+    compared_distance = histogram(
+        "heimdall_compared_distance_meters",
+        "Distance between the fixes of a canary or shadow and production's fixes for the same samples.",
+        METRES,
+        "version",
+    )
+    contradictions = counter(
+        "heimdall_contradicting_fixes",
+        "Compared fixes that are too far from production's for both ellipses to be right.",
+        "version",
+    )
     shadow_runs = counter("heimdall_shadow_samples", "Samples passed to the shadow version, by result.", "result")
     shadow_distance = histogram(
         "heimdall_shadow_distance_meters", "Distance between the shadow's fix and production's.", METRES
@@ -204,6 +217,31 @@ class Metrics:
         "heimdall_kept_jobs",
         "Jobs selected for saving to HEIMDALL_KEEP_TO, by result. Only `kept` means that the job was saved.",
         "result",
+    )
+    receiver_participation = gauge(
+        "heimdall_receiver_participation_ratio",
+        "Share of the recent jobs within its reach that include it.",
+        "receiver",
+    )
+    receiver_detection = gauge(
+        "heimdall_receiver_detection_ratio", "Share of its recent jobs in which it detects the signal.", "receiver"
+    )
+    receiver_exclusion = gauge(
+        "heimdall_receiver_exclusion_ratio", "Share of its recent jobs whose fix was made without it.", "receiver"
+    )
+    receiver_level = gauge(
+        "heimdall_receiver_level_decibels",
+        "Its recent level above what the other receivers and its distance from the fix suggest.",
+        "receiver",
+    )
+    receiver_residual = gauge(
+        "heimdall_receiver_residual_seconds", "Median of its recent timing residuals. Positive means late.", "receiver"
+    )
+    receiver_fault = gauge(
+        "heimdall_receiver_fault", "1 while a receiver is dead, or departs from its own past.", "receiver", "kind"
+    )
+    receivers_unfollowed = counter(
+        "heimdall_unfollowed_readings", "Readings that were left out because too many receivers are followed already."
     )
     model = gauge("heimdall_model_info", "1 for each serving model version.", "name", "version", "alias")
     providers = gauge(
@@ -363,7 +401,13 @@ class Metrics:
 
     def _by_version(self) -> tuple[MetricWrapperBase, ...]:
         of_truth = self.truth_error, self.truth_covered, self.truth_no_fix
-        return self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth
+        of_comparison = self.compared_distance, self.contradictions
+        return self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth, *of_comparison
+
+    def by_receiver(self) -> tuple[Gauge, ...]:
+        """Return the gauges whose only label is the receiver."""
+        shares = self.receiver_participation, self.receiver_detection, self.receiver_exclusion
+        return *shares, self.receiver_level, self.receiver_residual
 
     def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""

@@ -1,25 +1,63 @@
-"""Jobs, latency and accuracy of each serving version, available without Prometheus.
+"""Jobs, latency, accuracy and agreement with production of each version, available without Prometheus.
 
 Each process records its own figures. `summarise` merges those of any number of processes.
 """
 
+import math
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from heimdall.wire.control import Distribution, VersionFigures
+from heimdall.wire.control import ComparisonFigures, Distribution, VersionFigures
 
 _REMEMBERED: Final = 10_000
 _TRUTHS_REMEMBERED: Final = 1_000
+_COMPARISONS_REMEMBERED: Final = 1_000
+_RETIRED_REMEMBERED: Final = 8
+"""Number of versions whose figures are kept after they have stopped serving, so that a rollback can be examined."""
 _BIN_RATIO: Final = 1.02
 """Ratio between the edges of a logarithmic bin. A few hundred such bins give percentiles accurate to 2 %."""
 
 Scored = tuple[float, bool]
 """A fix's error in metres, and whether its 95 % ellipse contains the ground truth."""
 Summary = dict[str, float | int | None]
+
+
+class Compared(NamedTuple):
+    """How a fix differs from production's fix. The fields are those of `worker.rollout.contradiction.Difference`."""
+
+    distance_m: float
+    offset_sigmas: tuple[float, float]
+    width_ratio: float
+    contradicts: bool
+
+
+@dataclass(slots=True)
+class _Comparisons:
+    """A version's comparisons with one production version, from which `ComparisonFigures` are built."""
+
+    production: str
+    fixes: int = 0
+    no_fixes: int = 0
+    places: int = 0
+    recent: deque[Compared] = field(default_factory=lambda: deque(maxlen=_COMPARISONS_REMEMBERED))
+
+    def figures(self, distribution: Callable[[list[float]], Distribution]) -> ComparisonFigures:
+        offsets = [each.offset_sigmas for each in self.recent]
+        return ComparisonFigures(
+            production=self.production,
+            fixes=self.fixes,
+            no_fixes=self.no_fixes,
+            places=self.places,
+            distances_m=distribution([each.distance_m for each in self.recent]),
+            distances_sigmas=distribution([math.hypot(*offset) for offset in offsets]),
+            width_ratios=distribution([each.width_ratio for each in self.recent]),
+            contradictions=sum(each.contradicts for each in self.recent),
+            offset_sigmas=(sum(east for east, _ in offsets), sum(north for _, north in offsets)),
+        )
 
 
 @dataclass(slots=True)
@@ -34,6 +72,7 @@ class _Recorded:
     truth_no_fixes: int = 0
     latencies_s: deque[float] = field(default_factory=lambda: deque(maxlen=_REMEMBERED))
     scored: deque[Scored] = field(default_factory=lambda: deque(maxlen=_TRUTHS_REMEMBERED))
+    comparisons: _Comparisons | None = None
 
 
 class Performance:
@@ -41,6 +80,7 @@ class Performance:
 
     def __init__(self) -> None:
         self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
+        self._retired: dict[str, VersionFigures] = {}
 
     def count_jobs(self, version: str, *, located: int = 0, errors: int = 0, rescued: int = 0) -> None:
         """Count the jobs assigned to a model version. `rescued` counts canary jobs retried on the production model."""
@@ -62,31 +102,63 @@ class Performance:
         recorded.truth_fixes += len(fixes)
         recorded.truth_no_fixes += no_fixes
 
+    def record_comparisons(
+        self, version: str, production: str, compared: Iterable[Compared], fixes: int, no_fixes: int
+    ) -> None:
+        """Record how a version's fixes differ from production's, and how many samples both or only the latter fixed."""
+        recorded = self._versions[version]
+        if recorded.comparisons is None or recorded.comparisons.production != production:
+            recorded.comparisons = _Comparisons(production)
+        recorded.comparisons.recent.extend(compared)
+        recorded.comparisons.fixes += fixes
+        recorded.comparisons.no_fixes += no_fixes
+
+    def record_places(self, version: str, places: int) -> None:
+        """Record at how many distinct positions the whole fleet has compared a version."""
+        if comparisons := self._versions[version].comparisons:
+            comparisons.places = places
+
+    def serve(self, production: str, versions: Collection[str]) -> None:
+        """Note the serving versions. One that returns starts afresh, as do comparisons with a former production."""
+        for version in versions:
+            self._retired.pop(version, None)
+        for recorded in self._versions.values():
+            if recorded.comparisons and recorded.comparisons.production != production:
+                recorded.comparisons = None
+
     def retire(self, version: str) -> None:
-        """Discard the statistics of a version that no longer serves."""
-        self._versions.pop(version, None)
+        """Freeze the statistics of a version that no longer serves, and discard the oldest frozen ones."""
+        if (recorded := self._versions.pop(version, None)) is not None:
+            self._retired[version] = _figures(recorded, _binned)
+            self._retired = dict(list(self._retired.items())[-_RETIRED_REMEMBERED:])
 
     def figures(self, *, exact: bool = False) -> dict[str, VersionFigures]:
-        """Return the statistics of each version. Unless `exact` is set, values are binned to keep messages small."""
+        """Return the statistics of each serving version. Unless `exact` is set, values are binned to save space."""
         distribution = _unbinned if exact else _binned
-        return {
-            version: VersionFigures(
-                jobs=recorded.jobs,
-                errors=recorded.errors,
-                rescued=recorded.rescued,
-                samples=recorded.samples,
-                latencies_s=distribution(list(recorded.latencies_s)),
-                truth_fixes=recorded.truth_fixes,
-                truth_no_fixes=recorded.truth_no_fixes,
-                truth_errors_m=distribution([error_m for error_m, _ in recorded.scored]),
-                truth_covered=sum(covered for _, covered in recorded.scored),
-            )
-            for version, recorded in self._versions.items()
-        }
+        return {version: _figures(recorded, distribution) for version, recorded in self._versions.items()}
+
+    def all_figures(self) -> dict[str, VersionFigures]:
+        """Return the binned statistics of the serving versions and of the last retired ones."""
+        return self._retired | self.figures()
 
     def document(self) -> dict[str, object]:
         """Return the unbinned statistics as JSON values, for merging by the HTTP front end."""
         return {version: figures.model_dump() for version, figures in self.figures(exact=True).items()}
+
+
+def _figures(recorded: _Recorded, distribution: Callable[[list[float]], Distribution]) -> VersionFigures:
+    return VersionFigures(
+        jobs=recorded.jobs,
+        errors=recorded.errors,
+        rescued=recorded.rescued,
+        samples=recorded.samples,
+        latencies_s=distribution(list(recorded.latencies_s)),
+        truth_fixes=recorded.truth_fixes,
+        truth_no_fixes=recorded.truth_no_fixes,
+        truth_errors_m=distribution([error_m for error_m, _ in recorded.scored]),
+        truth_covered=sum(covered for _, covered in recorded.scored),
+        comparison=recorded.comparisons.figures(distribution) if recorded.comparisons else None,
+    )
 
 
 def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -> Summary:
@@ -110,6 +182,23 @@ def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -
         "truth_coverage95": _ratio(sum(part.truth_covered for part in parts), errors_m.count),
         "truth_no_fix_count": no_fixes,
         "truth_fix_rate": _ratio(fixes, fixes + no_fixes),
+        **_summarise_comparisons([part.comparison for part in parts if part.comparison]),
+    }
+
+
+def _summarise_comparisons(parts: Sequence[ComparisonFigures]) -> Summary:
+    distances_m = _Merged([part.distances_m for part in parts])
+    east, north = (sum(part.offset_sigmas[axis] for part in parts) for axis in (0, 1))
+    return {
+        "compared_count": sum(part.fixes for part in parts),
+        "compared_no_fix_count": sum(part.no_fixes for part in parts),
+        "compared_places": max((part.places for part in parts), default=0),
+        "distance_p50_m": distances_m.percentile(50),
+        "distance_p90_m": distances_m.percentile(90),
+        "distance_p50_sigmas": _Merged([part.distances_sigmas for part in parts]).percentile(50),
+        "mean_offset_sigmas": _ratio(math.hypot(east, north), distances_m.count),
+        "width_ratio_p50": _Merged([part.width_ratios for part in parts]).percentile(50),
+        "contradiction_rate": _ratio(sum(part.contradictions for part in parts), distances_m.count),
     }
 
 

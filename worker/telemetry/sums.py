@@ -9,7 +9,8 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from math import nan
+from math import isnan, nan
+from statistics import fmean
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Metric, generate_latest
@@ -18,6 +19,13 @@ from prometheus_client.samples import Sample
 
 Series = tuple[str, frozenset[tuple[str, str]]]
 """The metric name and labels that identify one Prometheus time series."""
+
+
+def _mean(values: list[float]) -> float:
+    """Return the mean of the values that have been measured."""
+    return fmean([value for value in values if not isnan(value)] or [nan])
+
+
 ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_store_up": min,
     "heimdall_result_lifetime_seconds": min,
@@ -29,6 +37,12 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_providers_missing": max,
     "heimdall_worker_info": max,
     "heimdall_beacon_last_fix_timestamp_seconds": max,
+    "heimdall_receiver_participation_ratio": _mean,
+    "heimdall_receiver_detection_ratio": _mean,
+    "heimdall_receiver_exclusion_ratio": _mean,
+    "heimdall_receiver_level_decibels": _mean,
+    "heimdall_receiver_residual_seconds": _mean,
+    "heimdall_receiver_fault": max,
     "redis_memory_bytes": max,
     "model_loaded": max,
     "model_accuracy_meters": max,

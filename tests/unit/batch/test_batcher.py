@@ -339,12 +339,12 @@ async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
     """
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True, max_bytes=16)) as batcher:
-        for arrival in ("a", "B" * 12, "C" * 10, "D" * 11, "e", "f"):
+        for arrival in ("a", "b" * 12, "c" * 10, "d" * 11, "e", "f"):
             batcher.put(arrival)
         await stage.until(lambda: stage.running == 1)
         stage.leaves[0]()
         await stage.until(lambda: len(stage.batches) == 2)
-        assert stage.batches == [["a", "B" * 12, "e", "f"], ["C" * 10]]
+        assert stage.batches == [["a", "b" * 12, "e", "f"], ["c" * 10]]
 
 
 async def test_low_priority_batch_lets_other_batches_start_but_still_counts_as_running():

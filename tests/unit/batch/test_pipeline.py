@@ -102,32 +102,17 @@ class Outcomes:
         self.starts.subtract(job_ids)
 
 
-@dataclass
-class Shadow:
-    """A fake shadow runner that records the batches it is offered."""
-
-    offered: list = field(default_factory=list)
-
-    def offer(self, jobs, version):
-        """Record the batch."""
-        self.offered.append(([computed.job.spec.job_id for computed in jobs], version.label))
-
-    async def close(self):
-        """Do nothing."""
-
-
 class Line:
     """A pipeline with real models and fake services."""
 
     def __init__(self, previous):
         self.previous = previous
         self.session = Session()
-        self.shadow = Shadow()
         self.metrics = Metrics()
         self.models = Models(lambda _: None)
         self.failed = []
         check = FaultCheck(self.load_previous, ComputeLimits(MAX_BATCH))
-        self.monitor = VersionMonitor(self.fail, check.evidence, self.shadow, self.metrics)
+        self.monitor = VersionMonitor(self.fail, check.evidence, self.metrics)
         self.outcomes = Outcomes()
         self.settler = Settler(self.outcomes, self.metrics)
         self.limit()
@@ -450,17 +435,6 @@ async def test_jobs_waiting_for_a_rollback_are_not_answered_if_their_connection_
     async with asyncio.timeout(60):
         await kept
     assert set(line.settler.answered) == set(names(8))
-
-
-async def test_shadow_model_receives_only_jobs_answered_by_production(line, good, folder):
-    """Jobs that the canary answered are not passed to the shadow model."""
-    shadow, canary = load(folder(), version="9"), load(folder(), version="10")
-    line.models.replace(Rollout(good, None, 0.0, shadow))
-    await line.run("j0")
-    assert line.shadow.offered == [(["j0"], "9")]
-    line.models.replace(Rollout(good, canary, 100.0, shadow))
-    await line.run("j1")
-    assert line.shadow.offered[1:] in ([], [([], "9")])
 
 
 async def test_stored_outcome_is_returned_without_inference(line, good):

@@ -9,8 +9,6 @@ from tests.support.waiting import until
 from worker.batch.admission import Attempt
 from worker.batch.answers import ComputedJob
 from worker.batch.canary import Canary
-from worker.batch.plan import ComputeLimits
-from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
@@ -31,8 +29,7 @@ class Desk:
         self.failed = []
         self.gate = asyncio.Event()
         self.metrics = Metrics()
-        shadow = Shadow(self.metrics, ComputeLimits(8), lambda: True)
-        self.monitor = VersionMonitor(self.fail, self.evidence, shadow, self.metrics)
+        self.monitor = VersionMonitor(self.fail, self.evidence, self.metrics)
         self.canaries = Canary(self.monitor.begin_to_fail, self.metrics, 1.0)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 

@@ -22,6 +22,9 @@ CLOSED_LABELS = {
     "alias",
     "worker",
     "provider",
+    "priority",
+    "receiver",
+    "kind",
     "le",
 }
 
@@ -59,7 +62,7 @@ def test_native_metrics_have_a_prefix_and_base_units(metrics):
 
 
 def test_labels_have_bounded_cardinality(metrics):
-    """Jobs, sessions and receivers are never labels."""
+    """Jobs and sessions are never labels. The number of receivers is bounded where they are followed."""
     used = {label for value in vars(metrics).values() for label in getattr(value, "_labelnames", ())}
     assert used <= CLOSED_LABELS
     assert used

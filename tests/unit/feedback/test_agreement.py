@@ -1,4 +1,6 @@
 import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
 from weakref import ref
 
 import numpy as np
@@ -11,8 +13,12 @@ from tests.support.graphs import Shape, load, tone
 from tests.support.runs import admitted, computed
 from tests.unit.jobs.messages import sigmf_message
 from worker.batch.plan import ComputeLimits
-from worker.batch.shadow import Shadow
+from worker.feedback import agreement
+from worker.feedback.agreement import Agreement
+from worker.rollout.plan import Rollout
+from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance, summarise
 
 
 @pytest.fixture(scope="module")
@@ -33,19 +39,39 @@ def answered(version, *messages):
     return computed(admitted(version, *messages))
 
 
+class Evidence(dict):
+    """The fleet's shared evidence, in memory."""
+
+    async def update(self, name, change):
+        """Change a value, and return the verdict."""
+        self[name], verdict = change(self.get(name, b""))
+        return verdict
+
+
 class Desk:
-    """A shadow-model runner together with its metrics."""
+    """The comparison of versions, with its metrics and figures."""
 
     def __init__(self):
-        self.metrics = Metrics()
+        self.metrics, self.performance, self.models = Metrics(), Performance(), Models(lambda _: None)
         self.loaded = False
-        self.shadow = Shadow(self.metrics, ComputeLimits(8), lambda: self.loaded)
+        self.agreement = Agreement(
+            self.models, Evidence(), self.metrics, self.performance, ComputeLimits(8), lambda: self.loaded, None, None
+        )
+        self.running = asyncio.create_task(self.agreement.run())
 
-    async def compare(self, jobs, version):
-        """Offer a batch, and wait for the comparison."""
-        self.shadow.offer(jobs, version)
-        if self.shadow._task is not None:
-            await self.shadow._task
+    def offer(self, jobs, rollout):
+        """Serve a roll-out, and offer answered jobs."""
+        self.models.replace(rollout)
+        self.agreement.offer(jobs, rollout)
+
+    async def compare(self, jobs, shadow):
+        """Offer production's jobs to a shadow, and wait for the comparison."""
+        self.offer(jobs, Rollout(jobs[0].job.version, shadow=shadow))
+        await self.agreement.idle()
+
+    def figures(self, version):
+        """Return a version's figures."""
+        return summarise(version.label, [self.performance.all_figures()])
 
     def value(self, name, **labels):
         """Return the value of a metric, or 0 if it is absent."""
@@ -58,10 +84,11 @@ class Desk:
 
 @pytest.fixture
 async def desk():
-    """Create a shadow-model runner."""
+    """Run the comparison of versions."""
     made = Desk()
     yield made
-    await made.shadow.close()
+    made.running.cancel()
+    await asyncio.gather(made.running, return_exceptions=True)
 
 
 async def test_metrics_report_the_difference_between_shadow_and_production_fixes(desk, production, candidate):
@@ -81,7 +108,7 @@ async def test_metrics_report_the_difference_between_shadow_and_production_fixes
 async def test_shadow_identical_to_production_shows_no_divergence(desk, production):
     """If the shadow and production models are identical, their fixes have the same position and ellipse area."""
     messages = [sigmf_message(1, seed=seed, message_id=f"j{seed}") for seed in range(4)]
-    await desk.compare(answered(production, *messages), production)
+    await desk.compare(answered(production, *messages), replace(production))
     assert desk.counts() == (4, 0, 0)
     assert desk.value("heimdall_shadow_distance_meters_sum") == pytest.approx(0.0, abs=1e-3)
     assert desk.value("heimdall_shadow_area_ratio_sum") == pytest.approx(4.0)
@@ -95,29 +122,52 @@ async def test_shadow_run_does_not_change_job_timings(desk, production, candidat
     assert jobs[0].job.times.seconds == before
 
 
-async def test_shadow_drops_batches_when_busy_or_under_load(desk, production, candidate):
-    """Batches are dropped instead of queued if a comparison is running or the worker is loaded."""
-    jobs = answered(production, sigmf_message(1))
-    desk.loaded = True
-    desk.shadow.offer(jobs, candidate)
-    assert desk.counts() == (0, 0, 1)
-    desk.loaded = False
-    desk.shadow.offer(jobs, candidate)
-    desk.shadow.offer(jobs, candidate)
-    assert desk.counts() == (0, 0, 2)
-    await desk.shadow._task
-    assert desk.counts() == (1, 0, 2)
-    await desk.compare(jobs, candidate)
-    assert desk.counts() == (2, 0, 2)
+async def test_a_canary_is_compared_on_its_own_jobs_and_on_those_of_production(desk, production, candidate):
+    """The shadow gets only production's jobs. The figures outlive the canary, and start afresh if it returns."""
+    shadow = replace(production, record=replace(production.record, version="9"))
+    jobs = answered(production, sigmf_message(1)) + answered(candidate, sigmf_message(1))
+    desk.offer(jobs, Rollout(production, candidate, 50.0, shadow))
+    await desk.agreement.idle()
+    desk.performance.retire(candidate.label)
+    figures = desk.figures(candidate)
+    assert (figures["compared_count"], figures["contradiction_rate"], desk.figures(shadow)["compared_count"]) == (
+        2,
+        0,
+        1,
+    )
+    assert figures["distance_p50_m"] == pytest.approx(1111, rel=0.01)
+    assert figures["mean_offset_sigmas"] == pytest.approx(1 / np.sqrt(5), rel=0.01)
+    desk.performance.serve(production.label, [production.label, candidate.label])
+    assert desk.figures(candidate)["compared_count"] == 0
+
+
+@pytest.mark.parametrize("role", ["canary", "shadow"])
+async def test_a_busy_worker_compares_the_first_jobs_and_then_some(desk, production, candidate, monkeypatch, role):
+    """After a comparison that took a second, it rests for nine. Only an idle worker's shadow does not."""
+    clock, examine = SimpleNamespace(now=0.0), agreement._examine
+
+    def slowly(*arguments):
+        clock.now += 1.0
+        return examine(*arguments)
+
+    monkeypatch.setattr(agreement, "FIRST_SAMPLES", 2)
+    monkeypatch.setattr(agreement, "_examine", slowly)
+    monkeypatch.setattr(agreement, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    jobs, rollout, counts = answered(production, sigmf_message(1)), Rollout(production, **{role: candidate}), []
+    for clock.now, offers, desk.loaded in ((0.0, 3, True), (10.9, 1, True), (11.1, 1, True), (13.0, 1, False)):
+        for _ in range(offers):
+            desk.offer(jobs, rollout)
+        await desk.agreement.idle()
+        counts.append(desk.figures(candidate)["compared_count"])
+    assert counts == [2, 2, 3, 4 if role == "shadow" else 3]
+    assert desk.counts() == ((4, 0, 2) if role == "shadow" else (0, 0, 0))
 
 
 async def test_jobs_without_a_fix_are_not_compared(desk, production, candidate):
     """The shadow model does not run on a job that the production model could not locate."""
     jobs = answered(production, sigmf_message(1, body=np.full(256, np.nan, "<c8").tobytes()))
     assert jobs[0].error is not None
-    desk.shadow.offer(jobs, candidate)
-    desk.shadow.offer([], candidate)
-    assert desk.shadow._task is None
+    await desk.compare(jobs, candidate)
     assert desk.counts() == (0, 0, 0)
 
 
@@ -142,7 +192,7 @@ async def test_shadow_exception_is_only_logged(desk, production, tmp_path):
         await desk.compare(jobs, broken)
     assert [(entry["event"], entry["version"]) for entry in logs] == [("shadow.failed", "8")]
     assert desk.counts() == (0, 1, 0)
-    await desk.compare(jobs, production)
+    await desk.compare(jobs, replace(production))
     assert desk.counts() == (1, 1, 0)
 
 
@@ -154,11 +204,12 @@ async def test_close_does_not_wait_for_a_running_comparison(desk, production, ca
         begun.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(desk.shadow._stage, "run", never)
-    desk.shadow.offer(answered(production, sigmf_message(1)), candidate)
+    monkeypatch.setattr(desk.agreement._stage, "run", never)
+    desk.offer(answered(production, sigmf_message(1)), Rollout(production, shadow=candidate))
     await begun.wait()
     async with asyncio.timeout(60):
-        await desk.shadow.close()
+        desk.running.cancel()
+        await asyncio.gather(desk.running, return_exceptions=True)
     assert desk.counts() == (0, 0, 0)
 
 
@@ -178,7 +229,7 @@ async def test_memory_of_each_inference_run_is_freed_before_the_next_starts(desk
         return run
 
     monkeypatch.setattr(Run, "allocate", allocated)
-    desk.shadow._limits = ComputeLimits(1)
+    desk.agreement.limits = ComputeLimits(1)
     await desk.compare(jobs, candidate)
     assert desk.counts() == (3, 0, 0)
     assert len(held) == 3

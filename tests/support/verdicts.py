@@ -1,0 +1,127 @@
+"""Simulated fixes of a production model and of candidates, for the statistics that judge a version."""
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.model.outputs import Estimate
+from worker.rollout.contradiction import Contradictions, difference
+from worker.telemetry.performance import Compared, Performance, summarise
+
+HALF_WIDTH_M = 18_000.0
+SIGMA_M = (1100.0, 3300.0)
+"""The range of the example network's sigmas. Its area is 36 km wide."""
+
+
+@dataclass(frozen=True)
+class Area:
+    """Transmitters, and the errors of calibrated models that locate them.
+
+    Attributes:
+        transmitters: their number. Each keeps a share `lasting` of its error's variance from job to job.
+        freedom: degrees of freedom of Student's t for heavy-tailed errors, or None for Gaussian errors.
+        shared: the correlation of two models' errors. Networks that were trained on the same data have a high one.
+    """
+
+    transmitters: int = 10_000
+    lasting: float = 0.0
+    freedom: int | None = None
+    shared: float = 0.0
+
+    def draw(self, seed, jobs):
+        """Return the truths, the sigmas, and two models' errors in sigmas."""
+        rng = np.random.default_rng(seed)
+        count, which = min(self.transmitters, jobs), np.arange(jobs) % min(self.transmitters, jobs)
+        truths_m, sigmas_m = rng.uniform(-HALF_WIDTH_M, HALF_WIDTH_M, (count, 2)), rng.uniform(*SIGMA_M, (count, 1))
+
+        def errors():
+            bias = self._tailed(rng, count)[which]
+            return np.sqrt(self.lasting) * bias + np.sqrt(1 - self.lasting) * self._tailed(rng, jobs)
+
+        first = errors()
+        return truths_m[which], sigmas_m[which], first, self.shared * first + np.sqrt(1 - self.shared**2) * errors()
+
+    def _tailed(self, rng, count):
+        """Draw errors whose 95 % quantile is that of a Gaussian."""
+        errors = rng.standard_normal((count, 2))
+        if self.freedom is None:
+            return errors
+        at_95 = np.sqrt(self.freedom * (20 ** (2 / self.freedom) - 1) / (2 * np.log(20)))
+        return errors / (at_95 * np.sqrt(rng.chisquare(self.freedom, (count, 1)) / self.freedom))
+
+
+def _mirrored_at_times(truths, sigmas, errors):
+    fixes = truths + sigmas * errors
+    fixes[::10, 0] *= -1
+    return fixes, sigmas
+
+
+def _off_in_a_corner(truths, sigmas, errors):
+    in_corner = (truths > HALF_WIDTH_M / 3).all(axis=1, keepdims=True)  # A ninth of the area.
+    return truths + sigmas * errors + in_corner * [-20_000.0, 0.0], sigmas
+
+
+GOOD = {
+    "equal": lambda truths, sigmas, errors: (truths + sigmas * errors, sigmas),
+    "better": lambda truths, sigmas, errors: (truths + sigmas * errors / 2.5, sigmas / 2.5),
+    "far better": lambda truths, sigmas, errors: (truths + sigmas * errors / 100, sigmas / 100),
+}
+FAULTY = {
+    "swapped": lambda truths, sigmas, errors: ((truths + sigmas * errors)[:, ::-1], sigmas),
+    "shifted by 10 sigmas": lambda truths, sigmas, errors: (truths + sigmas * np.add(errors, [10, 0]), sigmas),
+    "shifted by 3 sigmas": lambda truths, sigmas, errors: (truths + sigmas * np.add(errors, [3, 0]), sigmas),
+    "off in a corner": _off_in_a_corner,
+    "mirrored at times": _mirrored_at_times,
+    "overconfident": lambda truths, sigmas, errors: (truths + sigmas * errors, sigmas / 4),
+    "always the centre": lambda truths, sigmas, _: (0 * truths, 0 * sigmas + HALF_WIDTH_M / 2),
+}
+
+
+def estimates(fixes_m, sigmas_m):
+    """Turn offsets and sigmas into fixes near Torino."""
+    latitudes, longitudes = enu_to_wgs84(45.07, 7.7, *fixes_m.T)
+    return [
+        Estimate(latitude, longitude, ((sigma**2, 0.0), (0.0, sigma**2)), None)
+        for latitude, longitude, sigma in zip(
+            latitudes.tolist(), longitudes.tolist(), sigmas_m[:, 0].tolist(), strict=True
+        )
+    ]
+
+
+def differences(area, candidate, seed, jobs):
+    """Yield the differences between production's and a candidate's fixes."""
+    truths, sigmas, theirs, ours = area.draw(seed, jobs)
+    production = estimates(*GOOD["equal"](truths, sigmas, theirs))
+    for reference, fix in zip(production, estimates(*(GOOD | FAULTY)[candidate](truths, sigmas, ours)), strict=True):
+        yield difference([reference], [fix])
+
+
+def withdrawn_after(area, candidate, seed, jobs):
+    """Return the number of comparisons after which the candidate is withdrawn, or None."""
+    contradictions = Contradictions()
+    for count, found in enumerate(differences(area, candidate, seed, jobs), 1):
+        contradictions.observe(found)
+        if found.contradicts and contradictions.finding():
+            return count
+    return None
+
+
+def figures(area, candidate, seed, jobs, *, beacons=0):
+    """Return the candidate's and production's figures, if the first `beacons` jobs have a ground truth."""
+    performance, contradictions = Performance(), Contradictions()
+    found = list(differences(area, candidate, seed, jobs))
+    for each in found:
+        contradictions.observe(each)
+    compared = [Compared(each.distance_m, each.offset_sigmas, each.width_ratio, each.contradicts) for each in found]
+    performance.record_comparisons("2", "1", compared, jobs, 0)
+    performance.record_places("2", len(contradictions.places))
+    truths, sigmas, theirs, ours = area.draw(seed, jobs)
+    for version, name, errors in (("1", "equal", theirs), ("2", candidate, ours)):
+        fixes, stated = (GOOD | FAULTY)[name](truths, sigmas, errors)
+        errors_m = np.hypot(*(fixes - truths).T)
+        scored = zip(errors_m.tolist(), (errors_m <= 2.448 * stated[:, 0]).tolist(), strict=True)
+        performance.record_truths(version, list(scored)[:beacons])
+        performance.count_jobs(version, located=jobs // 2)
+        performance.record(version, [0.02] * (jobs // 2), jobs // 2)
+    return [summarise(version, [performance.figures()]) for version in ("2", "1")]

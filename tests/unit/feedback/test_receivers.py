@@ -1,0 +1,199 @@
+"""Tests of the receivers' health: on simulated IQ that the real models locate, and on readings made by hand."""
+
+import json
+from base64 import b64encode
+from functools import cache
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+from structlog.testing import capture_logs
+
+from heimdall.locating.loading import load_model
+from heimdall.model.session import SessionOptions
+from heimdall.solver import BUILTIN
+from tests.support.receiver_faults import NAME, jobs, with_fault
+from tests.support.runs import located
+from tests.unit.jobs.messages import Message
+from worker.feedback import receivers
+from worker.feedback.departures import PAST_BLOCKS, PAST_INTERVAL_S
+from worker.feedback.readings import Reading, Scene, scene_of
+from worker.feedback.receivers import BLOCK_JOBS, MAX_RECEIVERS, ReceiverHealth
+from worker.rollout.plan import VersionRecord
+from worker.rollout.versions import ModelVersion
+from worker.telemetry.metrics import Metrics
+
+MODELS = {"network": Path(__file__).parents[3] / "examples/models/torino.onnx", "builtin": BUILTIN}
+
+
+@cache
+def version(model):
+    """Load the example network or the built-in model."""
+    record = VersionRecord("heimdall", "1", "production", "sha256:0", "", None, 0)
+    return ModelVersion(record, "sha256:0", load_model(MODELS[model], SessionOptions())[0], b"", 0)
+
+
+def answers(model, made):
+    """Answer simulated jobs as a worker does."""
+    messages = [Message(body=body, headers={"sigmf": json.dumps(metadata)}) for metadata, body in made]
+    return located(version(model), *messages)
+
+
+@cache
+def scenes(model, count, seed, fault=None, **transmitters):
+    """Locate simulated jobs, and measure their receivers."""
+    made = [with_fault(job, fault) for job in jobs(count, seed, **transmitters)]
+    computed = [answer.computed for answer in answers(model, made)]
+    return [scene_of(job.job.spec.recording, 0, job.results[0]) for job in computed if job]
+
+
+class Desk:
+    """A `ReceiverHealth` with its metrics, and a clock that the test sets."""
+
+    def __init__(self):
+        self.metrics, self.now = Metrics(), 0.0
+        self.health = ReceiverHealth(self.metrics, lambda: self.now)
+
+    def watch(self, *phases):
+        """Observe scenes, and return every (receiver, kind of fault) that is found on the way."""
+        with capture_logs() as logs:
+            for scene in (scene for phase in phases for scene in phase):
+                self.health.observe(scene)
+        return {(entry["receiver"], entry["kind"]) for entry in logs if entry["event"] == "receiver.fault"}
+
+    def faults(self):
+        """Return the current kinds of fault of each faulty receiver."""
+        return {name: set(figures.faults) for name, figures in self.health.figures().items() if figures.faults}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transmitters", [None, 1])
+@pytest.mark.parametrize(
+    ("model", "fault", "kinds"),
+    [
+        ("network", "weak", {"level"}),
+        ("network", "dead", {"dead"}),
+        ("network", "noise", {"deaf"}),
+        ("network", "absent", {"absent"}),
+        ("builtin", "late", {"timing", "excluded"}),
+    ],
+)
+def test_a_faulty_receiver_is_named_within_one_block_and_no_other(model, fault, kinds, transmitters):
+    """It works with a new transmitter in each job, and with one that stands still. A repair ends the fault."""
+    desk, before = Desk(), scenes(model, 4 * BLOCK_JOBS, 1, transmitters=transmitters)
+    assert desk.watch(before) == set()
+    after = scenes(model, BLOCK_JOBS, 1, fault, transmitters=transmitters, first=200)
+    assert desk.watch(after) == {(NAME, kind) for kind in kinds}
+    assert desk.watch(before[:BLOCK_JOBS]) == set()
+    assert desk.faults() == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", MODELS)
+def test_transmitters_that_move_are_no_fault(model):
+    """They drift across the area, gather at single places, or jump from one place to the next."""
+    anywhere = scenes(model, 4 * BLOCK_JOBS, 1, transmitters=None)
+    still = [2 * scenes(model, BLOCK_JOBS // 2, seed, transmitters=1) for seed in range(8)]
+    for axis in (1, 2):
+        assert Desk().watch(sorted(anywhere, key=lambda scene: scene.position_m[axis])) == set()
+    assert Desk().watch(anywhere, *[4 * place for place in still]) == set()
+    assert Desk().watch(*[4 * place for place in still], anywhere) == set()
+
+
+def scene(names, rng, weak_db=0.0):
+    """Make a scene at a random place, in which the first receiver's level is off by `weak_db`."""
+    levels_db = rng.normal(0, 4, len(names)) + np.eye(len(names))[0] * weak_db
+    readings = [
+        Reading(name, (1000.0, 0.0, 0.0), False, True, False, level_db, None)
+        for name, level_db in zip(names, levels_db, strict=True)
+    ]
+    return Scene((0.0, 0.0, 0.0), 100.0, (int(rng.integers(200)),), True, readings)
+
+
+def test_a_lasting_change_is_reported_for_hours_and_then_becomes_normal():
+    """A receiver that was given another antenna does not raise its alert for ever."""
+    desk, rng, faulty_hours = Desk(), np.random.default_rng(0), 0
+    assert desk.watch([scene("abcd", rng) for _ in range(12 * BLOCK_JOBS)]) == set()
+    for _ in range(PAST_BLOCKS):
+        desk.watch([scene("abcd", rng, -10.0) for _ in range(BLOCK_JOBS)])
+        faulty_hours += desk.faults() == {"a": {"level"}}
+        desk.now += PAST_INTERVAL_S
+    assert faulty_hours >= 6
+    assert desk.faults() == {}
+
+
+def test_number_of_receivers_is_bounded_and_passing_names_make_room():
+    """A publisher that invents names fills neither the memory nor Prometheus, and keeps no real receiver out."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    desk.watch([scene([f"junk {number}", f"more {number}"], rng) for number in range(MAX_RECEIVERS)])
+    assert len(desk.health.figures()) == MAX_RECEIVERS
+    assert desk.metrics.render().count(b"\nheimdall_receiver_") == 11 * MAX_RECEIVERS
+    assert desk.metrics.registry.get_sample_value("heimdall_unfollowed_readings_total") == MAX_RECEIVERS
+    desk.watch([scene("abcd", rng) for _ in range(12 * BLOCK_JOBS)])
+    assert set("abcd") <= desk.health.figures().keys()
+
+
+def test_a_vanished_receiver_is_forgotten_after_a_day():
+    """Its alert ends, and its series are removed."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    desk.watch([scene("abcd", rng) for _ in range(4 * BLOCK_JOBS)], [scene("abc", rng) for _ in range(BLOCK_JOBS)])
+    assert desk.faults() == {"d": {"absent"}}
+    assert b'heimdall_receiver_fault{kind="absent",receiver="d"} 1.0' in desk.metrics.render()
+    desk.now += 25 * 3600
+    desk.watch([scene("abc", rng) for _ in range(BLOCK_JOBS)])
+    assert list(desk.health.figures()) == list("abc")
+    assert b'receiver="d"' not in desk.metrics.render()
+
+
+def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
+    """A worker with 1,000 jobs per second measures 10 of them at 1 ms each. One with few jobs measures nearly all."""
+    desk, (answer,) = Desk(), answers("network", jobs(1, 0))
+    measured = []
+    monkeypatch.setattr(desk.health, "_measure", measured.append)
+    monkeypatch.setattr(receivers, "time", SimpleNamespace(thread_time=lambda: len(measured) / 1000))
+
+    def count(seconds, per_second):
+        before = len(measured)
+        for _ in range(seconds * per_second // 10):
+            desk.now += 10 / per_second
+            desk.health.offer([answer] * 10)
+        return len(measured) - before
+
+    assert count(1000, 1) > 950
+    count(10, 1000)
+    assert count(10, 1000) == pytest.approx(100, rel=0.1)
+
+
+def test_the_warning_names_the_receiver_that_makes_a_job_unfamiliar():
+    """No receiver is named if all of them send noise."""
+    (job,) = jobs(1, 0, transmitters=1)
+    noise = job[0], np.random.default_rng(0).normal(0, 20, len(job[1])).astype(np.int8).tobytes()
+    sound, one, every = (json.loads(a.outcome.body) for a in answers("network", [job, with_fault(job, "noise"), noise]))
+    assert "unfamiliar" not in sound["flags"]
+    assert f"; {NAME} stands out (without it: " in one["warnings"][0]["detail"]
+    assert (every["warnings"][0]["code"], "stands out" in every["warnings"][0]["detail"]) == ("unfamiliar", False)
+
+
+def test_a_dead_channel_is_left_out_as_if_it_were_absent():
+    """The fix is that of the job without the receiver, and the reply names it, also if it comes from the cache."""
+    (job,) = jobs(1, 0, transmitters=1)
+    dead, absent = answers("network", [with_fault(job, "dead"), with_fault(job, "absent")])
+    result, expected = json.loads(dead.outcome.body), json.loads(absent.outcome.body)
+    assert (result["position"], result["flags"]) == (pytest.approx(expected["position"]), expected["flags"])
+    assert result["receivers_used"] == expected["receivers_used"]
+    assert [entry["id"] for entry in result["receivers_ignored"]] == [NAME]
+    rows, recording = dead.computed.results[0].output.rows, dead.computed.job.spec.recording
+    assigner = version("network").model.plan.assigner
+    assert assigner.restore(recording.receivers, recording.channels, rows.channels, rows.silent) == rows
+
+
+def test_dead_channels_stay_in_golden_vectors_and_where_the_model_needs_them():
+    """Registered models keep reproducing their vectors, and no job is newly refused."""
+    (job,) = jobs(1, 0, transmitters=1)
+    model = version("network").model
+    metadata, body = with_fault(job, "dead")
+    golden = model.contract.golden[0].model_copy(update={"sigmf": metadata, "body": b64encode(body).decode()})
+    assert model.reproduce(golden)[2].rows.ignored == ()
+    (silence,) = answers("network", [(metadata, bytes(len(body)))])
+    assert silence.computed.results[0].output.rows.ignored == ()

@@ -1,0 +1,241 @@
+"""Follow each receiver's health on a sample of the located jobs, and report one that departs from its own past."""
+
+import math
+import random
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from statistics import fmean, median
+from typing import Final
+
+import structlog
+
+from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
+from heimdall.locating.fixes import LocatedSample
+from heimdall.wire.control import ReceiverFigures
+from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS
+from worker.batch.answers import Answer, ComputedJob
+from worker.feedback.departures import Figure, History, judge_block
+from worker.feedback.readings import Places, Point, Reading, Scene, scene_of
+from worker.telemetry.metrics import Metrics
+
+log = structlog.get_logger(__name__)
+
+MAX_RECEIVERS: Final = 128
+"""Number of receivers that a process follows. Their names come from publishers, and each one adds 11 series."""
+BLOCK_JOBS: Final = 30
+"""Number of sampled jobs after which the receivers are judged. They show a change of the level by 10 dB."""
+TIME_SHARE: Final = 0.01
+_SAVED_S: Final = 0.3
+"""Measuring may take 1 % of the time, of which up to 0.3 s is saved up.
+
+The share of the jobs that are measured is the share of the savings that is left, so a burst is sampled to its end.
+"""
+_RECENT: Final = 2 * BLOCK_JOBS
+"""Number of readings behind the figures that are shown."""
+_FORGOTTEN_S: Final = 24 * 3600.0
+"""Time after which a receiver that takes part in no job is forgotten."""
+_PASSING_JOBS: Final = 10 * BLOCK_JOBS
+"""A name that has hardly been seen makes room for another after this many sampled jobs without it."""
+_REACH: Final = 1.25
+"""A receiver is missed only if it is no farther from the fix than this multiple of the farthest one that took part."""
+_LEVEL_DB: Final = 5.0
+_SHARE: Final = 0.5
+"""Smallest changes that matter, of the level and of a share of the jobs. That of the timing is the fix's own sigma."""
+_FIGURES: Final = {
+    "absent": Figure(sign=-1),
+    "deaf": Figure(sign=-1),
+    "excluded": Figure(sign=1),
+    "level": Figure(sign=0),
+    "timing": Figure(sign=0, has_outliers=True),
+}
+"""The figure behind each kind of fault. The kind `dead` needs no past."""
+FAULTS: Final = ("dead", *_FIGURES)
+
+
+@dataclass(slots=True)
+class _Receiver:
+    """What is known about one receiver.
+
+    Attributes:
+        jobs: the number of sampled jobs in which it took part.
+        last_job, seen_at: the number of the last of those jobs, and its monotonic time.
+        recent: the last readings of each figure.
+        faults: a description of each current fault, by kind.
+    """
+
+    position_m: Point
+    jobs: int = 0
+    last_job: int = 0
+    seen_at: float = 0.0
+    histories: dict[str, History] = field(default_factory=lambda: {k: History(f) for k, f in _FIGURES.items()})
+    recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
+    faults: dict[str, str] = field(default_factory=dict)
+
+    def note(self, kind: str, place: Hashable, value: float | None, least: float) -> None:
+        if value is not None:
+            self.recent[kind].append(value)
+            self.histories[kind].add(place, value, least)
+
+    def average(self, kind: str) -> float | None:
+        values = self.recent[kind]
+        return None if not values else median(values) if kind == "timing" else fmean(values)
+
+    def figures(self) -> ReceiverFigures:
+        return ReceiverFigures(
+            jobs=self.jobs,
+            takes_part=self.average("absent"),
+            detects=self.average("deaf"),
+            excluded=self.average("excluded"),
+            level_db=self.average("level"),
+            residual_ns=self.average("timing"),
+            faults=self.faults,
+        )
+
+    def find_faults(self) -> dict[str, str]:
+        last_block = list(self.recent["dead"])[-BLOCK_JOBS:]
+        is_dead = len(last_block) == BLOCK_JOBS and fmean(last_block) > _SHARE
+        departures = {kind: history.departure for kind, history in self.histories.items()}
+        faults = {kind: _describe(kind, amount) for kind, amount in departures.items() if amount is not None}
+        if "absent" in faults:  # Its other figures are no longer measured.
+            return {"absent": faults["absent"]}
+        return {"dead": "its samples are constant"} if is_dead else faults
+
+
+def _describe(kind: str, amount: float) -> str:
+    if kind == "level":
+        return f"its relative level has changed by {amount:+.0f} dB"
+    if kind == "timing":
+        return f"its timing residual has changed by {amount:+,.0f} ns"
+    activity = {"absent": "takes part", "deaf": "detects the signal", "excluded": "is excluded"}[kind]
+    return f"the share of jobs in which it {activity} has {'risen' if amount > 0 else 'fallen'} sharply"
+
+
+class ReceiverHealth:
+    """Measures receivers in answered jobs, on the event loop but within a small share of its time.
+
+    Args:
+        clock: monotonic seconds.
+    """
+
+    def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.monotonic) -> None:
+        self._metrics = metrics
+        self._clock = clock
+        self._receivers: dict[str, _Receiver] = {}
+        self._places = Places()
+        self._jobs = 0
+        self._saved_s, self._saved_at = _SAVED_S, clock()
+        self._due = 0.0
+        """The number of jobs that are to be measured next, with its fraction."""
+
+    def offer(self, answers: Sequence[Answer]) -> None:
+        """Measure the receivers in as many of these jobs as the time allows."""
+        now = self._clock()
+        self._saved_s, self._saved_at = min(_SAVED_S, self._saved_s + TIME_SHARE * (now - self._saved_at)), now
+        count, self._due = divmod(self._due + len(answers) * max(0.0, self._saved_s) / _SAVED_S, 1)
+        if not count:
+            return
+        started = time.thread_time()
+        for answer in random.sample(answers, int(count)):
+            if answer.computed is not None:
+                self._measure(answer.computed)
+        self._saved_s -= time.thread_time() - started
+
+    def figures(self) -> dict[str, ReceiverFigures]:
+        """Return each receiver's recent figures and its faults."""
+        return {name: receiver.figures() for name, receiver in self._receivers.items()}
+
+    def observe(self, scene: Scene) -> None:
+        """Add one located sample, and judge the receivers if it completes a block."""
+        self._jobs += 1
+        now, scene = self._clock(), scene._replace(place=self._places.of(scene))
+        for reading in scene.readings:
+            if (receiver := self._follow(reading)) is not None:
+                receiver.jobs, receiver.last_job, receiver.seen_at = receiver.jobs + 1, self._jobs, now
+                _note(receiver, reading, scene)
+        reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
+        # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
+        place = () if scene.has_iq else scene.place
+        for receiver in self._receivers.values():
+            takes_part = receiver.last_job == self._jobs
+            if takes_part or math.dist(receiver.position_m, scene.position_m) <= reach_m:
+                receiver.note("absent", place, takes_part, _SHARE)
+        if self._jobs % BLOCK_JOBS == 0:
+            self._judge(now)
+
+    def _measure(self, computed: ComputedJob) -> None:
+        recording = computed.job.spec.recording
+        index = self._jobs % len(computed.results)  # The windows of batch jobs take turns.
+        fix = computed.results[index]
+        if len(recording.receivers) <= 1 or not isinstance(fix, LocatedSample):
+            return
+        try:
+            self.observe(scene_of(recording, index, fix))
+        except Exception as error:  # The job has been answered, and must not be run again because of this.
+            log.warning("receiver.unmeasured", job_id=computed.job.delivery.job_id, error=repr(error))
+
+    def _follow(self, reading: Reading) -> _Receiver | None:
+        """Return a receiver's record, or None if there is no room for it."""
+        receiver = self._receivers.get(reading.name)
+        if receiver is not None:
+            receiver.position_m = reading.position_m
+            return receiver
+        if len(self._receivers) >= MAX_RECEIVERS:
+            self._metrics.receivers_unfollowed.inc()
+            return None
+        receiver = self._receivers[reading.name] = _Receiver(reading.position_m)
+        self._export(reading.name, receiver)
+        return receiver
+
+    def _judge(self, now: float) -> None:
+        for kind in _FIGURES:
+            judge_block({name: receiver.histories[kind] for name, receiver in self._receivers.items()}, now)
+        is_full = len(self._receivers) >= MAX_RECEIVERS
+        for name, receiver in list(self._receivers.items()):
+            has_passed = receiver.jobs < BLOCK_JOBS and self._jobs > receiver.last_job + _PASSING_JOBS
+            if (is_full and has_passed) or now > receiver.seen_at + _FORGOTTEN_S:
+                self._forget(name)
+                continue
+            before, receiver.faults = receiver.faults, receiver.find_faults()
+            for kind in receiver.faults.keys() - before.keys():
+                log.warning("receiver.fault", receiver=printable(name), kind=kind, detail=receiver.faults[kind])
+            for kind in before.keys() - receiver.faults.keys():
+                log.info("receiver.fault_ended", receiver=printable(name), kind=kind)
+
+    def _export(self, name: str, receiver: _Receiver) -> None:
+        """Create a receiver's series. Their values are computed when Prometheus asks."""
+
+        def value(kind: str, unit: float = 1.0) -> Callable[[], float]:
+            return lambda: math.nan if (average := receiver.average(kind)) is None else average / unit
+
+        def is_found(kind: str) -> Callable[[], float]:
+            return lambda: float(kind in receiver.faults)
+
+        metrics = self._metrics
+        metrics.receiver_participation.labels(name).set_function(value("absent"))
+        metrics.receiver_detection.labels(name).set_function(value("deaf"))
+        metrics.receiver_exclusion.labels(name).set_function(value("excluded"))
+        metrics.receiver_level.labels(name).set_function(value("level"))
+        metrics.receiver_residual.labels(name).set_function(value("timing", NANOSECONDS))
+        for kind in FAULTS:
+            metrics.receiver_fault.labels(name, kind).set_function(is_found(kind))
+
+    def _forget(self, name: str) -> None:
+        del self._receivers[name]
+        with suppress(KeyError):
+            for gauge in self._metrics.by_receiver():
+                gauge.remove(name)
+            for kind in FAULTS:
+                self._metrics.receiver_fault.remove(name, kind)
+
+
+def _note(receiver: _Receiver, reading: Reading, scene: Scene) -> None:
+    place = scene.place
+    receiver.recent["dead"].append(reading.is_dead)
+    receiver.note("deaf", place, reading.detects, _SHARE)
+    receiver.note("excluded", place, reading.is_excluded, _SHARE)
+    receiver.note("level", place, reading.level_db, _LEVEL_DB)
+    receiver.note("timing", place, reading.residual_ns, scene.sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS)

@@ -49,7 +49,7 @@ def promote(
         "reload",
         registry.name,
         promotion=rollouts.promotion(version),
-        preflight=partial(_warnings, rollouts, version),
+        preflight=lambda: _warnings(rollouts, version) + _objections(rollouts, version, fleet.url, registry.name),
     )
     _run(fleet, order, report=report)
 
@@ -64,10 +64,11 @@ def rollback(*, fleet: o.FleetOptions, registry: o.RegistryOptions) -> None:
 
 @app.command()
 @grouped
-def canary(
+def canary(  # noqa: PLR0913 - a command's options
     version: o.OptionalVersion = None,
     *,
     weight: o.Weight = None,
+    expect_change: o.ExpectChange = False,
     off: o.Off = False,
     fleet: o.FleetOptions,
     registry: o.RegistryOptions,
@@ -75,6 +76,8 @@ def canary(
     """Route a percentage of sessions to a canary version, or remove the canary."""
     rollouts = _rollouts(registry)
     if _version_or_off(version, off=off) is None:
+        if expect_change:
+            raise typer.BadParameter("--expect-change needs a VERSION, not --off")
         order = Order("canary --off", "reload", registry.name, change=lambda: rollouts.end(CANARY))
     else:
         share, tried = _share(weight), str(version)
@@ -83,7 +86,7 @@ def canary(
             title,
             "reload",
             registry.name,
-            change=lambda: rollouts.canary(tried, share),
+            change=lambda: rollouts.canary(tried, share, expect_change=expect_change),
             preflight=partial(_warnings, rollouts, tried),
         )
     _run(fleet, order)
@@ -180,6 +183,12 @@ def _warnings(rollouts: Rollouts, version: str) -> list[str]:
     from worker.commands.ctl.preflight import warnings_about  # noqa: PLC0415 - other commands start faster without it
 
     return warnings_about(rollouts, version)
+
+
+def _objections(rollouts: Rollouts, version: str, url: str, name: str) -> list[str]:
+    from worker.commands.ctl.preflight import objections  # noqa: PLC0415 - other commands start faster without it
+
+    return objections(rollouts, version, url, name)
 
 
 def _user(url: str) -> str:

@@ -60,6 +60,9 @@ Weight = Annotated[
     float | None,
     option("--weight PERCENT", "Share of the sessions, above 0 and at most 100."),
 ]
+ExpectChange = Annotated[
+    bool, option("--expect-change", "It corrects production: do not withdraw it for contradicting production's fixes.")
+]
 Off = Annotated[bool, option("--off", "Stop it.")]
 Report = Annotated[bool, option("--report", "Follow heimdall.events and print how jobs fared during the promotion.")]
 Reason = Annotated[str, option("--reason TEXT", "Recorded in the registry, with your user name.")]

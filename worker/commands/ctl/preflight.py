@@ -1,5 +1,8 @@
 """Warnings shown to the operator before a version becomes production, canary or shadow. All calls block."""
 
+from pathlib import Path
+from typing import Final
+
 import onnx
 from pydantic import ValidationError
 
@@ -8,16 +11,23 @@ from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
+from worker.child import ChildLimits, run_child
+from worker.commands.ctl.evidence import fleet_figures
 from worker.rollout.compatibility import newly_refused
 from worker.rollout.plan import VersionRecord, plan_rollout, rollback_of
 from worker.rollout.registry.client import Registry
+
+_SECOND_OPINION: Final = "worker.commands.ctl.second_opinion"
+_LIMITS: Final = ChildLimits(cpu_s=30.0, data_bytes=4 << 30)
+"""Enough to load two models that workers accept, and to run a few recordings on them."""
+_STATES: Final = {"fail": "fails", "unknown": "lacks evidence for"}
 
 
 def warnings_about(registry: Registry, version: str) -> list[str]:
     """Return warnings about deploying a model version.
 
-    The operator is warned if the version was rolled back earlier, or if it rejects jobs that the current production
-    version accepts.
+    The operator is warned if the version was rolled back earlier, if it rejects jobs that the current production
+    version accepts, or if it contradicts production on production's golden recordings.
 
     Raises:
         ModelRejected: there is no such version.
@@ -26,33 +36,63 @@ def warnings_about(registry: Registry, version: str) -> list[str]:
     record = registry.find(version=version)
     rollback = rollback_of(version, record.tags)
     overridden = [] if rollback is None else [f"this overrides a verdict: {rollback}"]
-    return overridden + [printable(warning) for warning in _refusals(registry, record)]
+    production = _production_besides(registry, version)
+    return overridden + (list(map(printable, _differences(registry, production, record))) if production else [])
 
 
-def _refusals(registry: Registry, record: VersionRecord) -> list[str]:
-    try:
-        production = plan_rollout(registry.view()).primary
-    except ModelRejected:  # Nothing serves yet.
+def objections(registry: Registry, version: str, amqp_url: str, name: str) -> list[str]:
+    """Return what `heimdall model judge` holds against a version that workers have tried beside production."""
+    production = _production_besides(registry, version)
+    if production is None:
         return []
-    if production.version == record.version:
-        return []
-    try:
-        kinds = newly_refused(_contract(registry, production), _contract(registry, record))
-    except Exception as error:  # Only workers need access to the files, and they decide whether a version is valid.
-        reason = explain(error) if isinstance(error, ValidationError) else reason_of(error)
-        return [f"the contracts of versions {production.version} and {record.version} cannot be compared: {reason}"]
+    fleet = fleet_figures(amqp_url, name)
+    is_tried = any(version in report and report[version].comparison for report in fleet.reports(version))
+    points = fleet.judge(registry.find(version=version), production.version)
     return [
-        f"unlike production (version {production.version}), version {record.version} refuses {kind}" for kind in kinds
+        printable(f"version {version} {_STATES[point.state]} the point `{point.name}` of `model judge`: {point.detail}")
+        for point in points
+        # A rollback has its own warning. A version that was never compared is promoted without a trial on purpose.
+        if point.name != "rollback" and (point.state == "fail" or (point.state == "unknown" and is_tried))
     ]
 
 
-def _contract(registry: Registry, record: VersionRecord) -> ModelContract:
-    with registry.download(record) as folder:
-        if (folder / CONTRACT_NAME).exists():
-            text = (folder / CONTRACT_NAME).read_bytes()
-        else:
-            metadata = onnx.load(folder / MODEL_NAME, load_external_data=False).metadata_props
-            text = next((entry.value.encode() for entry in metadata if entry.key == METADATA_KEY), b"")
+def _production_besides(registry: Registry, version: str) -> VersionRecord | None:
+    try:
+        production = plan_rollout(registry.view()).primary
+    except ModelRejected:  # Nothing serves yet.
+        return None
+    return None if production.version == version else production
+
+
+def _differences(registry: Registry, production: VersionRecord, record: VersionRecord) -> list[str]:
+    unlike = f"production (version {production.version})"
+    try:
+        with registry.download(production) as ours, registry.download(record) as theirs:
+            kinds = newly_refused(_contract(ours, production), _contract(theirs, record))
+            contradiction = _contradiction(ours, theirs)
+    except Exception as error:  # Only workers need access to the files, and they decide whether a version is valid.
+        reason = explain(error) if isinstance(error, ValidationError) else reason_of(error)
+        return [f"the contracts of versions {production.version} and {record.version} cannot be compared: {reason}"]
+    refusals = [f"unlike {unlike}, version {record.version} refuses {kind}" for kind in kinds]
+    return refusals + ([f"version {record.version} contradicts {unlike} {contradiction}"] if contradiction else [])
+
+
+def _contradiction(production: Path, candidate: Path) -> str | None:
+    """Describe where a candidate contradicts production's golden recordings. Validation reports one that cannot run."""
+    order = {"production": str(production / MODEL_NAME), "candidate": str(candidate / MODEL_NAME)}
+    compared = [line for line in run_child(_SECOND_OPINION, order, _LIMITS).lines if "contradicts" in line]
+    distances_m = [line["distance_m"] for line in compared if line["contradicts"]]
+    if not distances_m:
+        return None
+    return f"on {len(distances_m)} of {len(compared)} golden recordings, by up to {max(distances_m):,.0f} m"
+
+
+def _contract(folder: Path, record: VersionRecord) -> ModelContract:
+    if (folder / CONTRACT_NAME).exists():
+        text = (folder / CONTRACT_NAME).read_bytes()
+    else:
+        metadata = onnx.load(folder / MODEL_NAME, load_external_data=False).metadata_props
+        text = next((entry.value.encode() for entry in metadata if entry.key == METADATA_KEY), b"")
     if not text:
         raise ModelRejected(f"version {record.version} has none")
     return ModelContract.model_validate(parse_contract(text))

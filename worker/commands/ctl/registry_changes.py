@@ -9,6 +9,7 @@ from worker.commands.ctl.order import Change, Choice, Promotion
 from worker.rollout.failures import rollback_now
 from worker.rollout.plan import (
     CANARY,
+    EXPECT_CHANGE_TAG,
     FAILED_TAG,
     PAUSED_TAG,
     PREVIOUS_TAG,
@@ -258,11 +259,17 @@ class Rollouts(UndoableRegistry):
             self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
     @_changing
-    def canary(self, version: str, weight: float) -> list[str]:
-        """Make a version the canary for `weight` percent of the sessions."""
+    def canary(self, version: str, weight: float, *, expect_change: bool = False) -> list[str]:
+        """Make a version the canary for `weight` percent of the sessions.
+
+        `expect_change` stays in force until the version stops being the canary, also when its weight is changed.
+        """
         self._refuse_production(CANARY, version)
-        # Weight first: an alias without it, or with that of an earlier canary, would mean another share.
-        messages = self._tag(self._version(version), WEIGHT_TAG, f"{weight:g}")
+        # Tags first: an alias without them, or with those of an earlier canary, would mean another roll-out.
+        model_version = self._version(version)
+        messages = self._tag(model_version, WEIGHT_TAG, f"{weight:g}")
+        if expect_change or self._view().aliases.get(CANARY) != version:
+            messages += self._tag(model_version, EXPECT_CHANGE_TAG, "true" if expect_change else None)
         return messages + self._assign(CANARY, version)
 
     def _assign(self, part: str, version: str) -> list[str]:
@@ -284,7 +291,10 @@ class Rollouts(UndoableRegistry):
             return []
         self._point(part, None)
         messages = [f"{part} is none, was version {version}"]
-        return messages + (self._tag(self._version(version), WEIGHT_TAG, None) if part == CANARY else [])
+        if part == CANARY:
+            model_version = self._version(version)
+            messages += self._tag(model_version, WEIGHT_TAG, None) + self._tag(model_version, EXPECT_CHANGE_TAG, None)
+        return messages
 
     @_changing
     def pause(self, user: str, reason: str) -> list[str]:

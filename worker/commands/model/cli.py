@@ -14,7 +14,7 @@ from heimdall.commands.common.messages import stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
 from heimdall.errors import HeimdallError
-from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, AsJson, Name, TrackingUri
+from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, AsJson, Name, TrackingUri, Version
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
@@ -116,6 +116,27 @@ def list_(
         typer.echo(listing.model_dump_json())
     else:
         show(listing, stdout())
+
+
+@app.command(epilog="Exit codes: 0 pass; 1 fail; 2 wrong input, or no answer from the registry; 4 too little evidence.")
+def judge(
+    version: Version,
+    *,
+    name: Name = DEFAULT_NAME,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    url: Url = DEFAULT_URL,
+    json: AsJson = False,
+) -> None:
+    """Say whether a canary or shadow is fit for production, by what the workers have seen of it."""
+    from worker.commands.model.judge import EXIT_CODES, judge_version, show  # noqa: PLC0415 - imports AMQP
+
+    with _errors():
+        judgement = judge_version(tracking_uri, name, version, url)
+    if json:
+        typer.echo(judgement.model_dump_json())
+    else:
+        show(judgement, stdout())
+    raise typer.Exit(EXIT_CODES[judgement.verdict])
 
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input.")

@@ -1,0 +1,89 @@
+"""Collect what the registry and the workers know about model versions, and judge a version by it. All calls block."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import Final
+
+from aio_pika.exceptions import AMQPError
+
+from heimdall.amqp.control import Replies, open_fleet
+from heimdall.commands.common.messages import silence_amqp
+from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.wire.control import Rollback, VersionFigures
+from worker.commands.ctl.execution import carry_out
+from worker.commands.ctl.order import Order
+from worker.commands.ctl.status import parts_of, rollbacks_of
+from worker.rollout.checklist import Evidence, Point, check
+from worker.rollout.plan import EXPECT_CHANGE_TAG, VersionRecord, rollback_of
+from worker.telemetry.performance import summarise
+
+_REPLY_S: Final = 10.0
+"""Timeout for a worker to send its statistics after it has replied to a ping."""
+
+
+@dataclass(frozen=True, slots=True)
+class FleetFigures:
+    """The workers' replies to `info`.
+
+    Attributes:
+        warnings: the workers whose figures are missing, and why.
+    """
+
+    replies: Replies
+    warnings: list[str]
+
+    def serves(self, version: str) -> bool:
+        """Return whether any worker has the version in a role."""
+        return any(version in parts_of(reply).values() for reply in self.replies.values())
+
+    def reports(self, version: str) -> list[dict[str, VersionFigures]]:
+        """Return the figures of each process that serves the version, or has served it."""
+        return [
+            reply.figures
+            for reply in self.replies.values()
+            if reply.figures is not None and (version in reply.figures or version in parts_of(reply).values())
+        ]
+
+    def rollback(self, record: VersionRecord) -> Rollback | None:
+        """Return why a version was rolled back. Workers are asked too, because the registry may lack the mark."""
+        reported = {rollback.version: rollback for rollback in rollbacks_of(self.replies)}
+        return rollback_of(record.version, record.tags) or reported.get(record.version)
+
+    def judge(self, record: VersionRecord, production: str) -> list[Point]:
+        """Apply the checklist to a version. Comparisons with another production version than this one do not count."""
+        version = record.version
+        reports = [
+            {version: _against(report[version], production)} for report in self.reports(version) if version in report
+        ]
+        figures, theirs = summarise(version, reports), summarise(production, self.reports(production))
+        return check(Evidence(figures, theirs, self.rollback(record), EXPECT_CHANGE_TAG in record.tags))
+
+
+def _against(figures: VersionFigures, production: str) -> VersionFigures:
+    is_outdated = figures.comparison is not None and figures.comparison.production != production
+    return figures.model_copy(update={"comparison": None}) if is_outdated else figures
+
+
+def fleet_figures(url: str, name: str) -> FleetFigures:
+    """Ask the workers of a model for their figures. An unreachable broker gives none, and a warning.
+
+    Raises:
+        CaptureError: the broker's URL is not valid.
+    """
+    return asyncio.run(_ask_workers(url, name))
+
+
+async def _ask_workers(url: str, name: str) -> FleetFigures:
+    silence_amqp()
+    try:
+        async with open_fleet(url) as fleet:
+            status = await carry_out(fleet, Order("info", "info", name), _REPLY_S)
+    except (BrokerUnreachable, AMQPError) as error:
+        return FleetFigures({}, [f"there are no figures: {reason_of(error)}"])
+    if not status.called:
+        return FleetFigures({}, [f"there are no figures: {status.silence}"])
+    older = [instance for instance, reply in status.replies.items() if reply.figures is None]
+    left_out = dict.fromkeys(older, "its release reports none") | dict.fromkeys(status.missing, "it does not answer")
+    left_out |= status.unwilling
+    warnings = [f"the figures lack {instance}: {reason}" for instance, reason in sorted(left_out.items())]
+    return FleetFigures(status.replies, warnings)

@@ -76,6 +76,7 @@ nav:
       - Tune batching: docs/batching.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
+      - Receiver health: docs/receiver-health.md
       - Dead letters: docs/dead-letters.md
       - Runbook: docs/runbook.md
       - Users and permissions: docs/permissions.md

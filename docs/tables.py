@@ -40,6 +40,8 @@ LABELS: Final = {
     "priority": "`urgent`: the job's AMQP `priority` is 5 or more; `normal`",
     "cause": "`no_user_id`: the job names no user; `untrusted`: its user is not in `HEIMDALL_TRUTH_USERS`",
     "publisher": "one of `HEIMDALL_TRUTH_USERS`",
+    "receiver": "the ids in jobs, at most 128 per process; see [receiver-health.md](receiver-health.md)",
+    "kind": "`absent`, `dead`, `deaf`, `excluded`, `level`, `timing`",
     "flag": "the flags of a result, in [wire.md](wire.md)",
     "name": "the registered model",
     "alias": "the role of a version: `production`, `canary`, `shadow`",

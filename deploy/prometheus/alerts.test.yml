@@ -620,3 +620,45 @@ tests:
             exp_annotations:
               summary: "Jobs that should be kept for retraining are dropped: failed."
               runbook: docs/runbook.md#heimdalljobsnotkept
+  - name: HeimdallVersionsDisagree
+    interval: 1m
+    input_series:
+      - series: 'heimdall_model_info{version="8",alias="shadow"}'
+        values: 1x60
+      - series: 'heimdall_compared_distance_meters_count{version="8"}'
+        values: 0+100x60
+      - series: 'heimdall_contradicting_fixes_total{version="8"}'
+        values: 0+1x30 60+30x29
+    alert_rule_test:
+      - { eval_time: 30m, alertname: HeimdallVersionsDisagree, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: HeimdallVersionsDisagree
+        exp_alerts:
+          - exp_labels: { severity: warning, version: "8" }
+            exp_annotations:
+              summary: "Over 5 % of the fixes of version 8 contradict production's."
+              runbook: docs/runbook.md#heimdallversionsdisagree
+  - name: HeimdallReceiverVanished and HeimdallReceiverFaulty
+    interval: 1m
+    input_series:
+      - series: 'heimdall_receiver_fault{receiver="Fiano",kind="absent"}'
+        values: 0x9 1x10
+      - series: 'heimdall_receiver_fault{receiver="Venaria",kind="level"}'
+        values: 0x4 1 0x3 1x10
+    alert_rule_test:
+      - { eval_time: 11m, alertname: HeimdallReceiverVanished, exp_alerts: [] }
+      - { eval_time: 5m, alertname: HeimdallReceiverFaulty, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: HeimdallReceiverVanished
+        exp_alerts:
+          - exp_labels: { severity: warning, receiver: Fiano }
+            exp_annotations:
+              summary: "The receiver Fiano no longer takes part in jobs."
+              runbook: docs/runbook.md#heimdallreceivervanished
+      - eval_time: 12m
+        alertname: HeimdallReceiverFaulty
+        exp_alerts:
+          - exp_labels: { severity: warning, receiver: Venaria, kind: level }
+            exp_annotations:
+              summary: "The receiver Venaria departs from its own past: level."
+              runbook: docs/runbook.md#heimdallreceiverfaulty

@@ -244,3 +244,27 @@ groups:
         annotations:
           summary: "Jobs that should be kept for retraining are dropped: {{ $labels.result }}."
           runbook: docs/runbook.md#heimdalljobsnotkept
+      - alert: HeimdallVersionsDisagree
+        # Two calibrated models hardly ever contradict each other. A few fixes prove nothing.
+        expr: >-
+          (sum by (version) (increase(heimdall_contradicting_fixes_total[30m])) >= 5)
+          / sum by (version) (increase(heimdall_compared_distance_meters_count[30m])) > 0.05
+          and on (version) heimdall_model_info{alias=~"canary|shadow"}
+        labels: { severity: warning }
+        annotations:
+          summary: "Over 5 % of the fixes of version {{ $labels.version }} contradict production's."
+          runbook: docs/runbook.md#heimdallversionsdisagree
+      - alert: HeimdallReceiverVanished
+        expr: max by (receiver) (heimdall_receiver_fault{kind="absent"}) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The receiver {{ $labels.receiver }} no longer takes part in jobs."
+          runbook: docs/runbook.md#heimdallreceivervanished
+      - alert: HeimdallReceiverFaulty
+        expr: max by (receiver, kind) (heimdall_receiver_fault{kind!="absent"}) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The receiver {{ $labels.receiver }} departs from its own past: {{ $labels.kind }}."
+          runbook: docs/runbook.md#heimdallreceiverfaulty

@@ -176,6 +176,7 @@ def counted_values(seconds: float) -> dict[str, dict[str, float]]:
         "Samples by version": {"1": located},
         "Failures by version": {"1": 0, "canary reruns": 0},
         "Swaps and rollbacks": {"swap failed": 0, "rollback canary": 0},
+        "Fixes that contradict production's": {"version 2": 0},
         "Truth within the 95 % ellipse": {"version 1": NEAR / LOCATED, "version 1, no fix": 0},
         "Jobs scored and kept": {"truth: scored": located, "keep: kept": 0, "truth ignored: no_user_id": 0},
     }
@@ -184,6 +185,7 @@ def counted_values(seconds: float) -> dict[str, dict[str, float]]:
 ESTIMATED = {
     "Queue age": {"p50": AGE_S, "p95": AGE_S, "p99": AGE_S},
     "Shadow": {"p50": 1111, "p95": 1111},
+    "Distance from production": {"version 2, median": 1111},
     "Ellipse area, median": {"version 1": math.pi * 1111 * 789},  # 0.01 degrees north and east.
     "Error against the truth": {"version 1, median": 4130, "version 1, p90": 4130},
 }
@@ -216,6 +218,15 @@ QUEUED = {
 """Expected panel values while three jobs are queued."""
 ONLY_POSITIVE = ("Event-loop lag", "Processor", "Redis memory")
 """Panels whose values are unpredictable, and are only checked to be positive."""
+RECEIVER_PANELS = (
+    "Receiver faults",
+    "Relative level",
+    "Timing residual",
+    "Takes part",
+    "Detects the signal",
+    "Is excluded",
+)
+"""Panels that need a network of receivers. test_receiver_health.py checks their values."""
 
 
 def test_each_panel_shows_the_expected_values_for_a_known_load(
@@ -232,7 +243,7 @@ def test_each_panel_shows_the_expected_values_for_a_known_load(
             assert {legend: shown[legend] for legend in expected} == pytest.approx(expected, rel=tolerance), title
     for title in ONLY_POSITIVE:
         assert min(read_panel(server, title, *span).values()) > 0, title
-    assert PANELS.keys() == {*QUEUED, *ONLY_POSITIVE}.union(*by_tolerance.values())
+    assert PANELS.keys() == {*QUEUED, *ONLY_POSITIVE, *RECEIVER_PANELS}.union(*by_tolerance.values())
 
 
 @pytest.mark.parametrize("expression", ANNOTATIONS)

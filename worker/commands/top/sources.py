@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import aiohttp
@@ -16,12 +16,13 @@ from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import REQUEST_S, ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
-from heimdall.wire.control import CommandReply, Rollback
+from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback
 from heimdall.wire.job import EXCHANGE
 from worker.amqp.management import get, queue_details
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
+from worker.commands.top.receivers import merged
 
 _TIMEOUT_S: Final = 5.0
 
@@ -70,12 +71,14 @@ class View:
     Attributes:
         problems: what could not be read, and why.
         rollbacks: versions that have an alias, but were rolled back.
+        receivers: the health of each receiver, faulty ones first.
     """
 
     queues: list[QueueFigures]
     workers: list[WorkerFigures]
     problems: list[str]
     rollbacks: Sequence[Rollback] = ()
+    receivers: Mapping[str, ReceiverFigures] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
         """Return the snapshot as the JSON document that `--json` prints."""
@@ -95,6 +98,7 @@ class View:
             ],
             "problems": self.problems,
             "rollbacks": [rollback.model_dump() for rollback in self.rollbacks],
+            "receivers": [{"receiver": name, **health.model_dump()} for name, health in self.receivers.items()],
         }
 
 
@@ -138,7 +142,7 @@ class Sources:
                 queues, answered, measured = await asyncio.gather(
                     self._look_at_queues(http, problems), self._ask_workers(problems), self._measure(http, problems)
                 )
-        return View(queues, _joined(answered, measured), problems, rollbacks_of(answered))
+        return View(queues, _joined(answered, measured), problems, rollbacks_of(answered), merged(answered.values()))
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]

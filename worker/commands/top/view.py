@@ -1,30 +1,33 @@
 """Terminal output of `heimdall top`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.commands.common.tables import aligned
+from heimdall.wire.control import ReceiverFigures
 from heimdall.wire.text import printable
 from worker.commands.ctl.status import listed
+from worker.commands.top import receivers
 from worker.commands.top.sources import QueueFigures, View, WorkerFigures
 
 _QUEUES: Final = ("queue", "ready", "unacked", "consumers", "in/s", "out/s")
 _WORKERS: Final = ("worker", "jobs/s", "errors/s", "p95 ms", "held", "serves", "state")
-_LEFT: Final = frozenset({"queue", "worker", "serves", "state"})
+_LEFT: Final = frozenset({"queue", "worker", "serves", "state", "receiver", "health"})
 _GOOD: Final = frozenset({"serving", "takes jobs"})
 
 
 def render(view: View, width: int | None = None) -> RenderableType:
-    """Format queues, workers and problems, without wrapping or cutting lines.
+    """Format queues, workers, receivers and problems, without wrapping or cutting lines.
 
     Args:
         width: terminal width, or None for no limit. If the rows do not fit, worker names get their own line.
     """
     parts: list[RenderableType] = [*_queues(view.queues), _line("")]
     parts += _workers(view.workers, width) if view.workers else [_line("no worker answers", "bold red")]
+    parts += _receivers(view.receivers)
     parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
     parts += [_line(printable(problem), "yellow") for problem in view.problems]
     if view.workers and not any(worker.measured for worker in view.workers):
@@ -76,6 +79,19 @@ def _worker(worker: WorkerFigures) -> list[str]:
     rates = worker.measured
     numbers = (rates.jobs_per_s, rates.errors_per_s, rates.p95_ms, rates.in_flight) if rates else (None,) * 4
     return [printable(worker.name), *map(_number, numbers), printable(listed(worker.serving)), printable(worker.state)]
+
+
+def _receivers(health: Mapping[str, ReceiverFigures]) -> Iterator[Text]:
+    if not health:
+        return
+    head, *lines = _aligned(receivers.COLUMNS, receivers.rows(health))
+    yield from (_line(""), _line(head, "dim"))
+    for figures, line in zip(health.values(), lines, strict=False):
+        yield _line(line, "bold red" if figures.faults else "")
+    if len(health) > len(lines):
+        yield _line(f"and {len(health) - len(lines)} more; --json lists all", "dim")
+    for name, figures in list(health.items())[: len(lines)]:
+        yield from (_line(printable(f"{name}: {detail}"), "yellow") for detail in figures.faults.values())
 
 
 def _aligned(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:

@@ -361,9 +361,9 @@ def test_rabbitmq_users_match_definitions_json(manifests: tuple[Manifest, ...]) 
 
 
 def test_rabbitmq_configuration_matches_the_compose_configuration(manifests: tuple[Manifest, ...]) -> None:
-    """The cluster's settings match rabbitmq.conf, except for definitions loading and single-node tuning."""
+    """The cluster's settings match rabbitmq.conf, except for TLS, definitions loading and single-node tuning."""
     stated = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["rabbitmq"]["additionalConfig"]
-    lines = dict(line.split(" = ") for line in stated.strip().splitlines())
+    lines = dict(line.split(" = ") for line in stated.strip().splitlines() if not line.startswith("ssl_options."))
     laptop = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
     if only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["replicas"] > 1:  # Queues must grow onto late nodes.
         growing = {"enabled": "true", "target_group_size": "3", "interval": "60000"}
@@ -431,6 +431,18 @@ def test_clustered_overlay_allows_only_tls() -> None:
     assert variables["HEIMDALL_REDIS_URL"].startswith("rediss://")
     rules = only(manifests, "NetworkPolicy", "rabbitmq")["spec"]["ingress"]
     assert 5672 not in {port["port"] for rule in rules for port in rule["ports"]}
+
+
+def test_clustered_overlay_demands_no_client_certificate() -> None:
+    """The overlay's URLs have no client certificate, so the broker must accept a password alone.
+
+    The operator turns `caSecretName` into `verify_peer`, with which Erlang 26 and later demand a certificate.
+    """
+    manifests = overlay("clustered")
+    broker = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]
+    assert "certfile=" not in environment(manifests)["HEIMDALL_AMQP_URL"]
+    assert "caSecretName" in broker["tls"]
+    assert "ssl_options.fail_if_no_peer_cert = false" in broker["rabbitmq"]["additionalConfig"].splitlines()
 
 
 def with_component(directory: Path, base: str, component: str) -> tuple[Manifest, ...]:

@@ -19,7 +19,9 @@ spec:
   rabbitmq:
     # Replaces the text in ../../rabbitmq/cluster.yaml. The topology operator may declare a queue before all nodes have
     # joined, so the last three lines let RabbitMQ add the missing members; it checks every minute.
+    # Because of `caSecretName`, RabbitMQ would demand client certificates. The first line lets a password suffice.
     additionalConfig: |
+      ssl_options.fail_if_no_peer_cert = false
       vm_memory_high_watermark.relative = 0.6
       disk_free_limit.absolute = 2GB
       heartbeat = 10

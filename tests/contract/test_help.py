@@ -11,6 +11,7 @@ from heimdall.cli import app
 from tests.contract.examples import ROOT
 
 COMMANDS = typer.main.get_command(app)
+PYTHON_TYPE = re.compile(r"<(?:bool|str|int|float|path|file|directory|list\[)[^>]*>")
 
 
 def visible_options(command):
@@ -20,6 +21,13 @@ def visible_options(command):
         yield from visible_options(subcommand)
 
 
+def help_page(*words):
+    """Return the help page of a command, as it is printed."""
+    ran = CliRunner().invoke(app, [*words, "--help"], env={"COLUMNS": "200"})
+    assert ran.exit_code == 0, ran.output
+    return ran.stdout
+
+
 def make(*arguments):
     """Run make in the project's root."""
     return subprocess.run(["make", *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
@@ -27,18 +35,33 @@ def make(*arguments):
 
 @pytest.mark.parametrize("name", COMMANDS.list_commands(None))
 def test_options_show_a_metavar_instead_of_a_python_type(name):
-    """In `--help`, every option that takes a value shows a metavar.
-
-    A Boolean flag needs an empty metavar, because Typer would otherwise print `<bool>`.
-    """
+    """In `--help`, every option that takes a value shows a metavar, and no Boolean flag does."""
     for option in visible_options(COMMANDS.load(name)):
         assert option.metavar is not None, option.opts
         assert (option.metavar == "") == option.is_flag, option.opts
 
 
+def test_help_shows_nothing_after_a_flag_or_an_argument():
+    """Only an option with a value is followed by a placeholder. Typer would print `<bool>` and `<list[str]>`."""
+    page = help_page("locate")
+    assert re.search(r"--help +-h +Show this message", page)
+    assert re.search(r"FILE +WAV", page)
+    assert re.search(r"--map +FILE +Write a map", page)
+
+
+@pytest.mark.slow
+def test_no_help_page_shows_a_python_type():
+    """No command or subcommand shows a type such as `<bool>`, including those that the worker adds."""
+    commands = [()]
+    for name in COMMANDS.list_commands(None):
+        commands += [(name,), *((name, below) for below in getattr(COMMANDS.load(name), "commands", ()))]
+    assert ("ctl", "promote") in commands
+    assert {words: types for words in commands if (types := PYTHON_TYPE.findall(help_page(*words)))} == {}
+
+
 def test_locate_help_shows_an_example_and_basic_options_first():
     """`locate --help` shows an example and the basic options before the broker options."""
-    text = CliRunner().invoke(app, ["locate", "--help"], env={"COLUMNS": "200"}).stdout
+    text = help_page("locate")
     in_order = ["heimdall locate --local --receivers", "Arguments", "--time-sigma", "--csv", "--amqp-url"]
     assert sorted(in_order, key=text.index) == in_order
 

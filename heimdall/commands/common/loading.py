@@ -18,6 +18,7 @@ import typer
 import typer.core
 import typer.main
 
+from heimdall.commands.common.help_types import show_plain_types
 from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
@@ -58,6 +59,7 @@ class LazyCommands(typer.core.TyperGroup):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._sources = dict(_sources())
+        show_plain_types()
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""

@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 jobs:
-  build:
+  test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -22,6 +22,17 @@ jobs:
       # The tests would use containers otherwise, which cannot take the configuration that many of them need.
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends rabbitmq-server redis-server
       - run: sudo env "PATH=$PATH" bash .ci/run
+
+  # In a checkout of its own, because the tests run as root, and leave folders that no other user can write to.
+  build:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
       # A wheel for every platform, and one with the compiled kernels under a tag that PyPI accepts.
       - run: pip install "build>=1.2,<2" "auditwheel>=6,<7" patchelf && HEIMDALL_KERNELS=numpy python -m build
       - run: HEIMDALL_KERNELS=compiled python -m build --wheel --outdir out && auditwheel repair --wheel-dir dist out/*.whl

@@ -28,6 +28,21 @@ def test_tool_configuration_file_matches_its_schema(path):
     check_jsonschema("--builtin-schema", READ_BY[path], str(ROOT / path))
 
 
+@pytest.mark.parametrize("path", [path for path in READ_BY if "/workflows/" in path])
+def test_no_workflow_step_uses_a_checkout_after_root_has_tested_in_it(path):
+    """The tests leave folders such as `out/` that belong to root, so a later step of that job could not write there."""
+    for name, job in yaml.safe_load((ROOT / path).read_text())["jobs"].items():
+        earlier_commands = [step.get("run", "") for step in job["steps"][:-1]]
+        assert not any(command.startswith("sudo") and ".ci/run" in command for command in earlier_commands), name
+
+
+def test_release_is_published_only_after_the_tests():
+    """Each job of the release workflow waits for the one before."""
+    jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]
+    assert jobs["test"]["steps"][-1]["run"].endswith(".ci/run")
+    assert (jobs["build"]["needs"], jobs["publish"]["needs"]) == ("test", "build")
+
+
 def test_citation_file_has_the_package_version():
     """CITATION.cff has the version of the package."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

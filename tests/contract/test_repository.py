@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
 from tests.support.json_schemas import check_jsonschema
 
@@ -47,6 +48,28 @@ def test_citation_file_has_the_package_version():
     """CITATION.cff has the version of the package."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == project["version"]
+
+
+def extras_that_refuse(package, version):
+    """Return the extras that exclude a version of a package, and "client" if the basic dependencies do."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = {"client": project["dependencies"]} | project["optional-dependencies"]
+    return {
+        extra
+        for extra, lines in extras.items()
+        for requirement in map(Requirement, lines)
+        if requirement.name == package and version not in requirement.specifier
+    }
+
+
+def test_only_the_worker_holds_scipy_back():
+    """Python 3.15 has SciPy wheels only from 1.18, so a bound on the client would make pip build SciPy from source."""
+    assert extras_that_refuse("scipy", "1.18.1") == {"worker"}
+
+
+def test_every_extra_with_redis_needs_a_version_that_passes_the_tests():
+    """Before 7.2, redis-py connects under its pool's lock, so one slow connection holds up all calls."""
+    assert extras_that_refuse("redis", "7.1.1") == {"worker", "gateway", "redis"}
 
 
 def test_pre_commit_hooks_run_existing_commands():

@@ -20,8 +20,7 @@ theme:
 extra_css: [docs/site.css]
 
 plugins:
-  - search
-  - offline
+  - search # It works only on a served site. The plugin `offline` would mend that with a script from unpkg.com.
   - mkdocstrings:
       handlers:
         python:
@@ -43,9 +42,7 @@ markdown_extensions:
   - tables
   - toc: { permalink: true }
   - pymdownx.highlight
-  - pymdownx.superfences:
-      custom_fences:
-        - { name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format }
+  - pymdownx.superfences
 
 validation:
   links:

@@ -109,9 +109,15 @@ def test_compiled_kernel_matches_its_numpy_implementation(build, calls, name):
 def test_the_fft_is_accurate_at_any_length(build):
     """The FFT matches NumPy's float64 FFT for short and long rows, every radix, and large prime factors."""
     rng = np.random.default_rng(2)
-    for n_fft in [*range(1, 150), 343, 945, 1009, 1331, 2048, 13 * 17 * 8, 49_152, 253_125]:
+    for n_fft in [*range(1, 150), 343, 945, 1009, 1331, 2048, 13 * 17 * 8, 4099, 8 * 4099, 101 * 103, 49_152, 253_125]:
         iq = noise(rng, int(rng.integers(1, 11 if n_fft < 5000 else 2)), int(rng.integers(n_fft // 2, n_fft)) + 1)
         assert_close(padded_fft(iq, n_fft), np.fft.fft(iq.astype(complex), n_fft).astype(np.complex64), 3e-6)
+
+
+def test_the_fft_of_a_large_prime_length_is_no_direct_sum(build):
+    """A sum of 100,003 terms in single precision would exceed the allowed error, and take minutes."""
+    iq = noise(np.random.default_rng(3), 1, 100_003)
+    assert_close(padded_fft(iq, 100_003), np.fft.fft(iq.astype(complex)).astype(np.complex64), 1e-6)
 
 
 def test_pooled_power_matches_numpy_for_overlapping_and_strided_frames(build):

@@ -85,13 +85,23 @@ typedef struct {
     Size radix, stride, rest;
 } Pass;
 
+/* What Bluestein's algorithm needs for a pass whose radix has only prime factors above MAX_RADIX. */
+typedef struct {
+    const LaneFft *padded; /* at least 2·radix - 1 points, so that its circular convolution does not wrap */
+    Sample *chirp;         /* c[n] = e^{-jπn²/radix} */
+    Sample *filter;        /* the padded DFT of c*[n] for |n| < radix, divided by its length */
+} Bluestein;
+
 struct LaneFft {
     Size length;
     int pass_count;
     Pass passes[MAX_PASSES];
     Sample *roots; /* W^k */
     ComplexVector *input, *spare;
+    Bluestein bluestein; /* for the last pass, if it has no butterfly */
 };
+
+static const ComplexVector *fft_lanes(const LaneFft *plan, ComplexVector *x);
 
 /* The radix is a constant at each call, so that the compiler unrolls the loops over it. */
 INLINE void fast_pass(int radix, Pass pass, const Sample *roots, const ComplexVector *restrict x,
@@ -127,15 +137,24 @@ INLINE void fast_pass(int radix, Pass pass, const Sample *roots, const ComplexVe
     }
 }
 
-/* The last pass of a length with larger prime factors: the sum as it is defined. Here `rest` is 1. */
-static void direct_pass(Pass pass, const Sample *roots, const ComplexVector *x, ComplexVector *y) {
+/* The last pass of a length with larger prime factors. Here `rest` is 1. Since 2nk = n² + k² - (k - n)², the DFT is
+ * a convolution, which two DFTs of a fast length compute (Bluestein):
+ *
+ *     X[k] = c[k] · Σ_n (x[n]·c[n])·c*[k - n] */
+static void bluestein_pass(Pass pass, const Bluestein *plan, const ComplexVector *x, ComplexVector *y) {
+    const Size length = plan->padded->length;
+    ComplexVector *input = plan->padded->input;
     for (Size q = 0; q < pass.stride; q++) {
-        for (Size k = 0; k < pass.radix; k++) {
-            ComplexVector sum = x[q];
-            for (Size n = 1; n < pass.radix; n++)
-                sum = plus(sum, times_sample(x[q + pass.stride * n], roots[n * k % pass.radix * pass.stride]));
-            y[q + pass.stride * k] = sum;
-        }
+        for (Size n = 0; n < pass.radix; n++)
+            input[n] = times_sample(x[q + pass.stride * n], plan->chirp[n]);
+        memset(input + pass.radix, 0, (size_t)(length - pass.radix) * sizeof *input);
+        const ComplexVector *spectrum = fft_lanes(plan->padded, input);
+        for (Size k = 0; k < length; k++)
+            input[k] = times_sample(spectrum[k], plan->filter[k]);
+        /* A forward DFT in place of the inverse one gives the convolution in reverse order. */
+        const ComplexVector *reversed = fft_lanes(plan->padded, input);
+        for (Size k = 0; k < pass.radix; k++)
+            y[q + pass.stride * k] = times_sample(reversed[k ? length - k : 0], plan->chirp[k]);
     }
 }
 
@@ -159,6 +178,24 @@ static void fill_roots(Sample *out, double step, Size count, Size stride) {
     }
 }
 
+static Bluestein plan_bluestein(Call *call, Size radix) {
+    Size length = 1;
+    while (length < 2 * radix - 1)
+        length *= 2;
+    const LaneFft *padded = plan_lane_fft(call, length);
+    Sample *chirp = SCRATCH(call, Sample, radix), *filter = SCRATCH(call, Sample, length);
+    memset(padded->input, 0, (size_t)length * sizeof *padded->input);
+    for (Size n = 0; n < radix; n++) {
+        chirp[n] = (Sample)phasor(-(double)(n * n % (2 * radix)) / (2 * radix));
+        const ComplexVector tap = {.re = {crealf(chirp[n])}, .im = {-cimagf(chirp[n])}}; /* in the first lane */
+        padded->input[n] = padded->input[n ? length - n : 0] = tap;
+    }
+    const ComplexVector *spectrum = fft_lanes(padded, padded->input);
+    for (Size k = 0; k < length; k++)
+        filter[k] = (spectrum[k].re[0] + I * spectrum[k].im[0]) / (float)length;
+    return (Bluestein){padded, chirp, filter};
+}
+
 const LaneFft *plan_lane_fft(Call *call, Size length) {
     LaneFft *plan = ZEROS(call, LaneFft, 1);
     plan->length = length;
@@ -169,6 +206,8 @@ const LaneFft *plan_lane_fft(Call *call, Size length) {
     for (Size rest = length; rest > 1;) {
         const Size radix = next_radix(rest);
         plan->passes[plan->pass_count++] = (Pass){radix, length / rest, rest / radix};
+        if (radix > MAX_RADIX)
+            plan->bluestein = plan_bluestein(call, radix);
         rest /= radix;
     }
     return plan;
@@ -189,7 +228,7 @@ static const ComplexVector *fft_lanes(const LaneFft *plan, ComplexVector *x) {
         case 8: fast_pass(8, pass, plan->roots, x, y); break;
         case 10: fast_pass(10, pass, plan->roots, x, y); break;
         case 11: fast_pass(11, pass, plan->roots, x, y); break;
-        default: direct_pass(pass, plan->roots, x, y);
+        default: bluestein_pass(pass, &plan->bluestein, x, y);
         }
         ComplexVector *written = y;
         y = x;

@@ -1,6 +1,7 @@
 /* Forward DFTs in single precision: X[k] = Σ x[n]·W^{nk} with W = e^{-j2π/N}.
  *
- * Any length works. Those of `scipy.fft.next_fast_len` are fast. A plan belongs to its call, so threads share nothing.
+ * Any length takes O(N log N), and those of `scipy.fft.next_fast_len` are the fastest. A plan belongs to its call, so
+ * threads share nothing.
  */
 #pragma once
 

@@ -8,6 +8,7 @@ See "Compiled kernels" in docs/architecture.md.
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, wraps
 from importlib import import_module
 from types import ModuleType
@@ -53,8 +54,7 @@ def chosen_kernels() -> Kernels:
     if wanted == "numpy":
         return Kernels("numpy")
     try:
-        name = "avx2" if _load("portable").cpu_has_avx2() else "portable"
-        return Kernels(name, _load(name))
+        return _fastest_build()
     except ModuleNotFoundError:
         reason = "the C kernels were not built when Heimdall was installed"
     except ImportError as error:
@@ -62,6 +62,14 @@ def chosen_kernels() -> Kernels:
     if wanted == "compiled":
         raise KernelsUnavailable(f"{VARIABLE} is compiled, but {reason}")
     return Kernels("numpy", fallback_reason=reason)
+
+
+def _fastest_build() -> Kernels:
+    portable = _load("portable")
+    if portable.cpu_has_avx2():
+        with suppress(ImportError):  # An installation may have only the portable build.
+            return Kernels("avx2", _load("avx2"))
+    return Kernels("portable", portable)
 
 
 def _load(build: str) -> ModuleType:

@@ -1,6 +1,7 @@
 """Tests that each compiled kernel matches its NumPy implementation and handles invalid arguments safely."""
 
 import re
+import sys
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -264,6 +265,13 @@ def test_a_processor_without_avx2_gets_the_portable_build(monkeypatch):
     """The portable build is selected on a CPU without AVX2, where the optimised build would crash."""
     monkeypatch.setattr(library_of("portable"), "cpu_has_avx2", lambda: False)
     assert choice(monkeypatch, "auto").name == "portable"
+
+
+def test_a_portable_build_alone_is_used_on_a_processor_with_avx2(monkeypatch):
+    """A missing AVX2 build does not cause a fallback to NumPy."""
+    monkeypatch.setattr(library_of("portable"), "cpu_has_avx2", lambda: True)
+    monkeypatch.setitem(sys.modules, f"{kernels.__name__}._avx2", None)
+    assert choice(monkeypatch, "compiled") == ("portable", library_of("portable"), None)
 
 
 def test_an_outdated_build_is_not_used(monkeypatch):

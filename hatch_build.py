@@ -23,11 +23,11 @@ from packaging.tags import platform_tags
 
 PACKAGE: Final = "heimdall/dsp/kernels"
 FOLDER: Final = Path(__file__).parent / PACKAGE
-_X86_BUILDS: Final = {"avx2": ["-mavx2", "-mfma"]} if platform.machine() == "x86_64" else {}
+_X86_BUILDS: Final = {"avx2": ["-mavx2", "-mfma"]} if platform.machine().lower() in {"x86_64", "amd64"} else {}
 BUILDS: Final[dict[str, list[str]]] = {"portable": [], **_X86_BUILDS}
 """Compiler flags for each build variant. `heimdall.dsp.kernels` imports the variant that suits the processor."""
 
-# -ffast-math is ruled out, because the checks for NaN must stay.
+# src/call.h refuses -ffast-math, because the checks for NaN must stay.
 _FLAGS: Final = ["-std=gnu11", "-O3", "-fno-math-errno", "-fno-trapping-math", "-fno-signed-zeros"]
 _WARNINGS: Final = ["-Wall", "-Wextra", "-Wshadow"]
 _LIBRARY_FLAGS: Final = ["-shared", "-fPIC", "-fvisibility=hidden"]

@@ -55,6 +55,7 @@ def test_wheel_built_from_the_sdist_works_with_or_without_a_compiler(sdist, tmp_
             "-c", "from heimdall.cli import app; app()", "doctor", "--only", "machine", "--json", cwd=tmp_path
         )
         assert "kernels were not built" in doctor.stdout
+        assert "--no-binary heimdall-worker" in doctor.stdout, "pip would install the pure wheel again"
         worker = python(
             "-m", "worker", cwd=tmp_path, HEIMDALL_KERNELS="compiled", HEIMDALL_AMQP_URL="amqp://127.0.0.1:1"
         )
@@ -68,6 +69,15 @@ def test_build_that_requires_compiled_kernels_fails_without_a_compiler(tmp_path)
     """
     built = python("-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path, CC="no-cc", HEIMDALL_KERNELS="compiled")
     assert (built.returncode, "cannot run no-cc" in built.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("flag", ["-ffast-math", "-Ofast", "-ffinite-math-only"])
+def test_flags_that_remove_the_checks_for_nan_are_refused(tmp_path, monkeypatch, flag):
+    """With such a flag in `CFLAGS`, nothing is built, and the message names it."""
+    library_of("portable")
+    monkeypatch.setenv("CFLAGS", f"{flag} -fsyntax-only")
+    with pytest.raises(hatch_build.BuildFailed, match=f"remove .*{flag}.* from CFLAGS"):
+        hatch_build.compile_kernels(tmp_path)
 
 
 def runtime_library(name):

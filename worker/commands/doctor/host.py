@@ -72,7 +72,11 @@ def _installed(name: str) -> bool:
 
 
 def _kernels() -> Finding:
-    remedy = "install a C compiler and Python's headers, then install Heimdall again with HEIMDALL_KERNELS=compiled"
+    remedy = (
+        "install a C compiler and Python's headers, then repeat the `pip install` of Heimdall with the variable "
+        "HEIMDALL_KERNELS=compiled and the options --force-reinstall --no-deps --no-cache-dir "
+        "--no-binary heimdall-worker"
+    )
     try:
         kernels = chosen_kernels()
     except KernelsUnavailable as error:

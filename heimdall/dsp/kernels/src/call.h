@@ -10,6 +10,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* The kernels must notice NaN and infinity, and their sums must keep their order. */
+#if defined(__FAST_MATH__) || __FINITE_MATH_ONLY__ || defined(__ASSOCIATIVE_MATH__)
+#error "remove -ffast-math, -Ofast, -ffinite-math-only and -funsafe-math-optimizations from CFLAGS"
+#endif
+
 typedef int64_t Size;
 typedef float complex Sample;
 typedef double complex Complex;

@@ -37,12 +37,20 @@ def is_date(time_ns: int) -> bool:
 
 @lru_cache(maxsize=1024)  # The rows of a transmission often share it.
 def read_time(cell: str, delimiter: str) -> int | None:
-    """Parse a date, a number of seconds, or Unix time in ms, µs or ns. Return nanoseconds, or None on failure."""
+    """Parse a date, a number of seconds, or Unix time in ms, µs or ns. Return nanoseconds, or None if unusable."""
+    return unless_placeholder(_parse_time(cell, delimiter))
+
+
+def unless_placeholder(time_ns: int | None) -> int | None:
+    """Return None for a time over 292 years from 1970. Programs write the years 1, 1601 and 9999 for "not set"."""
+    return time_ns if time_ns is not None and abs(time_ns) < _LATEST_NS else None
+
+
+def _parse_time(cell: str, delimiter: str) -> int | None:
     with suppress(ValueError):
         number = parse_stamp(cell, "arrival_s", delimiter) or 0
         as_dates = (round(number * unit_ns) for unit_ns in (10**6, 10**3, 1))
-        time_ns = next(filter(is_date, as_dates), round(number * NANOSECONDS))
-        return time_ns if abs(time_ns) < _LATEST_NS else None
+        return next(filter(is_date, as_dates), round(number * NANOSECONDS))
     with suppress(CaptureError):
         return read_instant(cell, "time")
     return None

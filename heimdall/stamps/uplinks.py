@@ -14,6 +14,7 @@ import orjson
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
+from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
 from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
 from heimdall.stamps.rows import Given
@@ -144,7 +145,7 @@ class JsonReader:
         if uplink.is_relayed or len({reception["id"] for reception in receptions}) < FEWEST_STAMPS:
             self._skip(uplink, list(lacking.values()), where)
             return None
-        time_ns = _instant_ns(uplink.time)
+        time_ns = unless_placeholder(_instant_ns(uplink.time))
         # Only the fraction of the second can be trusted. The first stamp takes its second from the server's clock.
         origin_ns = _nearest(receptions[0]["arrival_ns"], time_ns or 0)
         for reception in receptions:

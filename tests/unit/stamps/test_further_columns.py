@@ -11,7 +11,7 @@ import pytest
 from heimdall import Arrivals, read_receivers
 from heimdall.receivers.listed import names_of
 from tests.support import room
-from tests.support.stamps import NOON_NS
+from tests.support.stamps import NOON_NS, UNSET_CELLS
 
 SMALL_UNITS = [f"{name}_{unit}" for name in ("x", "y", "z", "height", "alt", "altitude") for unit in ("cm", "mm")]
 ONCE_IGNORED = [
@@ -22,6 +22,8 @@ ONCE_IGNORED = [
 ]
 ODD_CELLS = ["", "NaN", "ft", "-1", "1e99", '"1,500"', "2.5", "0x1F", "=A1", "Müller", "x" * 300, "9999-12-31 23:59:59"]
 CONTENTS = [
+    lambda rng, _number, _anchor: rng.choice(UNSET_CELLS),
+    lambda _rng, number, _anchor: UNSET_CELLS[number % len(UNSET_CELLS)],
     lambda rng, _number, _anchor: rng.choice(ODD_CELLS),
     lambda _rng, number, _anchor: ODD_CELLS[number % len(ODD_CELLS)],
     lambda rng, _number, _anchor: rng.choice(ODD_CELLS) if rng.random() < 0.02 else 1000,

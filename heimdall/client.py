@@ -29,6 +29,7 @@ from heimdall.options import (
 )
 from heimdall.receivers.listed import clock_of
 from heimdall.steps.cut import batches_of
+from heimdall.steps.job_ids import DistinctJobIds
 from heimdall.steps.pipeline import SHARED_JOB_ID, Request, after_transport, before_transport, with_job_id
 from heimdall.steps.prepare import Locatable, job_of, transmission_of
 from heimdall.steps.queue import QueueTransport, is_batch
@@ -217,10 +218,10 @@ class HeimdallClient:
         """
         sender = self.sender(outstanding=outstanding, patience_s=options.get("patience_s", DEFAULT_PATIENCE_S))
         tell = confirmed or (lambda _: None)
-        job_ids = []
+        job_ids, distinct = [], DistinctJobIds()
         try:
             async for capture in _iterate_async(captures):
-                job = await self.prepared(capture, None, options)
+                job = await self.prepared(distinct.assign(_identified(capture, None)), None, options)
                 await sender.submit(job, partial(tell, job.job_id))
                 job_ids.append(job.job_id)
             await sender.drain()
@@ -272,6 +273,7 @@ class ConcurrentJobs:
         self._options = options
         self._slots = places(concurrency)
         self._review = Review()
+        self._distinct = DistinctJobIds()
         self._started: list[tuple[list[Request], list[asyncio.Task[JobResult | HeimdallError]]]] = []
 
     def batches(self, captures: Iterable[Locatable]) -> Iterator[list[Transmission]]:
@@ -323,6 +325,8 @@ class ConcurrentJobs:
 
     def _single(self, capture: Locatable) -> Transmission:
         transmission = _identified(capture, self._options.get("job_id"))
+        if self._options.get("job_id") is None:
+            transmission = self._distinct.assign(transmission)
         return replace(transmission, job=CaptureError(_SEVERAL_SAMPLES)) if is_batch(transmission.job) else transmission
 
 

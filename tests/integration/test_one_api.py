@@ -71,6 +71,7 @@ CASES = {
     "id of a transmission": (lambda api: api.locate(named(api.new_id)).job_id == api.new_id, True),
     "id option wins": (lambda api: api.locate(named("other"), job_id=api.new_id).job_id == api.new_id, True),
     "ids of many": (lambda api: [fix.job_id for fix in api.locate_many([named(api.new_id)])] == [api.new_id], True),
+    "many, one label": (lambda api: many(api, [replace(job, job_id=api.new_id) for job in table()[:3]]), ["fix"] * 3),
     "many, mixed": (lambda api: many(api, iter([CAPTURE, NOISE, table()[0]])), ["fix", "no_common_signal", "fix"]),
     "many, none": (lambda api: many(api, []), []),
     "many, a faulty row": (lambda api: many(api, table("faulty.csv")), ["fix", "CaptureError", "fix", "fix"]),

@@ -13,7 +13,7 @@ from redis.asyncio.cluster import ClusterNode
 from redis.asyncio.connection import parse_url
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from redis.exceptions import NoScriptError, RedisClusterException, RedisError
+from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisClusterException, RedisError, ResponseError
 
 from heimdall.store.sentinels import Sentinels
 from heimdall.tasks import cancel_all
@@ -84,12 +84,17 @@ def connect(url: str, timeout: float) -> "RedisClient":
 
 
 class RedisClient:
-    """A client for a standalone Redis, created by `connect`. Calls can be cancelled, and raise one of `FAILURES`."""
+    """A client for a standalone Redis, created by `connect`. Calls can be cancelled, and raise one of `FAILURES`.
+
+    It also serves a sharded Redis behind one endpoint, which accepts MGET across hash slots, but no script. It notices
+    this at the first refusal.
+    """
 
     def __init__(self, address: RedisAddress, options: dict[str, Any], timeout_s: float) -> None:
         self.kind = address.kind
         self.encrypted = address.first_url.startswith("rediss:")
         self._timeout_s = timeout_s
+        self._is_sharded = address.kind == "cluster"
         self._redis = self._make(address, options)
 
     async def execute(self, *words: Word) -> Any:
@@ -114,9 +119,20 @@ class RedisClient:
         Returns:
             For each entry: None if the key was set, its existing value if it had one, or the error from Redis.
         """
-        # One script, because parsing a reply for each key takes longer than Redis needs to set it.
-        arguments = [word for entry in entries for word in entry[1:]]
-        return list(await self.run_script(_SET_NEW, [entry[0] for entry in entries], arguments))
+        if not self._is_sharded:
+            # One script, because parsing a reply for each key takes longer than Redis needs to set it.
+            arguments = [word for entry in entries for word in entry[1:]]
+            try:
+                return list(await self.run_script(_SET_NEW, [entry[0] for entry in entries], arguments))
+            except ResponseError as error:
+                # redis-py does not recognise the code if a proxy puts `ERR` before it.
+                if not (isinstance(error, ClusterCrossSlotError) or str(error).startswith("CROSSSLOT")):
+                    raise
+                self._is_sharded = True
+        pipeline = self._redis.pipeline(transaction=False)
+        for key, value, life_s in entries:
+            pipeline.execute_command("SET", key, value, "NX", "GET", "EX", life_s, get=True)
+        return list(await self._call(_replies(pipeline, returned=(ResponseError,))))
 
     async def pipeline(self, commands: Sequence[Sequence[Word]], *, atomic: bool = False) -> list[Any]:
         """Send commands, each with one key, in one write per primary. Returns the replies, or raises the first error.
@@ -242,12 +258,6 @@ class _ClusterClient(RedisClient):
 
     async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:
         return list(await self._call(self._redis.mget_nonatomic(keys)))
-
-    async def set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
-        pipeline = self._redis.pipeline()
-        for key, value, life_s in entries:
-            pipeline.execute_command("SET", key, value, "NX", "GET", "EX", life_s, get=True)
-        return list(await self._call(_replies(pipeline, returned=(redis.exceptions.ResponseError,))))
 
     async def rediscover(self) -> None:
         await self.on_primaries("PING")  # If one fails, redis-py reads the slots again.

@@ -81,9 +81,9 @@ class Group:
         self.nodes.append(self._start(["include /etc/redis/replicated.conf", at_once, *lines]))
         return self.nodes[-1]
 
-    def add_cluster_node(self) -> Node:
+    def add_cluster_node(self, *lines: str) -> Node:
         """Start a cluster-enabled node without joining it to the cluster."""
-        return self.add_node("include /etc/redis/cluster.conf", f"cluster-port {self._port()}")
+        return self.add_node("include /etc/redis/cluster.conf", f"cluster-port {self._port()}", *lines)
 
     def add_sentinel(self) -> None:
         """Start a Sentinel that monitors the first node."""

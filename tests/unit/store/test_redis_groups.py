@@ -3,7 +3,7 @@
 import asyncio
 import json
 import re
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +12,7 @@ from heimdall.doctor.finding import State
 from heimdall.outcomes import Outcomes, StoreUnreachable
 from heimdall.store.client import FAILURES, connect
 from tests.support.own_servers import needs_own_servers
-from tests.support.redis_groups import SERVICE, redis_cluster, redis_sentinel
+from tests.support.redis_groups import SERVICE, Group, redis_cluster, redis_sentinel
 from tests.support.services import NOBODY
 from tests.support.waiting import until
 from worker.commands.dead.replay import StoredOutcomes, StoredState
@@ -141,6 +141,12 @@ async def test_doctor_command_warns_of_a_url_that_bypasses_the_sentinels():
     assert "cannot follow a failover" in complaint
 
 
+async def test_doctor_command_recognises_a_cluster_behind_a_plain_url(cluster):
+    """A node of a real cluster is not mistaken for a sharding proxy, although both refuse the same script."""
+    for node in cluster.nodes:
+        assert "must start with redis+cluster://" in (await complaints(f"redis://worker:worker@{node.address}"))[0]
+
+
 async def test_doctor_command_names_a_dead_sentinel():
     """Jobs flow as long as one Sentinel answers, so nothing else shows that a failover is at risk."""
     with redis_sentinel(replicas=1, sentinels=2) as group:
@@ -162,6 +168,18 @@ async def test_doctor_command_reports_a_missing_redis_cluster_permission(cluster
         f"permissions? (to run the ')?{re.escape(permission)}",
         (await complaints(cluster.url("limited")))[0].replace("\\", ""),
     )
+
+
+@pytest.mark.slow
+async def test_doctor_command_accepts_a_cluster_without_the_command_asking():
+    """Some managed services lack ASKING, because they never redirect a client with ASK."""
+    with ExitStack() as exits:
+        group = Group(exits, tls=False)
+        node = group.add_cluster_node('rename-command ASKING ""')
+        node.admin.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
+        group.wait_for_cluster()
+        (complaint,) = await complaints(group.url("worker"))
+    assert "primaries without a replica" in complaint
 
 
 async def test_any_full_primary_makes_the_cluster_full(cluster):

@@ -88,10 +88,22 @@ async def _calls(store: StoreConnection) -> Finding:
     try:
         await store.prove()
         if store.commands.kind == "cluster":
-            await store.commands.on_primaries("ASKING")  # A missing permission would show only while slots move.
+            await _try_asking(store)
     except FAILURES as error:
         return _refused(what, store.explain(error), "see Redis's message")
     return STORE.well(what, "outcomes can be stored and looked up")
+
+
+async def _try_asking(store: StoreConnection) -> None:
+    """Raise an error if the user may not run ASKING, which would otherwise show only while slots move.
+
+    A managed service that lacks the command never redirects a client with ASK, so that is no fault.
+    """
+    try:
+        await store.commands.on_primaries("ASKING")
+    except ResponseError as error:
+        if isinstance(error, NoPermissionError):
+            raise
 
 
 async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:

@@ -119,7 +119,7 @@ lint: $(READY) ## Check rules and formatting with ruff and clang-format
 
 .PHONY: types
 types: $(READY) ## Check types with mypy --strict
-	@$(BIN)/mypy --no-error-summary $(TYPED:%=-p %) -m hatch_build
+	@$(BIN)/mypy --no-error-summary $(TYPED:%=-p %) -m hatch_build -m heimdall_worker
 	@echo "types: clean"
 
 .PHONY: imports

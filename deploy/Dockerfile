@@ -29,6 +29,7 @@ COPY schemas ./schemas
 COPY client ./client
 COPY heimdall ./heimdall
 COPY worker ./worker
+COPY heimdall_worker.py ./heimdall_worker.py
 RUN HEIMDALL_KERNELS=compiled /opt/build/bin/python -m hatchling build -t wheel \
     && /opt/heimdall/bin/pip install --quiet --no-deps --no-index dist/*.whl \
     && /opt/heimdall/bin/python -m compileall -q /opt/heimdall/lib

@@ -1,10 +1,11 @@
 """Keep moved modules importable under their old names, such as those in `client`, `schemas` and `worker`."""
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
+from pathlib import Path
 from types import ModuleType
 
 
@@ -13,8 +14,8 @@ class _Aliases(MetaPathFinder, Loader):
         self._moved = moved
         self._renamed = renamed
 
-    def find_spec(self, fullname: str, *_: object) -> ModuleSpec | None:
-        if fullname not in self._moved:
+    def find_spec(self, fullname: str, path: Sequence[str] | None, *_: object) -> ModuleSpec | None:
+        if fullname not in self._moved or _user_has_module(fullname, path or ()):
             return None
         return ModuleSpec(fullname, self, is_package=self._moved[fullname] is None)
 
@@ -25,6 +26,15 @@ class _Aliases(MetaPathFinder, Loader):
                 class_name, _, name = old.rpartition(".")
                 owner = getattr(new_module, class_name) if class_name else new_module
                 setattr(owner, name, getattr(owner, new))
+
+
+def _user_has_module(name: str, package_path: Sequence[str]) -> bool:
+    """Return whether a user's own folder has a module of this name, such as `worker.tasks`. It beats the alias."""
+    installed = Path(__file__).parents[1]
+    ours = (installed / "heimdall", installed / name.partition(".")[0])
+    theirs = [folder for folder in package_path if not any(map(Path(folder).is_relative_to, ours))]
+    candidates = [Path(folder, name.rpartition(".")[2]) for folder in theirs]
+    return any(path.with_suffix(".py").is_file() or any(path.glob("**/*.py")) for path in candidates)
 
 
 def alias_modules(moved: Mapping[str, str | None], renamed: Mapping[str, Mapping[str, str]] | None = None) -> None:

@@ -3,7 +3,12 @@
 `schemas.result` and its siblings are the released names of the modules in `heimdall.wire`.
 """
 
+from pkgutil import extend_path
+
 from heimdall.aliases import alias_modules
+
+# A project's own folder of this name, without `__init__.py`, stays importable.
+__path__ = extend_path(__path__, __name__)
 
 _MODULES = (
     "claim",

@@ -1,6 +1,11 @@
 """The Heimdall worker, a service that consumes IQ jobs from a queue and locates each transmitter with a model."""
 
+from pkgutil import extend_path
+
 from heimdall.aliases import alias_modules
+
+# A project's own folder of this name, without `__init__.py`, stays importable.
+__path__ = extend_path(__path__, __name__)
 
 # These modules moved to the library. Their old paths still work, because earlier releases' examples import them.
 _SAME_PATH = (

@@ -16,6 +16,7 @@ from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Finding, Findings
 from heimdall.doctor.view import document, is_wrong, line, summary
 from heimdall.errors import CaptureError
+from heimdall.shadowing import why_hidden
 from heimdall.wire.job import ROUTING_KEY
 
 _EXAMINATIONS: Final = "heimdall.doctor"
@@ -127,6 +128,8 @@ def _of_worker(operator_url: str | None, only: Sequence[str], management_url: st
     if sys.platform == "win32":
         raise CaptureError("a worker runs on Linux: check its settings there, or use --client")
     for point in entry_points(group=_EXAMINATIONS, name=_WORKER):
+        if reason := why_hidden(point):
+            raise CaptureError(reason)
         try:
             examine: Any = point.load()
         except ImportError as error:

@@ -16,6 +16,7 @@ from heimdall.demo.locating import Located, locate_all, locate_here
 from heimdall.demo.report import summary, table_of, write_outputs
 from heimdall.errors import HeimdallError
 from heimdall.local import Locator
+from heimdall.shadowing import why_hidden
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import Conditions
 
@@ -63,7 +64,10 @@ def _through_broker(scenes: Sequence[FreshScene], model: Path, console: Console)
 
 def _servers() -> Callable[[Path], AbstractContextManager[str]]:
     try:
-        serving: Callable[[Path], AbstractContextManager[str]] = entry_points(group=SERVERS)["worker"].load()
+        entry_point = entry_points(group=SERVERS)["worker"]
+        if reason := why_hidden(entry_point):
+            raise NoServers(reason)
+        serving: Callable[[Path], AbstractContextManager[str]] = entry_point.load()
     except (ImportError, KeyError) as error:
         raise NoServers(f'they need the extra up ({error}): in Heimdall\'s folder, run pip install ".[up]"') from None
     return serving

@@ -117,6 +117,14 @@ def test_the_demo_needs_no_server(run, folder):
     assert (folder / "out/demo/map.html").exists()
 
 
+def test_user_folders_named_like_heimdall_packages_stay_importable(run, folder):
+    """Folders without `__init__.py` are merged with the installed packages. The worker's command is installed too."""
+    (folder / "schemas").mkdir()
+    (folder / "schemas/users.py").write_text("MINE = 'my users'\n")
+    (folder / "main.py").write_text("import heimdall_worker, schemas.result, schemas.users; print(schemas.users.MINE)")
+    assert run("python", "main.py") == "my users\n"
+
+
 def test_user_modules_named_like_heimdall_packages_do_not_clash(run, folder):
     """User modules named `client`, `schemas` and `worker` work alongside the library and its commands."""
     for name in ("client", "schemas", "worker"):

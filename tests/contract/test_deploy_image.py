@@ -26,7 +26,7 @@ def test_copied_files_exist_in_the_build_context() -> None:
 def test_every_package_is_copied() -> None:
     """The Dockerfile copies every package of the wheel, because the build would silently omit a missing one."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
+    for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]:
         assert f"COPY {package} ./{package}\n" in TEXT
 
 

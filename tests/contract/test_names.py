@@ -13,7 +13,7 @@ import pytest
 from tests.contract.examples import PAGES, ROOT
 
 PACKAGES = ("heimdall", "worker", "client", "schemas", "bench", "tests", "deploy", "examples", "docs")
-NO_MODULES = {"worker.all", "client.py"}  # A routing key, and a file name.
+NO_MODULES = {"worker.all", "client.py", "worker.py"}  # A routing key, and file names.
 PATH = re.compile(rf"(?<![\w/.])(?:{'|'.join(PACKAGES)})(?:/[\w-]+)+\.(?:py|js|css|md|geojson)\b")
 NAME = re.compile(r"`((?:worker|client|schemas)(?:\.\w+)+)(?:\(\))?`")
 PROSE = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *PAGES]

@@ -23,6 +23,7 @@ from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 from heimdall.option_names import naming_flags
+from heimdall.shadowing import why_hidden
 
 _OWN: Final = (
     "calibrate",
@@ -87,12 +88,14 @@ class LazyCommands(typer.core.TyperGroup):
         return args[0], self.load(args[0]), args[1:]
 
     def load(self, name: str) -> Any:
-        """Import a command. If this fails, say what to install."""
+        """Import a command. If this fails, return one that says what to do."""
         source = self._sources[name]
+        if reason := why_hidden(source):
+            return _refusal(f"heimdall {name}: {reason}")
         try:
             command = typer.main.get_command(source.load())
         except ImportError as error:
-            return _missing(source, error)
+            return _refusal(f"heimdall {name} needs more than the client ({error}): {_remedy(source)}")
         command.name = name
         for parameter in command.params:
             if parameter.name in _COMPLETION:  # They work, but belong to the help of `heimdall` itself.
@@ -138,6 +141,8 @@ def _sources() -> Iterator[tuple[str, EntryPoint]]:
 
 def _summary(source: EntryPoint) -> str:
     """Return the first line of a command module's docstring, without the command's name."""
+    if reason := why_hidden(source):
+        return f"Not available here: {reason}"
     try:
         spec = find_spec(source.module)
     except ImportError:
@@ -154,7 +159,8 @@ def _remedy(source: EntryPoint) -> str:
     return f'in Heimdall\'s folder, run pip install ".[{extras}]"'
 
 
-def _missing(source: EntryPoint, error: ImportError) -> Any:
+def _refusal(message: str) -> Any:
+    """Return a command that prints a message and fails, whatever its arguments."""
     app = typer.Typer()
 
     @app.command(
@@ -163,7 +169,7 @@ def _missing(source: EntryPoint, error: ImportError) -> Any:
     def say() -> None:
         from heimdall.commands.common.exits import ExitCode  # noqa: PLC0415 - `--help` starts without numpy
 
-        typer.echo(f"heimdall {source.name} needs more than the client ({error}): {_remedy(source)}", err=True)
+        typer.echo(message, err=True)
         raise typer.Exit(ExitCode.USAGE)
 
     return typer.main.get_command(app)

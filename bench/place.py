@@ -52,7 +52,7 @@ class Place:
         """Register a workload's model as version 1 under the workload's name, and return the model file."""
         if workload.name not in self._models:
             path = workload.model()
-            Registry(self.stack.tracking_uri, workload.name).register(path)
+            Registry(self.stack.tracking_uri, workload.name).register(path, alias="production")
             self._models[workload.name] = path
         return self._models[workload.name]
 

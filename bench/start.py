@@ -139,7 +139,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory, rabbitmq() as broker, redis() as store:
         model = build(tiny.plan, Path(directory), RawJob("golden", tiny.sigmf(), tiny.make_bodies(1)[0]))
         uri = f"sqlite:///{directory}/mlflow.db"
-        Registry(uri, "heimdall").register(model)
+        Registry(uri, "heimdall").register(model, alias="production")
         environment = {
             "HEIMDALL_AMQP_URL": broker.url,
             "HEIMDALL_REDIS_URL": store.url,

@@ -39,7 +39,7 @@ def register_demo_model(
     Returns:
         The version.
     """
-    return int(Registry(tracking_uri, name).register(_model_file(network, kind)))
+    return int(Registry(tracking_uri, name).register(_model_file(network, kind), alias="production"))
 
 
 def _model_file(network: str, kind: ModelKind) -> Path:

@@ -78,7 +78,7 @@ def evaluate(stack: Stack, run: Run, out: Path, *, show: bool = False) -> str:
 @contextmanager
 def _served(stack: Stack, model: Path) -> Iterator[None]:
     logging.getLogger("mlflow").setLevel(logging.WARNING)
-    Registry(stack.tracking_uri, MODEL_NAME).register(model)
+    Registry(stack.tracking_uri, MODEL_NAME).register(model, alias="production")
     env = stack.worker_env() | {"HEIMDALL_MODEL_NAME": MODEL_NAME}
     with ServiceProcess([sys.executable, "-m", "worker"], env):
         yield

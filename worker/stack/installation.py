@@ -20,7 +20,7 @@ from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from worker.config import Settings
 from worker.processes.count import processes_beside_servers
-from worker.rollout.plan import VersionRecord, plan_rollout
+from worker.rollout.plan import PRODUCTION, VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
@@ -181,8 +181,10 @@ def serve_model(registry: Registry, model: Path | None, data: Path) -> str:
     if model == BUILTIN:
         last_builtin.write_text(digest)
     if contract := contract_file(model):  # It may have changed, which the digest does not show.
-        return registry.register(model, contract=contract)
-    return production.version if production is not None and production.digest == digest else registry.register(model)
+        return registry.register(model, contract=contract, alias=PRODUCTION)
+    if production is not None and production.digest == digest:
+        return production.version
+    return registry.register(model, alias=PRODUCTION)
 
 
 def _production(registry: Registry) -> VersionRecord | None:

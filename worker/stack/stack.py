@@ -82,7 +82,7 @@ def serving(model: Path) -> Iterator[str]:
     """
     try:
         with Stack.running() as stack:
-            Registry(stack.tracking_uri, MODEL_NAME).register(model, contract=contract_file(model))
+            Registry(stack.tracking_uri, MODEL_NAME).register(model, contract=contract_file(model), alias="production")
             with ServiceProcess(WORKER, stack.worker_env() | {"HEIMDALL_STATE_DIR": str(stack.directory / "state")}):
                 yield stack.broker.url
     except MissingProgram as error:

@@ -80,6 +80,20 @@ def test_production_alias_selects_the_served_version(registry, model):
     assert record.created_ms > 1_600_000_000_000
 
 
+@pytest.mark.parametrize(
+    ("options", "aliases", "warns"),
+    [
+        ({}, {"production": "1"}, True),
+        ({"alias": "production"}, {"production": "1"}, False),
+        ({"alias": None}, {}, False),
+    ],
+)
+def test_registering_without_an_alias_promotes_with_a_warning(registry, model, caplog, options, aliases, warns):
+    """Released programs rely on the promotion. Naming the alias, or None, gives no warning."""
+    registry.register(model, **options)
+    assert (registry.view().aliases, "puts it into production" in caplog.text) == (aliases, warns)
+
+
 def test_moving_the_alias_changes_the_production_version(registry, model):
     """Promotion and rollback both move the alias."""
     first, second = registry.register(model), registry.register(model)

@@ -6,6 +6,7 @@ MLflow itself creates or migrates a database even when only reading it. In this 
 database and only `migrate` migrates it, so a mistyped path causes an error.
 """
 
+import logging
 import math
 import shutil
 import tempfile
@@ -45,6 +46,8 @@ from worker.rollout.registry.mlflow_library import (
 )
 from worker.rollout.registry.sources import check_server, metrics_of, run_of, source_files
 
+logger = logging.getLogger(__name__)
+
 DIGEST_TAG: Final = "heimdall.digest"
 PARTS: Final = (PRODUCTION, CANARY, SHADOW)
 _STAGE: Final = "Production"
@@ -58,6 +61,15 @@ room for JSON escapes, such as the six characters of a Unicode escape.
 _NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 
 ResultT = TypeVar("ResultT")
+
+
+class _DefaultAlias(str):
+    """An alias that the caller did not give. It equals the same text, but `register` can tell them apart."""
+
+    __slots__ = ()
+
+
+_IMPLIED_PRODUCTION: Final = _DefaultAlias(PRODUCTION)
 
 
 class Registry:
@@ -184,13 +196,17 @@ class Registry:
         model: Path,
         *,
         contract: Path | None = None,
-        alias: str | None = PRODUCTION,
+        alias: str | None = _IMPLIED_PRODUCTION,
         metrics: dict[str, float] | None = None,
         tags: dict[str, str] | None = None,
     ) -> str:
-        """Register a model file as a new version, tagged with its digest and `tags`. Optionally assign it an alias.
+        """Register a model file as a new version, tagged with its digest and `tags`.
 
         Creates the registry if it is an SQLite file that does not exist.
+
+        Args:
+            alias: the alias to assign, or None for none. If it is omitted, the version goes into production with a
+                warning, whereas `heimdall model register` assigns no alias.
 
         Returns:
             The new version.
@@ -198,6 +214,13 @@ class Registry:
         Raises:
             Unavailable: the registry does not answer.
         """
+        if alias is _IMPLIED_PRODUCTION:
+            logger.warning(
+                "registering %s without an alias puts it into production: pass alias='production' to confirm this, "
+                "or alias=None to register it only",
+                model,
+            )
+            alias = PRODUCTION
         return self._ask(lambda: self._register(model, contract, alias, metrics or {}, tags or {}), creates=True)
 
     def migrate(self) -> tuple[bool, Path | None]:

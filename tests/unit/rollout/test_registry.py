@@ -517,3 +517,27 @@ def test_a_checkpoint_has_its_own_files_and_metrics(registry, model, form):
     client.create_registered_model(registry._name)
     client.create_model_version(registry._name, source, run)
     assert registry.find(version="1").metrics == expected
+
+
+def test_reading_a_model_asks_for_no_other_run_of_its_experiment(registry, model, monkeypatch):
+    """A download gets only the model itself from MLflow's search. Its metrics need only its own run's checkpoints."""
+    client = registry._client()
+    experiment = client.create_experiment(uuid4().hex)
+    run, other_run = (client.create_run(experiment).info.run_id for _ in range(2))
+    best, last, _ = (
+        client.create_logged_model(experiment, name, source_run_id=of).model_id
+        for name, of in (("best", run), ("last", run), ("best", other_run))
+    )
+    client.log_model_artifact(best, str(model))
+    search, sent = client.search_logged_models, set()
+
+    def recording_search(*arguments, **options):
+        page = search(*arguments, **options)
+        sent.update(logged.model_id for logged in page)
+        return page
+
+    monkeypatch.setattr(client, "search_logged_models", recording_search)
+    with registry.download_logged(f"runs:/{run}/best"):
+        assert sent == {best}
+    registry.metrics_of_logged(f"runs:/{run}/best")
+    assert sent == {best, last}

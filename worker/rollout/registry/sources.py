@@ -20,6 +20,7 @@ _PROXY: Final = "mlflow-artifacts"
 """URI scheme of artifacts proxied by an MLflow server. A URI without a host refers to the registry's server."""
 _MAX_REFERENCES: Final = 4
 _MODEL_ID: Final = re.compile(r"m-[0-9a-f]{32}")
+_PLAIN_NAME: Final = re.compile(r"[\w.-]+")
 
 
 def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
@@ -88,7 +89,11 @@ def _logged_model_of(client: Any, source: str) -> Any:
 
 def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[Any]:
     """Yield the models logged by an MLflow run, newest first, optionally filtered by name."""
-    logged = all_pages(client.search_logged_models, [run.experiment_id])
+    # MLflow sends each model with its whole metric history, so the server must filter, as far as its syntax allows.
+    conditions = [f"source_run_id = '{run.run_id}'"]
+    if name is not None and _PLAIN_NAME.fullmatch(name):
+        conditions.append(f"name = '{name}'")
+    logged = all_pages(client.search_logged_models, [run.experiment_id], " AND ".join(conditions))
     return (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
 
 

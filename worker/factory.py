@@ -104,7 +104,11 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
 
 
 def build_swapper(
-    settings: Settings, models: Models, metrics: Metrics, on_registry: Callable[[str | None], None]
+    settings: Settings,
+    models: Models,
+    metrics: Metrics,
+    on_registry: Callable[[str | None], None],
+    registry: RegistryProcess,
 ) -> Swapper:
     """Build the component that keeps the serving model versions in sync with the registry.
 
@@ -112,7 +116,6 @@ def build_swapper(
         models: holds the serving versions.
         on_registry: called after each registry poll with who paused the fleet, or None if it is not paused.
     """
-    registry = build_registry(settings, keep_view=True)
     cache = ModelCache(registry, settings.state_dir, settings.model_name)
     source = VersionSource(registry, cache, partial(load_proven, options=load_options(settings)))
     return Swapper(source, models, metrics, on_registry)

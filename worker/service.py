@@ -23,6 +23,7 @@ from worker.factory import (
     build_feedback,
     build_intake,
     build_pipeline,
+    build_registry,
     build_settler,
     build_store,
     build_swapper,
@@ -36,6 +37,7 @@ from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
 from worker.operate.pages import FIGURES, SNAPSHOT, ServedModelPages, SharedPages
 from worker.operate.relay import RollbackRelay
+from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.fleet import FleetBoard
 from worker.store.shares import Shares
@@ -75,10 +77,12 @@ class Service:
         self._readiness = Readiness(before_first=tune_memory)
         self._models = Models(self._on_model_retired, self._on_models_changed)
         self._store = build_store(settings, metrics, self._on_redis_status)
-        self._pages = ServedModelPages(self._models, self._performance, metrics)
+        registry = build_registry(settings, keep_view=True)
+        self._training_metrics = TrainingMetrics(registry)
+        self._pages = ServedModelPages(self._models, self._performance, metrics, self._training_metrics.of)
         board = FleetBoard(self._store.commands, settings.model_name)
         self._shared_pages = SharedPages(self._pages, self._store, board, settings.routing_key)
-        self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
+        self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry, registry)
         self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
         fault_check = FaultCheck(self._swapper.load_previous, compute_limits(settings))
         self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, metrics)
@@ -177,6 +181,7 @@ class Service:
             self._watch_redis_memory(),
             self._shared_pages.run(),
             self._follow_registry(),
+            self._training_metrics.run(),
             self._relay.exchange_notices(),
             self._relay.follow_registry(),
             self._intake.run(),
@@ -229,6 +234,7 @@ class Service:
         rollout = self._models.current
         assert rollout is not None
         self._shared_pages.refresh()
+        self._training_metrics.refresh()
         if not self._swapper.at_fault:  # Otherwise only a canary or shadow was removed.
             self._readiness.on_serving()
         labels = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import json
+import threading
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -13,7 +14,7 @@ from redis import Redis
 
 from heimdall.wire.urls import MODEL_PAGES_KEY
 from tests.support.children import children_in_process  # noqa: F401
-from tests.support.graphs import load
+from tests.support.graphs import contract, load, write
 from tests.support.models import tone
 from tests.support.services import running_service, without_servers
 from tests.support.station import publisher
@@ -22,6 +23,7 @@ from worker import service
 from worker.batch.intake import Intake
 from worker.operate import health
 from worker.rollout.plan import Rollout
+from worker.rollout.registry import Registry
 from worker.store.outcomes import OutcomeStore
 
 NO_MODEL = "no valid model"
@@ -77,6 +79,26 @@ async def test_ready_worker_has_frozen_the_gc_and_published_its_model_info(own_s
         }
         assert own_station.redis.ttl(MODEL_PAGES_KEY) > 0
     assert worker.exit_code.result() == 0
+
+
+async def test_worker_serves_before_mlflow_has_sent_the_training_metrics(own_station, tmp_path, monkeypatch):
+    """The start does not wait for metrics. `/model/info` shows them when they have arrived."""
+    write(tmp_path, beside=contract())
+    own_station.registry.register(
+        tmp_path / "model.onnx", contract=tmp_path / "contract.json", alias="production", metrics={"accuracy_m": 40}
+    )
+    may_answer, read = threading.Event(), Registry._metrics
+    monkeypatch.setattr(Registry, "_metrics", lambda *arguments: may_answer.wait() and read(*arguments))
+    async with running_service(own_station, require_golden=False) as worker:
+        try:
+            assert (await worker.get("/model/info"))["accuracy_meters"] is None
+        finally:
+            may_answer.set()
+
+        async def shows_the_metric():
+            return (await worker.get("/model/info"))["accuracy_meters"] == 40
+
+        await until(shows_the_metric)
 
 
 async def test_worker_serves_jobs_with_a_restricted_redis(own_station, start_redis):

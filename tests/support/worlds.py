@@ -82,5 +82,6 @@ def _keep_state(tracking_uri: str, directory: Path) -> Path:
     record = plan_rollout(registry.view()).primary
     with ModelCache(registry, directory, settings.model_name).files(record) as files:
         load_proven(files, record, load_options(settings))
+    registry.metrics()
     registry.close()
     return directory

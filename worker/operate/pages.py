@@ -1,7 +1,7 @@
 """Build the responses of the endpoints `/model/info`, `/model/versions` and `/model/performance`."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.time import format_datetime_ns
 from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key
 from worker.operate.http import Pages
-from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG
+from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.connection import StoreConnection
 from worker.store.fleet import FleetBoard
@@ -50,9 +50,17 @@ class ServedModelPages:
     Args:
         models: the serving model versions.
         metrics: provides the cache's hit rate.
+        training_metrics: returns the metrics that MLflow has for a version.
     """
 
-    def __init__(self, models: Models, performance: Performance, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        models: Models,
+        performance: Performance,
+        metrics: Metrics,
+        training_metrics: Callable[[VersionRecord], Mapping[str, float]],
+    ) -> None:
+        self._training_metrics = training_metrics
         self._models = models
         self._performance = performance
         self._metrics = metrics
@@ -110,10 +118,10 @@ class ServedModelPages:
         summary = summarise(version.label, [report.versions for report in reports])
         return summary | {"cache_hit_rate": round(hits / max(lookups, 1), 4)}
 
-    @staticmethod
-    def _describe(version: ModelVersion) -> dict[str, Any]:
+    def _describe(self, version: ModelVersion) -> dict[str, Any]:
         record, card = version.record, version.model.contract.card
-        accuracy_m = card.get("accuracy_m", record.metrics.get("accuracy_m"))
+        trained = self._training_metrics(record)
+        accuracy_m = card.get("accuracy_m", trained.get("accuracy_m"))
         reference = version.reference()
         return {
             **reference,
@@ -124,7 +132,7 @@ class ServedModelPages:
             "source": record.tags.get(SOURCE_TAG),
             "accuracy": accuracy_m,
             "accuracy_meters": accuracy_m,
-            "training_samples": card.get("training_samples", record.metrics.get("training_samples")),
+            "training_samples": card.get("training_samples", trained.get("training_samples")),
             "providers": version.model.session.providers,
             "last_reloaded": format_datetime_ns(version.loaded_ns),
         }

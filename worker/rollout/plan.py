@@ -99,7 +99,7 @@ class VersionRecord:
         digest: `sha256:…` digest of `model.onnx`, from the tag `heimdall.digest`.
         alias: the version's role. MLflow's stage Production also counts as `production`.
         created_ms: creation time in Unix milliseconds.
-        metrics: metrics of the training run, shown at `/model/info`.
+        metrics: metrics of the training run, if they were read. They are only displayed, so they are not compared.
     """
 
     name: str
@@ -110,7 +110,7 @@ class VersionRecord:
     run_id: str | None
     created_ms: int
     tags: dict[str, str] = field(default_factory=dict)
-    metrics: dict[str, float] = field(default_factory=dict)
+    metrics: dict[str, float] = field(default_factory=dict, compare=False)
 
     @property
     def failed(self) -> bool:

@@ -153,7 +153,8 @@ def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Reg
 
     If the block fails while a new registry is being created, that registry is discarded at the next start.
     """
-    registry, unfinished = Registry(stack.tracking_uri, MODEL_NAME), stack.directory / "registry.unfinished"
+    registry = Registry(stack.tracking_uri, MODEL_NAME, with_metrics=False)
+    unfinished = stack.directory / "registry.unfinished"
     if unfinished.exists():  # MLflow cannot open a database whose creation was interrupted.
         for file in stack.directory.glob("mlflow.db*"):
             file.unlink()

@@ -31,7 +31,7 @@ def performance():
 @pytest.fixture
 def pages(models, performance):
     """Return the object that builds the `/model/*` endpoint responses."""
-    return ServedModelPages(models, performance, Metrics())
+    return ServedModelPages(models, performance, Metrics(), lambda record: record.metrics)
 
 
 def test_model_endpoints_are_empty_before_a_model_is_loaded(pages):

@@ -226,12 +226,11 @@ def test_version_registered_directly_with_mlflow_has_no_digest(registry, model):
 def test_nan_metric_is_dropped_from_the_version_record(registry, model):
     """A metric whose value is NaN is omitted from the record of a model version.
 
-    NaN is not equal to itself, so keeping it would make every poll detect a change.
+    JSON has no NaN, so it could be neither shown nor kept in the state directory.
     """
     registry.register(model, metrics={"accuracy": 120.5, "loss": math.nan})
     record = production(registry)
     assert record.metrics == {"accuracy": 120.5}
-    assert record == production(registry)
 
 
 def test_version_without_a_training_run_has_no_metrics(registry, model):
@@ -256,10 +255,10 @@ def test_version_whose_training_run_was_deleted_loses_only_its_metrics(registry,
     assert view.records["2"].metrics == {}
 
 
-def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry, model, monkeypatch):
+def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry, model, monkeypatch, caplog):
     """A model version is read without metrics if access to its training run is denied.
 
-    The registry user needs no permission to read experiments. Other errors still raise `Unavailable`.
+    Other errors cost only the metrics too, but give a warning.
     """
     registry.register(model, metrics={"accuracy": 120.5})
     error = MlflowException("Permission denied", PERMISSION_DENIED)
@@ -270,8 +269,11 @@ def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry
     monkeypatch.setattr(registry._client(), "get_run", refuse)
     assert production(registry).metrics == {}
     error = MlflowException("Too many requests", REQUEST_LIMIT_EXCEEDED)
+    assert "are left out" not in caplog.text
+    assert production(registry).metrics == {}
+    assert "the metrics of version 1 are left out" in caplog.text
     with pytest.raises(Unavailable, match="Too many requests"):
-        registry.view()
+        registry.metrics_of_version("1")
 
 
 def test_unreachable_server_fails_quickly():

@@ -1,19 +1,24 @@
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
+from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
+from heimdall.tasks import cancel_all
 from tests.support.children import children_in_process, use_real_children  # noqa: F401
 from tests.support.station import STATE
-from tests.support.waiting import wait_until
+from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
 from worker import child
 from worker.errors import Unavailable
-from worker.rollout.plan import plan_rollout
+from worker.rollout.plan import RegistryView, plan_rollout
 from worker.rollout.registry import process as registry_process
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.process import RegistryProcess
+from worker.rollout.registry.training_metrics import TrainingMetrics
 
 PATIENCE_S = 600.0
 """Timeout in seconds. It is generous, as a low-priority child can take a minute to import MLflow under load."""
@@ -109,6 +114,50 @@ def test_startup_uses_the_cached_view_while_the_registry_is_unchanged(uri, tmp_p
     Registry(uri, "heimdall")._client().set_registered_model_tag("heimdall", "heimdall.paused", "me")
     assert child_registry.view().paused == "me"
     child_registry.close()
+
+
+def test_metrics_are_read_apart_from_the_view_and_kept_for_a_restart(uri, tmp_path):
+    """A snapshot does not wait for metrics. Once they have been read, a restarted worker needs no child for them."""
+    direct = Registry(uri, "heimdall")
+    direct._client().log_metric(direct.find(version="1").run_id, "accuracy_m", 40)
+    first, stopped_early, restarted = (
+        RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S, kept=tmp_path / "registry.json")
+        for _ in range(3)
+    )
+    assert first.view().records["1"].metrics == first.find("1").metrics == {}
+    assert stopped_early.view() == first.view()
+    assert stopped_early.metrics() == {"1": {"accuracy_m": 40}}
+    assert restarted.view() == first.view(), "metrics alone must not count as a change"
+    assert (restarted.metrics(), restarted._child) == ({"1": {"accuracy_m": 40}}, None)
+
+
+def test_no_call_waits_for_metrics_and_close_aborts_their_reading(stand_in, tmp_path):
+    """While MLflow hangs on metrics, other calls are answered."""
+    registry = stand_in(f"if order['call'] == 'metrics': os.mkdir({str(tmp_path / 'asked')!r}); signal.pause()")
+    registry._last.keep(None, RegistryView({}, {}))
+    with ThreadPoolExecutor(1) as thread:
+        reading = thread.submit(registry.metrics)
+        wait_until((tmp_path / "asked").exists)
+        registry.mark_failed("1", "")
+        assert not reading.done()
+        registry.close()
+        assert isinstance(reading.exception(), Unavailable)
+
+
+async def test_failed_reading_of_metrics_is_logged_and_tried_again(child_registry, uri, monkeypatch):
+    """The background task survives a refusal, and shows the metrics once they can be read."""
+    direct = Registry(uri, "heimdall")
+    direct._client().log_metric(direct.find(version="1").run_id, "accuracy_m", 40)
+    record, training = child_registry.view().records["1"], TrainingMetrics(child_registry)
+    running = asyncio.create_task(training.run())
+    with capture_logs() as logs, monkeypatch.context() as refusing:
+        refusing.setattr(Registry, "metrics_of_version", Mock(side_effect=Unavailable("too many requests")))
+        training.refresh()
+        await until(lambda: any(entry["event"] == "model.metrics_unavailable" for entry in logs))
+    assert training.of(record) == {}
+    training.refresh()
+    await until(lambda: training.of(record) == {"accuracy_m": 40})
+    await cancel_all({running})
 
 
 def test_crashed_child_is_reported_and_replaced(stand_in):

@@ -44,7 +44,7 @@ class UndoableRegistry(Registry):
     """A writable registry client that can undo its last change."""
 
     def __init__(self, tracking_uri: str, name: str) -> None:
-        super().__init__(tracking_uri, name)
+        super().__init__(tracking_uri, name, with_metrics=False)
         self._writes: list[_Write] = []
 
     def parts(self) -> dict[str, str]:

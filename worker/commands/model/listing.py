@@ -70,7 +70,7 @@ def list_versions(tracking_uri: str, name: str, amqp_url: str) -> Listing:
         ModelRejected, Unavailable: the registry lacks the model, or does not answer.
         CaptureError: the broker's URL is not valid.
     """
-    registry = Registry(tracking_uri, name)
+    registry = Registry(tracking_uri, name, with_metrics=False)
     view, records = registry.view(), registry.records()
     fleet = fleet_figures(amqp_url, name)
     return Listing(name=name, versions=[_listed(record, view, fleet) for record in records], warnings=fleet.warnings)

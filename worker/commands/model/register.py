@@ -62,7 +62,7 @@ def register_model(wanted: Registration, console: Console) -> bool:
     Raises:
         NoSuchModel, ModelRejected, Unavailable: it cannot be registered.
     """
-    registry = Registry(wanted.tracking_uri, wanted.name)
+    registry = Registry(wanted.tracking_uri, wanted.name, with_metrics=False)
     if wanted.if_empty and not registry.is_empty():
         console.print(f"{wanted.name} already has a version, so nothing was registered.")
         return True

@@ -77,9 +77,11 @@ class Registry:
 
     Args:
         tracking_uri: URL of the MLflow server, or `sqlite:///…`.
+        with_metrics: whether `view` and `find` also read the versions' training metrics, which can take long.
     """
 
-    def __init__(self, tracking_uri: str, name: str) -> None:
+    def __init__(self, tracking_uri: str, name: str, *, with_metrics: bool = True) -> None:
+        self._with_metrics = with_metrics
         self._uri = tracking_uri
         self._name = name
         self._made: Any = None
@@ -147,6 +149,11 @@ class Registry:
             Unavailable: the registry does not answer.
         """
         return self._ask(lambda: self._find(version or self._of_alias(str(alias)), alias or ""))
+
+    def metrics_of_version(self, version: str) -> dict[str, float]:
+        """Return a version's training metrics. Raises the same errors as `find`."""
+        model_version = self._ask(lambda: self._client().get_model_version(self._name, version))
+        return self._ask(lambda: self._metrics(model_version.run_id, model_version.source))
 
     @contextmanager
     def download(self, record: VersionRecord, *, weights: bool = False) -> Iterator[Path]:
@@ -299,12 +306,14 @@ class Registry:
 
     def _record(self, model_version: Any, alias: str) -> VersionRecord:
         files = self._client().get_model_version_download_uri(self._name, model_version.version)
-        return replace(
-            self._listed(model_version),
-            alias=alias,
-            source=files,
-            metrics=self._metrics(model_version.run_id, model_version.source),
-        )
+        record = replace(self._listed(model_version), alias=alias, source=files)
+        if not self._with_metrics:
+            return record
+        try:
+            return replace(record, metrics=self._ask(lambda: self._metrics(model_version.run_id, model_version.source)))
+        except HeimdallError as error:
+            logger.warning("the metrics of version %s are left out: %s", record.version, error)
+            return record
 
     def _listed(self, model_version: Any) -> VersionRecord:
         """Convert an MLflow model version to a `VersionRecord`, omitting the fields that need further requests."""
@@ -327,7 +336,7 @@ class Registry:
             if error.error_code in _NOT_READABLE:
                 return {}
             raise
-        # NaN is not equal to itself, so a record with one would always seem to have changed.
+        # JSON has no NaN and no infinity.
         return {key: value for key, value in metrics.items() if math.isfinite(value)}
 
     def _fetch(self, source: str, label: str, directory: Path, *, weights: bool) -> None:
@@ -396,30 +405,35 @@ def _shortened(reason: str) -> str:
     return reason if len(reason) <= _MAX_REASON else f"{reason[:_MAX_REASON]}…"
 
 
-_registry = lru_cache(maxsize=1)(Registry)
+_registry = lru_cache(maxsize=1)(partial(Registry, with_metrics=False))
 
 
 def work(order: Line, tell: Tell) -> None:
     """Handle one registry call in the child of `RegistryProcess`, and send the result or error to the parent."""
-    registry, arguments = _registry(order["tracking_uri"], order["name"]), order["arguments"]
-    answer = None
     try:
-        match order["call"]:
-            case "prepare":
-                registry.prepare()
-            case "view":
-                answer = asdict(registry.view())
-            case "find":
-                answer = asdict(registry.find(**arguments))
-            case "fetch":
-                registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
-            case "mark_failed":
-                registry.mark_failed(**arguments)
-            case "try_tagging":
-                registry.try_tagging(**arguments)
+        answer = _answer(_registry(order["tracking_uri"], order["name"]), order["call"], order["arguments"])
     except ModelRejected as error:
         tell({"rejected": error.reason})
     except Unavailable as error:
         tell({"unavailable": str(error)})
     else:
         tell({"answer": answer})
+
+
+def _answer(registry: Registry, call: str, arguments: Line) -> Any:
+    match call:
+        case "prepare":
+            registry.prepare()
+        case "view":
+            return asdict(registry.view())
+        case "find":
+            return asdict(registry.find(**arguments))
+        case "metrics":
+            return {version: registry.metrics_of_version(version) for version in arguments["versions"]}
+        case "fetch":
+            registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
+        case "mark_failed":
+            registry.mark_failed(**arguments)
+        case "try_tagging":
+            registry.try_tagging(**arguments)
+    return None

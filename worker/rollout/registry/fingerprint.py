@@ -15,9 +15,9 @@ from base64 import b64encode
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
-from threading import Thread
+from threading import Lock, Thread
 from typing import Any, Final
 
 import aiohttp
@@ -132,28 +132,51 @@ class LastView:
         self._file = file
         self._fingerprint: str | None = None
         self._view: RegistryView | None = None
+        self._lacks_metrics = False
+        self._lock = Lock()  # The metrics are added by another thread.
 
     def at(self, fingerprint: str | None) -> RegistryView | None:
         """Return the cached snapshot if it matches this fingerprint, or else None."""
         if fingerprint is None:
             return None
-        if fingerprint != self._fingerprint:
-            self._read()
-        return self._view if fingerprint == self._fingerprint else None
+        with self._lock:
+            if fingerprint != self._fingerprint:
+                self._read()
+            return self._view if fingerprint == self._fingerprint else None
 
     def latest(self) -> RegistryView | None:
         """Return the cached snapshot regardless of its age, or None if there is none."""
-        if self._view is None:
-            self._read()
-        return self._view
+        with self._lock:
+            if self._view is None:
+                self._read()
+            return self._view
 
     def keep(self, fingerprint: str | None, view: RegistryView) -> None:
-        """Cache a new snapshot. If the file cannot be written, the snapshot is still kept in memory."""
-        self._fingerprint, self._view = fingerprint, view
-        if self._file is not None and fingerprint is not None:
-            with suppress(OSError):
-                self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
-                write_whole(self._file, orjson.dumps({"stamp": fingerprint, "view": asdict(view)}), mode=0o600)
+        """Cache a new snapshot, which has no metrics yet. If the file cannot be written, it is kept in memory."""
+        with self._lock:
+            self._fingerprint, self._view, self._lacks_metrics = fingerprint, view, True
+            self._write()
+
+    def lacking_metrics(self) -> RegistryView | None:
+        """Return the cached snapshot if its versions' metrics are still to be read, or else None."""
+        with self._lock:
+            return self._view if self._lacks_metrics else None
+
+    def add_metrics(self, view: RegistryView, metrics: Mapping[str, dict[str, float]]) -> None:
+        """Complete a snapshot with the metrics of each version, unless a newer one has replaced it."""
+        records = {version: replace(record, metrics=metrics[version]) for version, record in view.records.items()}
+        with self._lock:
+            if self._view is view:
+                self._view, self._lacks_metrics = replace(view, records=records), False
+                self._write()
+
+    def _write(self) -> None:
+        if self._file is None or self._fingerprint is None or self._view is None:
+            return
+        document = {"stamp": self._fingerprint, "view": asdict(self._view), "lacks_metrics": self._lacks_metrics}
+        with suppress(OSError):
+            self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
+            write_whole(self._file, orjson.dumps(document), mode=0o600)
 
     def _read(self) -> None:
         if self._file is None:
@@ -163,6 +186,7 @@ class LastView:
             view = parse_view(document["view"])
             if asdict(view) == document["view"]:  # Another release may not have read all fields.
                 self._fingerprint, self._view = document["stamp"], view
+                self._lacks_metrics = bool(document.get("lacks_metrics"))  # Up to 0.6.0, a snapshot always had them.
 
 
 def parse_view(document: Mapping[str, Any]) -> RegistryView:

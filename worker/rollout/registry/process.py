@@ -33,7 +33,8 @@ The time is long enough for one child to handle all steps of a promotion.
 class RegistryProcess:
     """Calls a `worker.rollout.registry.client.Registry` in a child process, which is restarted if it has died.
 
-    Every call blocks for a limited time: run it in a thread. Calls run one at a time; `close` cancels a waiting one.
+    Every call blocks for a limited time: run it in a thread. Calls run one at a time, except for `metrics`.
+    `close` cancels a waiting one.
 
     Args:
         tracking_uri: URL of the MLflow server, or `sqlite:///…`.
@@ -50,12 +51,13 @@ class RegistryProcess:
         self._download_s = download_s
         self._lock = threading.Lock()
         self._child: child.Child | None = None
+        self._borrowed: child.Child | None = None  # The child that is reading metrics.
         self._closed = False
         self._requested_at = 0.0
         self._last = LastView(kept)
 
     def view(self) -> RegistryView:
-        """Return a snapshot of the registry, reusing the cached snapshot if nothing has changed.
+        """Return a snapshot of the registry, reusing the cached snapshot if nothing has changed. See also `metrics`.
 
         Raises:
             ModelRejected, Unavailable: the `Registry` method of the same name failed or timed out.
@@ -72,6 +74,23 @@ class RegistryProcess:
     def last_view(self) -> RegistryView | None:
         """Return the cached snapshot without contacting the registry, or None if there is none."""
         return self._last.latest()
+
+    def metrics(self) -> dict[str, dict[str, float]]:
+        """Return the training metrics of each version in the cached snapshot. Call it from one thread at a time.
+
+        They are read once for each snapshot. No other call waits for this: it starts another child instead.
+
+        Raises:
+            ModelRejected, Unavailable: `Registry.metrics_of_version` failed or timed out.
+        """
+        if (view := self._last.lacking_metrics()) is None:
+            cached = self._last.latest()
+            return {version: record.metrics for version, record in cached.records.items()} if cached else {}
+        with _translating_os_errors(), self._borrowing_child() as running:
+            answer = self._call(running, "metrics", self._look_s, {"versions": list(view.records)})
+        metrics: dict[str, dict[str, float]] = _unpacked(answer)
+        self._last.add_metrics(view, metrics)
+        return metrics
 
     def find(self, version: str) -> VersionRecord:
         """Return the record of a model version.
@@ -110,8 +129,9 @@ class RegistryProcess:
     def close(self) -> None:
         """Kill the child permanently. Any call in progress and all later calls raise `Unavailable`."""
         self._closed = True
-        if (running := self._child) is not None:  # Another thread may remove it at the same time.
-            running.kill()
+        for running in (self._child, self._borrowed):  # Another thread may move or remove them at the same time.
+            if running is not None:
+                running.kill()
 
     def _end_idle_child(self) -> None:
         with self._lock:
@@ -120,19 +140,33 @@ class RegistryProcess:
                 self._child = None
 
     def _ask(self, call: str, limit_s: float, **arguments: Any) -> Any:
-        with self._lock:
-            if self._closed:
-                raise Unavailable("the worker is stopping: the registry is no longer queried")
-            try:
-                answer = self._call(self._ensure_child(), call, limit_s, arguments)
-            except OSError as error:  # Such as too many open files.
-                raise Unavailable(f"the process that queries the registry cannot be started: {error}") from error
+        with self._lock, _translating_os_errors():
+            answer = self._call(self._ensure_child(), call, limit_s, arguments)
             self._requested_at = time.monotonic()
-        if "rejected" in answer:
-            raise ModelRejected(answer["rejected"])
-        if "unavailable" in answer:
-            raise Unavailable(answer["unavailable"])
-        return answer["answer"]
+        return _unpacked(answer)
+
+    @contextmanager
+    def _borrowing_child(self) -> Iterator[child.Child]:
+        """Take the child away from the other calls. Afterwards, give it back unless they have started another."""
+        with self._lock:  # A call that waits here for a new child would have had to start it too.
+            self._borrowed = running = self._ensure_child()
+            self._child = None
+        try:
+            yield running
+        finally:
+            self._give_back(running)
+
+    def _give_back(self, running: child.Child) -> None:
+        with self._lock:
+            if self._child is None:
+                self._child = running
+            else:
+                running.close()
+            self._borrowed = None
+
+    def _refuse_if_closed(self) -> None:
+        if self._closed:
+            raise Unavailable("the worker is stopping: the registry is no longer queried")
 
     def _call(self, running: child.Child, call: str, limit_s: float, arguments: child.Line) -> child.Line:
         ended = running.run(self._settings | {"call": call, "arguments": arguments}, limit_s)
@@ -143,6 +177,7 @@ class RegistryProcess:
         return ended.lines[0]
 
     def _ensure_child(self) -> child.Child:
+        self._refuse_if_closed()
         if self._child is not None:
             if self._child.alive:
                 return self._child
@@ -152,3 +187,20 @@ class RegistryProcess:
             running.kill()
         self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.
         return running
+
+
+@contextmanager
+def _translating_os_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:  # Such as too many open files.
+        raise Unavailable(f"the process that queries the registry cannot be started: {error}") from error
+
+
+def _unpacked(answer: child.Line) -> Any:
+    """Return the result that a child has sent, or raise its error."""
+    if "rejected" in answer:
+        raise ModelRejected(answer["rejected"])
+    if "unavailable" in answer:
+        raise Unavailable(answer["unavailable"])
+    return answer["answer"]

@@ -103,15 +103,15 @@ def record(folder):
     succeed("model golden model/model.onnx scene.sigmf-meta -o model/contract.json")
     succeed("calibrate --receivers receivers.csv --arrivals references.csv --out clocks.csv")
     env = {name: value for name, value in os.environ.items() if name.startswith(("HEIMDALL_", "PYTHONPATH"))}
-    _write(folder / "answers.json", local_answers() | queue_answers(env))
+    write_by_name(folder / "answers.json", local_answers() | queue_answers(env))
     with redis.Redis.from_url(env["HEIMDALL_REDIS_URL"]) as store:
         outcomes = {job_id: store.get(RESULT_KEY.format(job_id)) for job_id in CASES["repeated"]}
-    _write(folder / "outcomes.json", {job_id: json.loads(body) for job_id, body in outcomes.items() if body})
+    write_by_name(folder / "outcomes.json", {job_id: json.loads(body) for job_id, body in outcomes.items() if body})
     for stored in map(Path, ("model/contract.json", "clocks.csv")):
         (folder / stored.name).write_bytes(stored.read_bytes())
 
 
-def _write(path, by_name):
+def write_by_name(path, by_name):
     """Write a dict as JSON with one entry per line, so that diffs are easy to read."""
     lines = ",\n".join(f"{json.dumps(name)}: {json.dumps(value)}" for name, value in by_name.items())
     path.write_text(f"{{\n{lines}\n}}\n", "utf-8")

@@ -1,21 +1,26 @@
 """Record a release for the backward compatibility tests. Run it with `make record-release COMMIT=…`.
 
-The code of that commit runs the test corpus on real servers. Its answers, stored data, built-in model and public API
-are saved in `released/COMMIT`.
+The code of that commit runs the test corpus on real servers. Its answers, job digests, stored data, built-in model and
+public API are saved in `released/COMMIT`.
 """
 
 import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+from packaging.version import Version
 
 from tests.promises.answers import CORPUS
 from worker.stack import rabbitmq, redis
 
 ROOT = Path(__file__).parents[2]
 RELEASED = Path(__file__).with_name("released")
+STABLE_BODIES_SINCE = Version("0.6.0")
+"""Earlier releases sent other jobs for some inputs, so theirs are not recorded."""
 
 
 def lay_out_corpus(release, folder):
@@ -43,9 +48,14 @@ def record(commit):
             "HEIMDALL_REDIS_URL": store.url,
             "HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{work}/mlflow.db",
         }
-        command = [sys.executable, "-m", "tests.promises.answers", release / "corpus"]
-        subprocess.run(command, cwd=work, env=env, check=True)
+        for module in ("answers", "bodies") if _version(Path(source)) >= STABLE_BODIES_SINCE else ("answers",):
+            command = [sys.executable, "-m", f"tests.promises.{module}", release / "corpus"]
+            subprocess.run(command, cwd=work, env=env, check=True)
     return release
+
+
+def _version(source):
+    return Version(tomllib.loads((source / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
 def _git(*words):

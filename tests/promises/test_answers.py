@@ -106,4 +106,4 @@ def test_every_corpus_case_was_accepted_by_at_least_one_release():
     """
     records = [json.loads(file.read_bytes()) for file in RELEASED.glob("*/corpus/answers.json")]
     accepted = {case for answers in records for case, answer in answers.items() if answer["exit_code"] != REFUSED}
-    assert accepted == {f"{group}: {name}" for group, cases in CASES.items() for name in cases}
+    assert accepted == {f"{group}: {name}" for group, cases in CASES.items() if group != "bodies" for name in cases}

@@ -30,6 +30,17 @@ PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
 """Internal endpoint that serves one worker process's metrics to the HTTP front end, which merges them."""
 FIGURES: Final = "/share/figures"
+_TOP_LEVEL_FIELDS: Final = (
+    "name",
+    "version",
+    "stage",
+    "created_at",
+    "mlflow_run_id",
+    "accuracy_meters",
+    "training_samples",
+    "last_reloaded",
+)
+"""Fields of `model` that `/model/info` repeats at its top level, where clients of the Heimdall system read them."""
 _SHARED_INTERVAL_S: Final = 2.0
 _SHARED_TTL_S: Final = 10
 
@@ -90,7 +101,7 @@ class ServedModelPages:
         model = self._describe(rollout.primary)
         return {
             "model": model,
-            **{name: model[name] for name in ("stage", "accuracy_meters")},
+            **{name: model[name] for name in _TOP_LEVEL_FIELDS},
             **self._figures(rollout.primary, fleet),
             "sample_rate": contract.sample_rate,
             "min_samples": contract.required_samples,

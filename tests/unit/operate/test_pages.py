@@ -58,14 +58,20 @@ def test_model_endpoints_describe_the_served_versions(pages, models, performance
     assert info["model"]["training_samples"] == 12
     assert (info["sample_rate"], info["min_samples"], info["level"]) == (48_000.0, 160, "dbfs")
     assert info["card"]["licence"] == "none"
-    named = {"stage", "accuracy_meters", "avg_latency_ms", "inference_count", "cache_hit_rate"}
-    assert {name: info[name] for name in named} == {
+    top_level = {
+        "name": "heimdall",
+        "version": "7",
         "stage": "Production",
+        "created_at": "2023-11-14T22:13:20.000000000Z",
+        "mlflow_run_id": "r",
         "accuracy_meters": info["model"]["accuracy"],
+        "training_samples": 12,
+        "last_reloaded": info["model"]["last_reloaded"],
         "avg_latency_ms": 250.0,
         "inference_count": 3,
         "cache_hit_rate": 0.0,
     }
+    assert {name: info[name] for name in top_level} == top_level
     assert [version["version"] for version in pages.versions()] == ["7", "8"]
     figures = orjson.loads(orjson.dumps(pages.performance()))
     assert [(f["inference_count"], f["latency_p50_ms"]) for f in figures] == [(3, 250.0), (0, None)]

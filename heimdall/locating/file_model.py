@@ -157,8 +157,8 @@ class FileModel:
             singly = (self._compute(run.part([row])) for row in range(len(run.samples)))  # Find the one at fault.
             return {sample: fix for located in singly for sample, fix in located.items()}
         took_s = time.perf_counter() - started
-        for sample in run.samples:
-            sample.times.inference += took_s
+        for times in {sample.times for sample in run.samples}:  # The items of a batch job share theirs.
+            times.inference += took_s
         try:
             fixes = read_fixes(self.model, list(zip([sample.job for sample in run.samples], outputs, strict=True)))
         except ValueError as error:  # A worker finds this out in its warm-up.

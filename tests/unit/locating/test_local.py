@@ -1,10 +1,13 @@
 """Tests for locating in-process, without a broker or worker."""
 
+import itertools
 import json
 import subprocess
 import sys
+import time
 import tracemalloc
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import onnx
@@ -16,7 +19,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError, LocalizationError, ModelRejected
 from heimdall.jobs.digests import input_digest
 from heimdall.local import Locator, locate
-from heimdall.locating import local
+from heimdall.locating import file_model, local
 from tests.support.captures import simulated, windows
 from tests.support.models import SAMPLE_RATE, contract, expected_position, tone, write_model
 from tests.support.networks import Layout
@@ -64,6 +67,14 @@ def test_batch_job_gives_one_result_or_error_per_window_and_reports_progress(mod
     assert (first.sample, second.sample, second.code, done) == (0, 1, "inference_failed", [1.0])
     with pytest.raises(CaptureError, match=r"Locator\.request"):
         locate(batch, model)
+
+
+def test_inference_time_of_a_batch_job_counts_each_run_once(model, monkeypatch):
+    """Four windows share one ONNX run, which takes one tick of a clock that advances whenever it is read."""
+    locator, ticks = Locator(model), itertools.count()
+    batch = capture(windows=windows(*[(0, 1024)] * 4))
+    monkeypatch.setattr(file_model, "time", SimpleNamespace(perf_counter=lambda: next(ticks), monotonic=time.monotonic))
+    assert locator.request(batch).inference_time_ms == 1000
 
 
 def test_wrong_sample_rate_is_rejected_unless_resampling_is_requested(model):

@@ -116,6 +116,9 @@ def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> No
     if "predictions" in members:
         members["total_time_ms"] = timings["total"]
         members["samples_per_second"] = len(members["predictions"]) / max(timings["total"] / 1000, 1e-9)
+        of_job = {name: members[name] for name in ("model_version", "timestamp")}
+        for prediction in members["predictions"]:  # Clients of the Heimdall system read each item like a single result.
+            prediction.update(of_job, inference_time_ms=timings["inference"])
     members["inference_time_ms"] = timings["inference"]
     members["timings_ms"] = timings
 

@@ -118,6 +118,6 @@ def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: st
     return [
         Failed(f"{name}[{outcome.sample}]", outcome, source)
         if isinstance(outcome, Problem)
-        else Found(f"{name}[{outcome.sample}]", SampleResult.model_construct(**job, **dict(outcome)), source)
+        else Found(f"{name}[{outcome.sample}]", SampleResult.model_construct(**dict(outcome) | job), source)
         for outcome in answer.predictions
     ]

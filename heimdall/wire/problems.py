@@ -10,6 +10,8 @@ from typing import Annotated, Final, Self
 
 from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema
 
+from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
+
 PROBLEM_TYPE_PREFIX: Final = "urn:heimdall:problem:"
 _CODE: Final = "[a-z][a-z0-9_]{0,63}"
 
@@ -247,6 +249,9 @@ class Problem(BaseModel):
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
     input_digest: str | None = Field(None, description="Digest of publisher and input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+    model_version: RepeatedVersion = None
+    inference_time_ms: RepeatedInferenceTime = None
+    timestamp: RepeatedTimestamp = None
 
     @property
     def remedy(self) -> str:

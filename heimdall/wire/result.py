@@ -6,6 +6,7 @@ from typing import Annotated, Any, Final, Literal, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
 from heimdall.wire.geo import Latitude, Longitude, Point
 from heimdall.wire.job import MAX_CONFIDENCE
 from heimdall.wire.presenter import presenter
@@ -349,6 +350,9 @@ class Prediction(Fix):
     """The fix for one item ("sample") of a batch job."""
 
     sample: int = Field(ge=0, description="Index of the sample within its batch job, from 0.")
+    model_version: RepeatedVersion = None
+    inference_time_ms: RepeatedInferenceTime = None
+    timestamp: RepeatedTimestamp = None
 
 
 class BatchResult(Presentable, JobFields):

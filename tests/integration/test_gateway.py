@@ -316,7 +316,9 @@ async def test_endpoints_of_the_original_specification_work_by_default(http: htt
         assert {"sigma_x", "sigma_y", "theta", "confidence_interval"} <= set(fix["uncertainty"])
         assert {"position", "model_version", "inference_time_ms", "timestamp", "cache_hit"} <= set(fix)
         batch = await http.post(f"{root}/predict/batch", json={"iq_samples": [iq(20)], "cache_enabled": True})
-        assert batch.raise_for_status().json()["predictions"][0]["position"] == fix["position"]
+        (item,) = batch.raise_for_status().json()["predictions"]
+        assert (item["position"], item["model_version"]) == (fix["position"], fix["model_version"])
+        assert {"inference_time_ms", "timestamp", "cache_hit"} <= set(item)
     info, versions, performance = [
         (await http.get(f"/model/{name}")).raise_for_status().json() for name in ("info", "versions", "performance")
     ]

@@ -182,13 +182,13 @@ def test_model_confidence_output_is_passed_through(tmp_path):
 
 
 def test_batch_result_has_one_prediction_per_item(version):
-    """Predictions are in request order, and job-level fields appear only at the top level."""
+    """Predictions are in request order, and the job's id and model appear only at the top level."""
     job = located(version, sigmf_message(3, info={"heimdall:samples": SAMPLES}))[0]
     result = BatchResult.model_validate_json(job.outcome.body)
     assert [prediction.sample for prediction in result.predictions] == [0, 1]
     assert result.samples_per_second == pytest.approx(2 / (result.total_time_ms / 1000))
     document = json.loads(job.outcome.body)
-    assert not set(document["predictions"][0]) & {"job_id", "model", "timestamp"}
+    assert not set(document["predictions"][0]) & {"job_id", "model"}
     for index, prediction in enumerate(document["predictions"]):
         assert_rfc7946(prediction["geojson"])
         assert prediction["geojson"]["features"][-1]["id"] == f"job-1/{index}/fix"
@@ -202,6 +202,14 @@ def half_broken(**changes):
     iq = np.frombuffer(sigmf_message(1).body * 2, "<c8").copy()
     iq[300] = np.nan
     return sigmf_message(1, body=iq.tobytes(), info={"heimdall:samples": NAN_IN_SECOND}, **changes)
+
+
+def test_each_batch_item_repeats_the_version_the_inference_time_and_the_timestamp(version):
+    """A fix and an error both have these fields of their batch result, in its JSON and after parsing."""
+    body = located(version, half_broken())[0].outcome.body
+    for result in (json.loads(body), BatchResult.model_validate_json(body).model_dump(mode="json")):
+        repeated = {"model_version": "7", **{name: result[name] for name in ("inference_time_ms", "timestamp")}}
+        assert [{name: item[name] for name in repeated} for item in result["predictions"]] == [repeated, repeated]
 
 
 def test_invalid_item_does_not_fail_the_rest_of_its_batch_job(version):

@@ -1,0 +1,23 @@
+"""The fields of a batch result that each of its items repeats, whether the item is a fix or a problem.
+
+They are optional, because workers up to 0.6.0 do not send them.
+"""
+
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from heimdall.wire.time import DateTime
+
+
+def _repeated(name: str) -> Any:
+    return Field(description=f"In an item of a batch result: the result's `{name}`.", exclude_if=_is_absent)
+
+
+def _is_absent(value: object) -> bool:
+    return value is None
+
+
+RepeatedVersion = Annotated[str | None, _repeated("model_version")]
+RepeatedInferenceTime = Annotated[float | None, _repeated("inference_time_ms")]
+RepeatedTimestamp = Annotated[DateTime | None, _repeated("timestamp")]

@@ -176,7 +176,7 @@ def _default(name: str, field: FieldInfo) -> str:
         return _DESCRIBED_DEFAULTS[name]
     if isinstance(field.default, SecretStr):
         return f"`{_masked(field.default.get_secret_value())}`"
-    return "none" if field.default in (None, (), "") else f"`{_plain(field.default)}`"
+    return "none" if field.default in (None, (), "", {}) else f"`{_plain(field.default)}`"
 
 
 def _masked(url: str) -> str:

@@ -188,6 +188,8 @@ def load_options(settings: Settings) -> LoadOptions:
     return LoadOptions(
         settings.max_batch_size,
         settings.require_golden,
-        SessionOptions(settings.providers, settings.intra_op_threads, settings.provider_fallback),
+        SessionOptions(
+            settings.providers, settings.intra_op_threads, settings.provider_fallback, settings.provider_options
+        ),
         ChildLimits(settings.proof_timeout_s, settings.proof_memory_bytes),
     )

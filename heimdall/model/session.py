@@ -1,9 +1,10 @@
 """An ONNX Runtime session, and the check of its graph against the contract."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -24,7 +25,9 @@ _DTYPES: Final = {
     "tensor(int32)": "int32",
     "tensor(bool)": "bool",
 }
+CPU: Final = "CPUExecutionProvider"
 _CUDA: Final = "CUDAExecutionProvider"
+_OPENVINO: Final = "OpenVINOExecutionProvider"
 _MAX_TEXT: Final = 600
 _SILENT: Final = 4  # Whatever fails is raised, too.
 _PLACE_IN_SOURCE: Final = re.compile(r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?")
@@ -42,11 +45,13 @@ class SessionOptions:
         providers: execution providers, preferred first.
         fallback: run without missing providers instead of refusing the model.
         intra_op_threads: threads per run. Always set, because the library's default is the number of the host's cores.
+        provider_options: ONNX Runtime's options for each provider, by the provider's name.
     """
 
-    providers: tuple[str, ...] = ("CPUExecutionProvider",)
+    providers: tuple[str, ...] = (CPU,)
     intra_op_threads: int = 1
     fallback: bool = False
+    provider_options: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 class Interrupter:
@@ -80,21 +85,19 @@ class OnnxSession:
 
     def __init__(self, path: Path, options: SessionOptions) -> None:
         requested = _available(options)
-        settings = ort.SessionOptions()
-        settings.intra_op_num_threads = options.intra_op_threads
-        settings.inter_op_num_threads = 1
-        settings.log_severity_level = _SILENT
-        # Spinning threads would occupy the core that decodes the next batch.
-        settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
         try:
-            self._session = _load(path, settings, requested)
-        except Exception as error:
-            raise ModelRejected(f"onnxruntime cannot load the model: {_brief(error)}") from error
+            self._session = _start(path, requested, options)
+        except ModelRejected:
+            if not options.fallback or requested == [CPU]:
+                raise
+            self._session = _start(path, [CPU], options)
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         """Providers in use, preferred first."""
         self.missing_providers = tuple(name for name in options.providers if name not in self.providers)
         """Configured providers that are not in use."""
-        if not options.fallback:
+        if options.fallback:
+            self._session.enable_fallback()
+        else:
             self._session.disable_fallback()  # Otherwise a failed run on the device would move the session to the CPU.
             self._refuse_missing()
         self.full_batch_s = float("inf")
@@ -138,15 +141,36 @@ class OnnxSession:
             raise ModelRejected(f"{first.found}: {first.remedy}")
 
 
-def _load(path: Path, settings: ort.SessionOptions, providers: list[str]) -> ort.InferenceSession:
+def _start(path: Path, providers: list[str], options: SessionOptions) -> ort.InferenceSession:
+    """Create a session on these providers, each with its options. Raise ModelRejected if that fails."""
+    settings = ort.SessionOptions()
+    settings.intra_op_num_threads = options.intra_op_threads
+    settings.inter_op_num_threads = 1
+    settings.log_severity_level = _SILENT
+    # Spinning threads would occupy the core that decodes the next batch.
+    settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
+    if providers[0] == _OPENVINO:  # It optimises the graph itself, and does not know ONNX Runtime's fused operators.
+        settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_DISABLE_ALL
     try:
-        return ort.InferenceSession(str(path), settings, providers=providers)
+        return _load(path, settings, [(name, dict(options.provider_options.get(name, {}))) for name in providers])
+    except Exception as error:
+        where = "" if providers == [CPU] else f" on {', '.join(providers)}"
+        raise ModelRejected(f"onnxruntime cannot load the model{where}: {_brief(error)}") from error
+
+
+def _load(
+    path: Path, settings: ort.SessionOptions, providers: list[tuple[str, dict[str, str]]]
+) -> ort.InferenceSession:
+    # With its own fallback, ONNX Runtime would only print why a provider fails, such as for a misspelt option.
+    create = partial(ort.InferenceSession, str(path), settings, providers=providers, enable_fallback=False)
+    try:
+        return create()
     except Exception as error:
         if "FusedMatMul" not in str(error):
             raise
     # Up to 1.25, the optimiser fuses a transposed float64 product into an operator that exists only for float32.
     # Solvers that users have stored contain such products.
-    return ort.InferenceSession(str(path), settings, providers=providers, disabled_optimizers=["MatmulTransposeFusion"])
+    return create(disabled_optimizers=["MatmulTransposeFusion"])
 
 
 def _available(options: SessionOptions) -> list[str]:
@@ -158,7 +182,7 @@ def _available(options: SessionOptions) -> list[str]:
     requested = [name for name in options.providers if name in known]
     if _CUDA in requested:
         ort.preload_dlls()
-    return requested
+    return requested or [CPU]
 
 
 def _tensor(node: ort.NodeArg) -> Tensor:

@@ -17,7 +17,7 @@ def shared_solver():
     def load_once(path, settings, providers):
         if path != BUILTIN:
             return load(path, settings, providers)
-        options = (settings.intra_op_num_threads, *providers)
+        options = (settings.intra_op_num_threads, repr(providers))
         if options not in loaded:
             loaded[options] = load(path, settings, providers)
         return loaded[options]

@@ -397,6 +397,7 @@ def test_setting_max_wait_disables_eager_batching(monkeypatch, line, eager):
         ("HEIMDALL_QUEUE_MAX_BYTES=9999999", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
         ("HEIMDALL_ROUTING_KEY=localize.vhf", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
         ("HEIMDALL_PROVIDER_FALLBACK=true", "", "HEIMDALL_PROVIDERS=CUDAExecutionProvider"),
+        ('HEIMDALL_PROVIDER_OPTIONS={"CUDA":{}}', "", "HEIMDALL_PROVIDERS=CUDA"),
         ("REDIS_PASSWORD=secret", "", "REDIS_HOST=redis"),
         ("RABBITMQ_PASSWORD=secret", "", "HEIMDALL_AMQP_URL=amqp://rabbitmq/"),
     ],
@@ -408,3 +409,21 @@ def test_setting_that_has_no_effect_is_reported_with_the_reason(monkeypatch, ign
     assert variable == ignored.partition("=")[0]
     assert reason.startswith(others.partition("=")[0])
     assert ignored_variables(read_from(monkeypatch, effective_with), os.environ) == {}
+
+
+def test_provider_options_become_the_text_that_onnx_runtime_takes(monkeypatch):
+    """Numbers, Booleans and nested JSON need no quotes of their own. An empty variable means no options."""
+    given = '{"A": {"device_id": 1, "cache": true, "path": "/c", "load_config": {"CPU": {"THREADS": "1"}}}}'
+    monkeypatch.setenv("HEIMDALL_PROVIDER_OPTIONS", given)
+    assert Settings().provider_options == {
+        "A": {"device_id": "1", "cache": "True", "path": "/c", "load_config": '{"CPU": {"THREADS": "1"}}'}
+    }
+    assert read_from(monkeypatch, "HEIMDALL_PROVIDER_OPTIONS=").provider_options == {}
+
+
+@pytest.mark.parametrize("given", ["device_id=1", '{"device_id": 1}', '[{"device_id": 1}]', '{"A": {"id": null}}'])
+def test_provider_options_of_another_form_are_refused_by_name(monkeypatch, given):
+    """The message names the variable, and says what would be right."""
+    monkeypatch.setenv("HEIMDALL_PROVIDER_OPTIONS", given)
+    (message,) = refusals(refusal())
+    assert message.startswith(("HEIMDALL_PROVIDER_OPTIONS: must be JSON with", "HEIMDALL_PROVIDER_OPTIONS: the option"))

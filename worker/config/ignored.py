@@ -37,6 +37,9 @@ def ignored_variables(settings: Settings, environment: Mapping[str, str]) -> dic
         for name in names
         if name in settings.model_fields_set and applies(settings)
     }
+    if unused := [name for name in settings.provider_options if name not in settings.providers]:
+        providers = variable_of("providers", environment)
+        ignored["HEIMDALL_PROVIDER_OPTIONS"] = f"{providers} does not list {', '.join(unused)}"
     # If the full URL is set, do not warn about its parts: other programs or Kubernetes may be using them.
     for name, (host, *parts) in COMPOSED.items():
         if name not in settings.model_fields_set:

@@ -20,6 +20,7 @@ from pydantic_settings import (
 
 from heimdall.wire.validation import faults
 from worker.config.aliases import specified, variables_of
+from worker.config.provider_options import parse_provider_options
 from worker.config.urls import check_amqp_url, check_redis_url, check_registry_uri
 from worker.jobs.claim_stores import USER, source_prefix
 
@@ -179,6 +180,11 @@ class Settings(BaseSettings):
     providers: Names = Field(
         ("CPUExecutionProvider",), description="ONNX Runtime execution providers, in order of preference."
     )
+    provider_options: Annotated[dict[str, dict[str, str]], NoDecode] = Field(
+        {},
+        description="ONNX Runtime's options for each execution provider, as JSON: "
+        '`{"CUDAExecutionProvider": {"device_id": 1}}`.',
+    )
     kernels: Literal["auto", "compiled", "numpy"] = Field(
         "auto",
         description="Signal-processing backend. `auto` uses the compiled kernels if they are built, `compiled` "
@@ -287,6 +293,11 @@ class Settings(BaseSettings):
     @classmethod
     def _split(cls, value: object) -> object:
         return tuple(part.strip() for part in value.split(",") if part.strip()) if isinstance(value, str) else value
+
+    @field_validator("provider_options", mode="before")
+    @classmethod
+    def _are_provider_options(cls, value: object) -> object:
+        return parse_provider_options(value)
 
     @field_validator("state_dir", mode="before")
     @classmethod

@@ -37,6 +37,7 @@ def prove_in_child(directory: Path, record: VersionRecord, options: LoadOptions)
         "max_batch_size": options.max_batch_size,
         "require_golden": options.require_golden,
         "providers": options.session.providers,
+        "provider_options": options.session.provider_options,
         "fallback": options.session.fallback,
     }
     ended = run_child(__name__, order, options.proof)
@@ -78,7 +79,9 @@ def _conditions(options: LoadOptions) -> str:
 
 def work(order: Line, tell: Tell) -> None:
     """Load the version in the child process, and report any rejection or read error to the parent."""
-    session = SessionOptions(tuple(order["providers"]), fallback=order["fallback"])
+    session = SessionOptions(
+        tuple(order["providers"]), fallback=order["fallback"], provider_options=order["provider_options"]
+    )
     options = LoadOptions(order["max_batch_size"], order["require_golden"], session)
     try:
         load_version(Path(order["directory"]), VersionRecord(**order["record"]), options)

@@ -7,7 +7,11 @@ from heimdall.errors import ModelRejected
 from heimdall.model import session as session_module
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.session import OnnxSession, SessionOptions
-from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input
+from tests.support.children import children_in_process  # noqa: F401
+from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input, write
+from worker.config import Settings
+from worker.factory import load_options
+from worker.rollout.proof import load_proven
 
 
 def session_of(path, shape=LINEAR):
@@ -70,6 +74,42 @@ def test_unavailable_execution_provider_is_rejected(tmp_path):
 
 
 GPU = ("CUDAExecutionProvider", "CPUExecutionProvider")
+
+
+@pytest.fixture
+def strict_gpu(monkeypatch):
+    """Imitate a CUDA provider that knows only the option `device_id`. Return the providers of each new session."""
+    create, requests = session_module.ort.InferenceSession, []
+
+    def create_on_cpu(path, settings, providers, **more):
+        requests.append(providers)
+        if unknown := set(dict(providers).get(GPU[0], {})) - {"device_id"}:
+            raise RuntimeError(f"Unknown provider option: {unknown.pop()}")
+        return create(path, settings, providers=GPU[1:], **more)
+
+    monkeypatch.setattr(session_module.ort, "get_available_providers", lambda: list(GPU))
+    monkeypatch.setattr(session_module.ort, "preload_dlls", lambda: None)
+    monkeypatch.setattr(session_module.ort, "InferenceSession", create_on_cpu)
+    return requests
+
+
+def test_validation_and_serving_give_each_provider_its_own_options(tmp_path, strict_gpu):
+    """The options in the settings reach the session of the validating child, and then that of the worker."""
+    settings = Settings(
+        providers=GPU, provider_options={GPU[0]: {"device_id": 1}}, provider_fallback=True, require_golden=False
+    )
+    load_proven(tmp_path, write(tmp_path, beside=contract()), load_options(settings))
+    assert strict_gpu == [[(GPU[0], {"device_id": "1"}), (GPU[1], {})]] * 2
+
+
+def test_provider_that_refuses_an_option_is_named_with_its_reason(tmp_path, strict_gpu):
+    """The model is rejected with ONNX Runtime's reason. If the fallback is allowed, it runs on the CPU instead."""
+    onnx.save(graph(), tmp_path / "model.onnx")
+    misspelt = {GPU[0]: {"device": "1"}}
+    with pytest.raises(ModelRejected, match=r"on CUDAExecutionProvider.*Unknown provider option: device"):
+        OnnxSession(tmp_path / "model.onnx", SessionOptions(GPU, provider_options=misspelt))
+    session = OnnxSession(tmp_path / "model.onnx", SessionOptions(GPU, fallback=True, provider_options=misspelt))
+    assert (session.missing_providers, strict_gpu[-1]) == (GPU[:1], [(GPU[1], {})])
 
 
 def test_silent_fallback_to_the_cpu_is_rejected(tmp_path, monkeypatch):

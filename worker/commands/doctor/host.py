@@ -9,18 +9,23 @@ import resource
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
 import aiohttp
 import onnxruntime as ort
+from onnxruntime.datasets import get_example
 
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.dsp.kernels import KernelsUnavailable, chosen_kernels
-from heimdall.errors import reason_of
+from heimdall.errors import ModelRejected, reason_of
 from heimdall.job_errors import ClaimMissing, JobError
+from heimdall.model.session import OnnxSession
 from worker.config import Settings, ignored_variables, unknown_variables
+from worker.config.settings import variable_of
+from worker.factory import load_options
 from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes
@@ -42,7 +47,7 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
     """
     yield HOST.well("releases", _releases())
     for finding in (
-        _providers(settings),
+        _providers(settings, environment),
         _kernels(),
         _descriptors(),
         _memory(settings, memory_limit()),
@@ -88,13 +93,25 @@ def _kernels() -> Finding:
     return HOST.well("kernels", f"compiled ({kernels.name})" if kernels.library else "numpy, as HEIMDALL_KERNELS asks")
 
 
-def _providers(settings: Settings) -> Finding:
+def _providers(settings: Settings, environment: Mapping[str, str]) -> Finding:
+    """Start the execution providers with their options, on a sample graph that ships with ONNX Runtime."""
     what, available = "ONNX Runtime providers", ort.get_available_providers()
-    missing = [name for name in settings.providers if name not in available]
-    if missing:
-        remedy = f"HEIMDALL_PROVIDERS may name {', '.join(available)} here; others need another package of ONNX Runtime"
-        return HOST.wrong(what, f"{', '.join(missing)} not here", remedy)
-    return HOST.well(what, ", ".join(settings.providers))
+    report = HOST.note if settings.provider_fallback else HOST.wrong
+    consequence = "; models will run without it" if settings.provider_fallback else ""
+    if missing := [name for name in settings.providers if name not in available]:
+        variable = variable_of("providers", environment)
+        remedy = f"{variable} may name {', '.join(available)} here; others need another package of ONNX Runtime"
+        return report(what, f"{', '.join(missing)} not here{consequence}", remedy)
+    try:
+        OnnxSession(Path(get_example("sigmoid.onnx")), replace(load_options(settings).session, fallback=False))
+    except ModelRejected as error:
+        remedy = "check HEIMDALL_PROVIDER_OPTIONS, and the provider's libraries and driver"
+        return report(what, f"{error}{consequence}", remedy)
+    described = (
+        f"{name} with {', '.join(options)}" if (options := settings.provider_options.get(name)) else name
+        for name in settings.providers
+    )
+    return HOST.well(what, "; ".join(described))
 
 
 def _descriptors() -> Finding:

@@ -113,6 +113,9 @@ For existing Heimdall deployments, the worker also accepts the variables below. 
 
 `MLFLOW_MODEL_STAGE` may only be `Production`. A worker serves the version with the alias `production`, and falls back
 to the `Production` stage if that alias does not exist.
+
+If a provider in `ONNXRUNTIME_PROVIDERS` is missing or cannot start, the worker logs `model.provider_missing` and serves
+without it, whatever `HEIMDALL_PROVIDER_FALLBACK` says.
 """
 
 

@@ -566,6 +566,17 @@ def test_missing_onnx_provider_is_reported(examine: Callable[..., Diagnosis]) ->
     assert diagnosis.code == 1
 
 
+def test_missing_provider_of_the_alternative_variable_is_only_a_note(
+    examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A worker starts without a provider of `ONNXRUNTIME_PROVIDERS`, so the doctor names it without failing."""
+    monkeypatch.setenv("ONNXRUNTIME_PROVIDERS", "CUDAExecutionProvider")
+    diagnosis = examine("--only", "machine")
+    (finding,) = [finding for finding in diagnosis.findings if finding["what"] == "ONNX Runtime providers"]
+    assert finding["found"] == "CUDAExecutionProvider not here; models will run without it"
+    assert (finding["cure"].split()[0], diagnosis.code) == ("ONNXRUNTIME_PROVIDERS", 0)
+
+
 def test_unusable_state_directory_is_reported(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
     """The check fails if a file blocks the path of the state directory."""
     (tmp_path / "file").touch()

@@ -427,3 +427,21 @@ def test_provider_options_of_another_form_are_refused_by_name(monkeypatch, given
     monkeypatch.setenv("HEIMDALL_PROVIDER_OPTIONS", given)
     (message,) = refusals(refusal())
     assert message.startswith(("HEIMDALL_PROVIDER_OPTIONS: must be JSON with", "HEIMDALL_PROVIDER_OPTIONS: the option"))
+
+
+@pytest.mark.parametrize(
+    ("line", "providers", "fallback"),
+    [
+        ("ONNXRUNTIME_PROVIDERS=CUDA,CPU", ("CUDA", "CPU"), True),
+        ('ONNXRUNTIME_PROVIDERS=["CUDA","CPU"]', ("CUDA", "CPU"), True),
+        ("ONNXRUNTIME_PROVIDERS=CUDA HEIMDALL_PROVIDER_FALLBACK=false", ("CUDA",), True),
+        ("ONNXRUNTIME_PROVIDERS=CUDA HEIMDALL_PROVIDERS=Tensorrt", ("Tensorrt",), False),
+        ("ONNXRUNTIME_PROVIDERS=CPUExecutionProvider", ("CPUExecutionProvider",), False),
+        ("ONNXRUNTIME_PROVIDERS=", ("CPUExecutionProvider",), False),
+    ],
+)
+def test_providers_of_the_alternative_variable_may_be_missing(monkeypatch, line, providers, fallback):
+    """`ONNXRUNTIME_PROVIDERS` chooses the providers, but cannot stop a worker that used to ignore it."""
+    settings = read_from(monkeypatch, line)
+    assert (settings.providers, settings.provider_fallback) == (providers, fallback)
+    assert ignored_variables(settings, os.environ) == {}

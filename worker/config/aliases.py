@@ -3,16 +3,19 @@
 Deployments of the wider Heimdall system use these names.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
+PROVIDERS: Final = "ONNXRUNTIME_PROVIDERS"
 DIRECT: Final = {
     "RABBITMQ_URL": "amqp_url",
     "REDIS_URL": "redis_url",
     "REDIS_CACHE_TTL_SECONDS": "cache_ttl_s",
     "MLFLOW_TRACKING_URI": "mlflow_tracking_uri",
     "MLFLOW_MODEL_NAME": "model_name",
+    PROVIDERS: "providers",
 }
 """Maps each alternative environment variable to the setting that it provides."""
 COMPOSED: Final = {
@@ -41,10 +44,23 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
     """
     _check_stage(environment.get(STAGE))
     values = {setting: environment[name] for name, setting in DIRECT.items() if environment.get(name)}
+    if "providers" in values:  # Programs that use pydantic's settings take it as a JSON list.
+        values["providers"] = re.sub(r"""[]["']""", "", values["providers"])
     for setting, names in COMPOSED.items():
         if setting not in values and environment.get(names[0]):
             values[setting] = _url(setting, names, environment)
     return values
+
+
+def overriding(environment: Mapping[str, str]) -> dict[str, bool]:
+    """Return the settings that an alternative variable implies, even against the `HEIMDALL_*` variables.
+
+    Releases up to 0.6.0 ignored `ONNXRUNTIME_PROVIDERS` and ran on the CPU. A deployment that lists a missing provider
+    there must still start.
+    """
+    is_used = not any(name.upper() == "HEIMDALL_PROVIDERS" for name in environment)
+    may_be_missing = environment.get(PROVIDERS, "").strip() not in {"", "CPUExecutionProvider"}
+    return {"provider_fallback": True} if is_used and may_be_missing else {}
 
 
 def variables_of(setting: str, environment: Mapping[str, str]) -> str:

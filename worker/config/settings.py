@@ -19,7 +19,7 @@ from pydantic_settings import (
 )
 
 from heimdall.wire.validation import faults
-from worker.config.aliases import specified, variables_of
+from worker.config.aliases import overriding, specified, variables_of
 from worker.config.provider_options import parse_provider_options
 from worker.config.urls import check_amqp_url, check_redis_url, check_registry_uri
 from worker.jobs.claim_stores import USER, source_prefix
@@ -71,7 +71,8 @@ class Settings(BaseSettings):
         file_secret_settings: PydanticBaseSettingsSource,  # noqa: ARG003
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Return the sources of settings in order of precedence."""
-        return init_settings, env_settings, InitSettingsSource(settings_cls, specified(os.environ))
+        implied = InitSettingsSource(settings_cls, overriding(os.environ))
+        return init_settings, implied, env_settings, InitSettingsSource(settings_cls, specified(os.environ))
 
     amqp_url: SecretStr = Field(
         SecretStr("amqp://guest:guest@127.0.0.1/"),

@@ -12,7 +12,7 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.model.files import CONTRACT_NAME, contract_beside
 from heimdall.model.golden import fix_deviation
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -21,31 +21,33 @@ from heimdall.wire.validation import explain
 _MAX_REPORTED: Final = 3
 
 
-def load_model(path: Path, options: SessionOptions) -> tuple[Model, bytes]:
+def load_model(path: Path, options: SessionOptions, contract_file: Path | None = None) -> tuple[Model, bytes]:
     """Load a graph, and check it against its contract. Returns the model with the contract's bytes.
+
+    Args:
+        contract_file: a contract to use instead of the model's own.
 
     Raises:
         ModelRejected: the message says what is wrong.
         OSError: the contract's file cannot be read.
     """
     session = OnnxSession(path, options)
-    contract, text = read_contract(path, session)
+    contract, text = read_contract(path, session, contract_file)
     session.check(contract)
     return Model.of(contract, session), text
 
 
-def read_contract(path: Path, session: OnnxSession) -> tuple[ModelContract, bytes]:
+def read_contract(path: Path, session: OnnxSession, file: Path | None = None) -> tuple[ModelContract, bytes]:
     """Return a model file's contract, both parsed and as raw bytes.
 
-    If the file is named `model.onnx`, a `contract.json` beside it overrides the embedded contract. For other file
-    names, `contract.json` may belong to a different model, so it is only used if no contract is embedded.
+    It is read from `file` if that is given, or else from where `contract_beside` says.
 
     Raises:
         ModelRejected: there is no contract, or it is not valid.
     """
-    text, sidecar = session.metadata.get(METADATA_KEY, "").encode(), path.with_name(CONTRACT_NAME)
-    if sidecar.exists() and (path.name == MODEL_NAME or not text):
-        text = sidecar.read_bytes()
+    embedded = session.metadata.get(METADATA_KEY, "").encode()
+    file = file or contract_beside(path, has_embedded=bool(embedded))
+    text = embedded if file is None else file.read_bytes()
     if not text:
         raise ModelRejected(f"no contract: neither {CONTRACT_NAME} beside the model nor {METADATA_KEY} in its metadata")
     try:

@@ -1,4 +1,4 @@
-"""Files of a model version: their names and digests."""
+"""Files of a model version: their names and digests, and where the contract is."""
 
 import hashlib
 from pathlib import Path
@@ -6,6 +6,16 @@ from typing import Final
 
 MODEL_NAME: Final = "model.onnx"
 CONTRACT_NAME: Final = "contract.json"
+
+
+def contract_beside(model: Path, *, has_embedded: bool) -> Path | None:
+    """Return the `contract.json` that applies to a model file, or None if there is none.
+
+    Beside a file named `model.onnx`, it overrides the embedded contract. Beside any other file, it may belong to a
+    different model, so it applies only if no contract is embedded.
+    """
+    beside = model.with_name(CONTRACT_NAME)
+    return beside if beside.exists() and (model.name == MODEL_NAME or not has_embedded) else None
 
 
 def file_digest(path: Path) -> str:

@@ -18,7 +18,7 @@ from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.model.files import MODEL_NAME, contract_beside
 from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
 from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
@@ -130,7 +130,7 @@ def check_readable(path: Path) -> None:
 def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:  # noqa: ARG001 - as the others
     path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
     check_readable(path)
-    yield Candidate(source, path, None)
+    yield Candidate(source, path, _contract_of(path))
 
 
 @contextmanager
@@ -145,7 +145,8 @@ def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Ca
         raise NoSuchModel(f"{source}: {error}") from error
     lineage = _lineage(f"models:/{record.name}/{record.version}", record.training_run)
     with registry.download(record, weights=weights) as directory:
-        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), record, record.metrics, lineage)
+        model = directory / MODEL_NAME
+        yield Candidate(source, model, _contract_of(model), record, record.metrics, lineage)
 
 
 @contextmanager
@@ -157,16 +158,21 @@ def _logged(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candid
             metrics, lineage = registry.metrics_of_logged(source), _lineage(source, registry.run_of_logged(source))
         except ModelRejected as error:
             raise NoSuchModel(f"{source}: {error}") from error
-        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), metrics=metrics, lineage=lineage)
+        model = directory / MODEL_NAME
+        yield Candidate(source, model, _contract_of(model), metrics=metrics, lineage=lineage)
 
 
 def _lineage(source: str, run_id: str | None) -> dict[str, str]:
     return {SOURCE_TAG: source} | ({TRAINING_RUN_TAG: run_id} if run_id else {})
 
 
-def _contract_in(directory: Path) -> Path | None:
-    file = directory / CONTRACT_NAME
-    return file if file.exists() else None
+def _contract_of(model: Path) -> Path | None:
+    if contract_beside(model, has_embedded=False) is None:  # Then the model need not be read.
+        return None
+    has_embedded = False
+    with suppress(ValueError):  # Each command has its own way to say that this is no model.
+        has_embedded = bool(read_onnx(model).metadata.get(METADATA_KEY))
+    return contract_beside(model, has_embedded=has_embedded)
 
 
 def contract_document(found: Candidate) -> Document:

@@ -35,7 +35,7 @@ ModelArgument = Annotated[
 ]
 Contract = Annotated[
     Path | None,
-    option("--contract FILE", "contract.json; default: the model's own."),
+    option("--contract FILE", "The contract; default: the model's own, or contract.json beside it."),
 ]
 MaxBatch = Annotated[int, option("--max-batch N", "Largest batch to try.", min=1, max=1024)]
 Metrics = Annotated[

@@ -36,15 +36,15 @@ ModelPath = str | os.PathLike[str]
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
-def load_here(model: ModelPath | None) -> Here:
-    """Load and validate a model for in-process use. See `Locator` for the argument and the errors."""
-    if missing := [name for name in _EXTRA if find_spec(name) is None]:
+def load_here(model: ModelPath | None, contract: Path | None = None, name: str | None = None) -> Here:
+    """Load and validate a model for in-process use. See `Locator` for `model` and the errors, and `FileModel`."""
+    if missing := [package for package in _EXTRA if find_spec(package) is None]:
         raise CaptureError(
             f'locating in this process needs {", ".join(missing)}: in Heimdall\'s folder, run pip install ".[local]"'
         )
     from heimdall.locating.file_model import FileModel  # noqa: PLC0415 - this module imports without the extra
 
-    return Here(FileModel(BUILTIN if model is None else Path(model)))
+    return Here(FileModel(BUILTIN if model is None else Path(model), contract, name))
 
 
 class Locator:

@@ -11,11 +11,11 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
-from heimdall.commands.common.backend import BackendOptions
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import progress_bar, silence_amqp, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import AsJson, option
+from heimdall.commands.evaluate_model import EvaluatedModel
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import Gate, parse_gate
 from heimdall.evaluation.labels import Labelled, find_labelled
@@ -56,7 +56,7 @@ app = command_app()
 def evaluate_command(  # noqa: PLR0913 - a command's options
     datasets: Datasets,
     *,
-    backend: BackendOptions,
+    backend: EvaluatedModel,
     fail_if: FailIf = None,
     out: Out = None,
     timeout: Timeout = _TIMEOUT_S,
@@ -86,7 +86,7 @@ def _create_output_folder(out: Path | None) -> None:
 
 
 def _ask(
-    backend: BackendOptions, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
+    backend: EvaluatedModel, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
 ) -> list[Scene]:
     silence_amqp()
     notes: list[Sequence[str]] = []

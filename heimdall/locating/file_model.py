@@ -51,19 +51,24 @@ _DECODED_BYTES: Final = 8
 class FileModel:
     """A model that is loaded from an ONNX file and validated against its golden test vectors.
 
+    Args:
+        contract: a contract file to use instead of the model's own.
+        name: the model's name in results and messages, if its file is only a temporary copy.
+
     Raises:
         ModelRejected: the message names the file, and what is wrong with it.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, contract: Path | None = None, name: str | None = None) -> None:
         try:
-            self.reference = {"name": path.stem, "version": _LOCAL, "digest": file_digest(path), "alias": _LOCAL}
-            self.model, _ = load_model(path, SessionOptions())
+            digest = file_digest(path)
+            self.reference = {"name": name or path.stem, "version": _LOCAL, "digest": digest, "alias": _LOCAL}
+            self.model, _ = load_model(path, SessionOptions(), contract)
             check_golden(self.model)
         except OSError as error:
             raise ModelRejected(f"{error.filename or path}: {error.strerror}") from None
         except ModelRejected as error:
-            raise ModelRejected(f"{path}: {error.reason}") from None
+            raise ModelRejected(f"{name or path}: {error.reason}") from None
 
     def answer(
         self, jobs: Sequence[LocalJob], headers: JobHeaders, progress: Progress | None = None

@@ -653,3 +653,39 @@ def test_list_command_shows_registered_versions_without_a_broker(run, model, tra
     assert rows == [["2", "canary", None, "rolled back"], ["1", "production", "run-1", None]]
     assert listing["warnings"][0].startswith("there are no figures")
     assert "rolled back: [red]drifts\\u001b[2J" in run("list").stdout
+
+
+def test_evaluate_takes_the_addresses_and_contracts_of_the_model_commands(
+    run: Run, model: Path, name: str, tracking_uri: str, nobody: str, tmp_path: Path
+) -> None:
+    """A file and its registered version give the same figures. `--contract` replaces the contract of either."""
+    (tmp_path / "drives").mkdir()
+    truth = {"core:sample_start": 0, "heimdall:truth": {"type": "Point", "coordinates": [7.6, 45.0]}}
+    (tmp_path / "drives/a.sigmf-meta").write_text(json.dumps(metadata() | {"annotations": [truth]}))
+    (tmp_path / "drives/a.sigmf-data").write_bytes(tone())
+    wider = tmp_path / "wider.json"
+    wider.write_text(json.dumps(contract(uncertainty={"output": "uncertainty", "kind": "sigma", "scale": 3})))
+    assert run("register", model, "--no-check", "--alias", "production").exit_code == 0
+
+    def evaluate(*arguments: object) -> Result:
+        environment = {"HEIMDALL_MLFLOW_TRACKING_URI": tracking_uri, "HEIMDALL_AMQP_URL": f"amqp://{nobody}/"}
+        line = ["evaluate", tmp_path / "drives", "--json", *arguments]
+        return CliRunner().invoke(app, list(map(str, line)), env=environment)
+
+    def variance(*arguments: object) -> float:
+        (scene,) = json.loads(evaluate("--model", *arguments).stdout)["scenes"]
+        assert scene["model"]["digest"] == file_digest(model)
+        return scene["covariance_m2"][0][0]
+
+    own = variance(model)
+    for address in (model, f"models:/{name}/1", f"models:/{name}@production"):
+        assert (variance(address), variance(address, "--contract", wider)) == pytest.approx((own, 9 * own))
+    for arguments, words in (
+        (("--model", f"models:/{name}/2"), f"models:/{name}/2: "),
+        (("--model", f"models:/{name}/1", "--tracking-uri", "mlflow:5000"), "--tracking-uri must"),
+        (("--model", model, "--contract", tmp_path / "none.json"), "none.json: No such file"),
+        (("--model", "builtin", "--contract", wider), "the graph has no input"),
+        (("--contract", wider), "--contract does not apply without --model"),
+    ):
+        refused = evaluate(*arguments)
+        assert (refused.exit_code, words in refused.stderr) == (2, True), refused.output

@@ -53,6 +53,8 @@ RULES: Final = (
         True,
     ),
     Rule("locate evaluate", "--routing-key", "it chooses the workers of a model", not_with="--local --model"),
+    Rule("evaluate", "--contract", "workers use the contract of their version", needs="--model --local"),
+    Rule("evaluate", "--tracking-uri", "it is for a model in MLflow", needs="--model", is_harmless=True),
     Rule("locate", "--truth", "it is for workers; --mark shows a fix's distance", "", "--local --model", True),
     Rule("locate follow result", "--stale", "it is for Cursor on Target", needs="--cot", is_harmless=True),
     Rule("locate follow result", "--shared-error", "it is for tracks", needs="--tracks", is_harmless=True),

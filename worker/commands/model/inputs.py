@@ -17,6 +17,7 @@ from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
+from heimdall.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
 from heimdall.model.files import MODEL_NAME, contract_beside
 from heimdall.solver import BUILTIN
@@ -25,7 +26,6 @@ from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 
-_SCHEMES: Final = ("models:", "runs:")
 _FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/RUN/PATH or models:/m-ID"
 _LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
 _REFERENCE: Final = re.compile(r"models:/+(?P<name>[A-Za-z0-9_.-]{1,64})(?:@(?P<alias>[\w.-]+)|/(?P<version>[0-9]+))")
@@ -79,7 +79,7 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     """
     if contract is not None:
         check_readable(contract)
-    if not source.startswith(_SCHEMES):
+    if not source.startswith(MLFLOW_SCHEMES):
         provide = _local
     elif _LOGGED.fullmatch(source):
         provide = _logged
@@ -128,7 +128,7 @@ def check_readable(path: Path) -> None:
 
 @contextmanager
 def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:  # noqa: ARG001 - as the others
-    path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
+    path = BUILTIN if names_builtin(source) else Path(source)
     check_readable(path)
     yield Candidate(source, path, _contract_of(path))
 

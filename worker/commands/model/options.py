@@ -10,6 +10,7 @@ import orjson
 import typer
 
 from heimdall.commands.common.parameters import option
+from heimdall.model.addresses import ADDRESS_HELP
 from heimdall.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
@@ -26,13 +27,7 @@ class Alias(StrEnum):
     NONE = "none"
 
 
-ModelArgument = Annotated[
-    str,
-    typer.Argument(
-        metavar="MODEL",
-        help="An .onnx file, builtin, models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH or models:/m-ID.",
-    ),
-]
+ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", help=ADDRESS_HELP)]
 Contract = Annotated[
     Path | None,
     option("--contract FILE", "The contract; default: the model's own, or contract.json beside it."),

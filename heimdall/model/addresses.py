@@ -1,0 +1,14 @@
+"""The ways in which commands let users name a model: a file, `builtin`, or an address in MLflow."""
+
+from pathlib import Path
+from typing import Final
+
+MLFLOW_SCHEMES: Final = ("models:", "runs:")
+ADDRESS_HELP: Final = (
+    "An .onnx file, builtin, models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH or models:/m-ID."
+)
+
+
+def names_builtin(address: str) -> bool:
+    """Return whether an address means the built-in model. A file named `builtin` takes precedence."""
+    return address == "builtin" and not Path(address).is_file()

@@ -93,13 +93,38 @@ def test_recording_provides_the_sample_rate_and_receiver_order():
     assert (contract.sample_rate, contract.receivers.min_present) == (48_000, 14)
 
 
+def columns(*names):
+    """Return the `--set` value that names the columns of an input."""
+    return {"columns": [{"name": name} for name in names]}
+
+
 @pytest.mark.parametrize(
-    "file", [graph(shape=("batch", 3, 128, 9)), graph(Tensor("positions", "float32", ("batch", 14, 3)))]
+    ("file", "values", "has_slots", "questions"),
+    [
+        (graph(name="power", shape=("batch", 14, 1)), {}, True, []),
+        (graph(name="power", shape=("batch", "receivers", 1)), {}, True, []),
+        (graph(name="table", shape=("batch", 14, 2)), columns("rssi_dbm", "snr_db"), True, []),
+        (graph(name="table", shape=("batch", 14, 3)), {}, True, ["receivers/slots"]),
+        (graph(Tensor("ids", "int64", ("batch", 14))), {"table": "row"}, True, []),
+        (graph(name="table", shape=("batch", 14, 3)), columns("rssi_dbm", "lat", "lon"), False, []),
+        (graph(Tensor("ids", "int64", ("batch", 14))), {"table": {"a": 0}}, False, []),
+        (graph(Tensor("positions", "float32", ("batch", 14, 3))), {}, False, []),
+        (graph(), {"receivers/set/max": 14}, False, ["receivers/set"]),
+    ],
 )
-def test_receiver_order_is_left_unset_if_it_cannot_be_inferred_from_the_recording(file):
-    """No receiver slots are drafted if the receiver count differs or the model takes positions as input."""
-    found = draft(file, None, Stated(recording=RECORDING))
-    assert ("slots" in found.document["receivers"], "receivers/set" in found.unsure) == (False, True)
+def test_slots_are_drafted_unless_the_inputs_identify_the_receivers(file, values, has_slots, questions):
+    """A network without receiver positions or ids gets slots. The draft asks if it cannot know, and obeys `--set`."""
+    found = draft(file, None, Stated(recording=RECORDING, values=values))
+    receivers = found.document["receivers"]
+    assert (len(receivers.get("slots", ())), "set" in receivers) == ((14, False) if has_slots else (0, True))
+    assert [place for place in found.missing | found.unsure if place.startswith("receivers/s")] == questions
+
+
+def test_draft_explains_why_a_recording_of_other_receivers_gives_no_slots():
+    """If the recording does not have one receiver per row, the draft says so, and what can go wrong without slots."""
+    found = draft(graph(shape=("batch", 16, 128, 9)), None, Stated(recording=RECORDING))
+    assert "slots" not in found.document["receivers"]
+    assert found.unsure["receivers/set"].startswith("the recording names 14 receivers")
 
 
 def test_draft_asks_for_padding_if_receivers_may_be_missing():

@@ -14,6 +14,7 @@ from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import LogMelInput
 from worker.commands.model.init.guesses import Document, Questions
 from worker.commands.model.init.known_values import value_at
+from worker.commands.model.init.slots import draft_slots
 from worker.commands.model.inputs import NoSuchModel
 
 
@@ -46,11 +47,6 @@ _PRESETS: Final[dict[Preset, Document]] = {
     Preset.TORCHAUDIO: _COMMON_DEFAULTS
     | {"n_fft": 400, "boundary": "centre_reflect", "mel_scale": "htk", "filter_norm": "none", "peak": None},
 }
-_WITHOUT_POSITIONS: Final = {"log_mel", "iq", "receiver_mask"}
-"""Features that carry no receiver position.
-
-A model that uses only these features must have been trained with a fixed receiver in each input row.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,16 +105,24 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
             questions.setdefault("min_samples", "minimum number of samples per receiver")
     for place, value in (
         *(_of_preset(document, mels, stated.preset) if stated.preset else ()),
-        *(_of_recording(document, set(features.values()), stated.recording) if stated.recording else ()),
+        *([("sample_rate", stated.recording.sample_rate)] if stated.recording else ()),
         *((place, value) for key, value in stated.values.items() for place in _places(document, features, key)),
     ):
         answer(place, value)
-    if value_at(document, "receivers/slots"):
-        answer("receivers/set", None)
-        del document["receivers"]["set"]
+    _choose_receivers(document, questions, stated)
     for place, value in _implied(document, mels, stated.preset, masked="receiver_mask" in features.values()):
         if place in questions and value is not None:
             answer(place, value)
+
+
+def _choose_receivers(document: Document, questions: Questions, stated: Stated) -> None:
+    """Draft slots unless `--set` chooses a set of receivers, and remove the set if there are slots."""
+    if stated.recording and not any(key == "receivers" or key.startswith("receivers/set") for key in stated.values):
+        draft_slots(document, questions, stated.recording.receivers)
+    if value_at(document, "receivers/slots"):
+        document["receivers"].pop("set", None)
+        for place in ("receivers/set", "receivers/set/max"):
+            questions.pop(place, None)
 
 
 def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:
@@ -128,13 +132,6 @@ def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[
         yield f"{mel}/axes", value_at(document, f"{mel}/axes")  # Both libraries put the frames after the bands.
         if value_at(document, f"{mel}/frames"):
             yield from ((f"{mel}/frames/place", "start"), (f"{mel}/frames/pad", "zeros"))
-
-
-def _of_recording(document: Document, features: set[str], recording: JobDataset) -> Iterator[tuple[str, Any]]:
-    yield "sample_rate", recording.sample_rate
-    if features <= _WITHOUT_POSITIONS and len(recording.receivers) == value_at(document, "receivers/set/max"):
-        slots = [receiver.model_dump(mode="json", include={"id", "geolocation"}) for receiver in recording.receivers]
-        yield "receivers/slots", slots
 
 
 def _places(document: Document, features: Mapping[str, str], key: str) -> list[str]:

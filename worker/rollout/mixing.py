@@ -12,14 +12,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import ModelRejected
+from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
 
 _SEED: Final = 1
 _METRES_PER_DEGREE: Final = 111_320.0
 _SHIFT_M: Final = 1.0
-_ROUNDING: Final = 1e-6
-"""Relative error of single precision after a few operations."""
+_ROUNDING: Final = 4e-6
+"""Relative rounding error of a deep network in single precision.
+
+Kernels add in another order for another batch size, which commonly changes a result by 1e-6.
+"""
 _CHANGE: Final = 0.01
 
 
@@ -101,9 +105,18 @@ def _compare(model: Model, alone: Outputs, batched: Outputs, size: int) -> None:
             )
 
 
+def rounding_tolerance(contract: ModelContract, name: str, expected: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return by how much rounding alone may change each number of one item's raw output between batch sizes."""
+    sizes = np.abs(np.nan_to_num(expected))
+    is_absolute = name == contract.position.output and contract.position.frame == "wgs84_deg"
+    if not is_absolute:  # A number near zero is a sum of terms as large as its neighbours', and no more exact.
+        sizes = np.full_like(sizes, sizes.max(initial=0.0))
+    return _ROUNDING * sizes
+
+
 def _tolerance(model: Model, name: str, expected: NDArray[np.float64]) -> NDArray[np.float64]:
-    position = model.contract.position
+    position, rounding = model.contract.position, rounding_tolerance(model.contract, name, expected)
     if name != position.output:
-        return _CHANGE * np.abs(expected) + 1e-4
+        return _CHANGE * np.abs(expected) + 1e-4 + rounding
     unit_m = np.abs(np.asarray(position.scale)) * (1.0 if position.frame == "enu_m" else _METRES_PER_DEGREE)
-    return np.asarray(_SHIFT_M / unit_m + _ROUNDING * np.abs(expected))
+    return np.asarray(_SHIFT_M / unit_m + rounding)

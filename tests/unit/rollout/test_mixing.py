@@ -8,6 +8,7 @@ from onnx import helper, numpy_helper
 from heimdall.errors import ModelRejected
 from heimdall.model.files import file_digest
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, tensor_golden, write
+from tests.unit.commands.models import failures, proven, report_on
 from worker.rollout.loading import LoadOptions, load_version
 
 
@@ -74,3 +75,49 @@ def test_fixed_batch_graph_needs_max_batch_in_its_contract(tmp_path):
         tmp_path, shape, beside=contract(inputs=inputs, golden=[tensor_golden(Shape(mask=""))], max_batch=1)
     )
     assert load_version(tmp_path, written, LoadOptions(8)).label == "7"
+
+
+def shifted_in_batches(difference):
+    """Return a change that adds `difference` times the largest coordinate to each position in a batch of several."""
+
+    def change(model):
+        next(node for node in model.graph.node if "position" in node.output).output[0] = "own"
+        constants = {"first": np.int64(0), "unity": np.float32(1), "difference": np.float32(difference)}
+        model.graph.initializer.extend(numpy_helper.from_array(np.array(v), name) for name, v in constants.items())
+        model.graph.node.extend(
+            [
+                helper.make_node("Shape", ["own"], ["own_shape"]),
+                helper.make_node("Gather", ["own_shape", "first"], ["items"]),
+                helper.make_node("Cast", ["items"], ["size"], to=onnx.TensorProto.FLOAT),
+                helper.make_node("Sub", ["size", "unity"], ["others"]),
+                helper.make_node("Sign", ["others"], ["is_batch"]),
+                helper.make_node("ReduceMax", ["own"], ["largest"], axes=[1]),
+                helper.make_node("Mul", ["is_batch", "difference"], ["share"]),
+                helper.make_node("Mul", ["largest", "share"], ["error"]),
+                helper.make_node("Add", ["own", "error"], ["position"]),
+            ]
+        )
+
+    return change
+
+
+IN_KM = {"output": "position", "frame": "enu_m", "axes": ["east", "north"], "scale": [1000, 1000]}
+
+
+@pytest.mark.parametrize(("difference", "failed"), [(1.5e-6, set()), (2e-5, {"batch", "worker"})])
+@pytest.mark.parametrize(
+    ("shape", "changes"),
+    [
+        (Shape(position=(45.0, 45.0), uncertainty=(1e-3, 1e-3)), {}),
+        (
+            Shape(position=(2000.0, 0.0), uncertainty=(0.1, 0.1)),
+            {"position": IN_KM | {"origin": {"latitude": 45, "longitude": 7}}},
+        ),
+    ],
+    ids=["degrees", "one coordinate near zero"],
+)
+def test_rounding_that_depends_on_the_batch_size_is_not_mixing(tmp_path, shape, changes, difference, failed):
+    """The worker and `model check` accept a relative difference of 1e-6, although it is metres, and 3 % of sigma."""
+    document = proven(shape, area=None, **changes)
+    report = report_on(tmp_path, shape, document, change=shifted_in_batches(difference))
+    assert {check for check, _ in failures(report)} == failed

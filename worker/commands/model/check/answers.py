@@ -17,6 +17,7 @@ from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, metres, run_batch, synthetic_recordings
 from worker.commands.model.onnx_file import OnnxFile
+from worker.rollout.mixing import rounding_tolerance
 
 ANSWERS: Final = "answers"
 BATCH: Final = "batch"
@@ -26,7 +27,7 @@ UNCERTAINTY: Final = "uncertainty"
 
 _RECORDINGS: Final = 32
 _SHOWN: Final = 3
-# Rounding in single precision moves a fix in absolute degrees by less than a metre.
+# A fix that moves less than this between batch sizes is the same for every purpose.
 _SHIFT_M: Final = 1.0
 _SHIFT_OF_SIGMA: Final = 0.01
 _WIDENING: Final = 0.01
@@ -88,7 +89,7 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
     _check_resolution(model, file, [(outputs, fixes), *recorded], report)
     if max_batch > 1:
         dynamic = any(operator.startswith("DynamicQuantize") for operator in file.operators)
-        _check_batch(model, batch, fixes, _QUANTISATION_REMEDY if dynamic else _BATCH_REMEDY, report)
+        _check_batch(model, batch, (outputs, fixes), _QUANTISATION_REMEDY if dynamic else _BATCH_REMEDY, report)
     else:
         report.skip(BATCH, "not run: the largest batch is 1")
 
@@ -234,12 +235,13 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
     )
 
 
-def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, report: Report) -> None:
+def _check_batch(model: Model, batch: Batch, batched: tuple[Outputs, Estimates], remedy: str, report: Report) -> None:
     """Check that the model gives the same fix for a recording whether it is run alone or in a batch."""
-    differences = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [])
+    outputs, together = batched
+    differences = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [], [])
     for row, label in enumerate(batch.labels):
         try:
-            _, alone = run_batch(model, batch.part([row]))
+            own_outputs, alone = run_batch(model, batch.part([row]))
         except (RuntimeError, ValueError) as error:
             report.fail(BATCH, f"{label} runs in a batch of {len(batch)}, but not alone: {error}", remedy)
             return
@@ -249,7 +251,15 @@ def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, r
             differences.shift_m[row], differences.shift_sigmas[row], differences.widening[row] = _difference(
                 together.items[row], alone.items[0]
             )
+            if all(_is_rounding(model, name, outputs[name][row], own[0]) for name, own in own_outputs.items()):
+                differences.rounded.append(row)
     _judge_batch(batch, differences, remedy, report)
+
+
+def _is_rounding(model: Model, name: str, batched: NDArray[np.generic], alone: NDArray[np.generic]) -> bool:
+    got, expected = np.asarray(batched, np.float64), np.asarray(alone, np.float64)
+    tolerance = rounding_tolerance(model.contract, name, expected)
+    return bool(np.isclose(got, expected, rtol=0, atol=tolerance, equal_nan=True).all())
 
 
 _BATCH_REMEDY: Final = (
@@ -271,17 +281,20 @@ class _Differences:
         shift_sigmas: that distance in units of the sigma along its direction, (B,).
         widening: relative change of the larger sigma, (B,).
         fix_or_none: labels of items that get a fix only alone, or only in a batch.
+        rounded: rows whose raw outputs differ only by rounding.
     """
 
     shift_m: NDArray[np.float64]
     shift_sigmas: NDArray[np.float64]
     widening: NDArray[np.float64]
     fix_or_none: list[str]
+    rounded: list[int]
 
 
 def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: Report) -> None:
     shift, widening = differences.shift_m, differences.widening
     excess = np.maximum(np.minimum(shift / _SHIFT_M, differences.shift_sigmas / _SHIFT_OF_SIGMA), widening / _WIDENING)
+    excess[differences.rounded] = 0.0
     worst = int(np.argmax(excess))
     found = (
         f"alone and in a batch of {len(batch)}: positions differ by at most {metres(float(shift.max()))}, "

@@ -26,6 +26,7 @@ SECTIONS: Final = {
     "Results": "LocalizationResult BatchResult Transmitters LocatedTransmitter Track TrackPoint",
     "Make a job": "Capture receiver Receiver Point Arrivals Arrival Transmission Transmitter Within SampleRange cut",
     "Read files": "load load_together read_receivers read_arrivals ReadOptions Window Loaded Calibration",
+    "Train a model": "Preprocessor",
     "Errors": "HeimdallError CaptureError InvalidUrl PortUnavailable BrokerUnreachable PublishRefused "
     "LocalizationTimeout LocalizationError BadReply ModelRejected Problem ErrorCode",
     "Testing": "testing.LocalClient testing.ReceivedJob",
@@ -103,7 +104,7 @@ class _Page:
             for name, method in source.all_members.items():
                 if name == "__init__" and not dataclasses.is_dataclass(value):
                     self._note_mentions(method)
-                elif method.is_function and not name.startswith("_"):
+                elif method.is_function and (name == "__call__" or not name.startswith("_")):
                     yield self._rendered(f"{path}.{name}", f"{_name(path)}.{name}", level=4, toc_label=name)
 
     def _rendered(self, path: str, heading: str, level: int, **options: object) -> str:

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from heimdall.files.windows import cut
     from heimdall.local import Locator, locate, locate_all
     from heimdall.options import JobOptions, PublishOptions
+    from heimdall.preprocessor import Preprocessor
     from heimdall.receivers.table import read_receivers
     from heimdall.stamps.stream import read_arrivals
     from heimdall.tracking.track import Track, TrackPoint
@@ -83,6 +84,7 @@ __all__ = [
     "ModelRejected",
     "Point",
     "PortUnavailable",
+    "Preprocessor",
     "Problem",
     "PublishOptions",
     "PublishRefused",
@@ -149,6 +151,7 @@ _MODULES: Final = {
     "files.windows": ("cut",),
     "local": ("Locator", "locate", "locate_all"),
     "options": ("JobOptions", "PublishOptions"),
+    "preprocessor": ("Preprocessor",),
     "stamps.stream": ("read_arrivals",),
     "transmission": ("Transmission",),
     "tracking.track": ("Track", "TrackPoint"),

@@ -36,12 +36,15 @@ ModelPath = str | os.PathLike[str]
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
+def require_extra(purpose: str) -> None:
+    """Raise CaptureError, which names the purpose, unless the extra `local` is installed."""
+    if missing := [name for name in _EXTRA if find_spec(name) is None]:
+        raise CaptureError(f'{purpose} needs {", ".join(missing)}: in Heimdall\'s folder, run pip install ".[local]"')
+
+
 def load_here(model: ModelPath | None, contract: Path | None = None, name: str | None = None) -> Here:
     """Load and validate a model for in-process use. See `Locator` for `model` and the errors, and `FileModel`."""
-    if missing := [package for package in _EXTRA if find_spec(package) is None]:
-        raise CaptureError(
-            f'locating in this process needs {", ".join(missing)}: in Heimdall\'s folder, run pip install ".[local]"'
-        )
+    require_extra("locating in this process")
     from heimdall.locating.file_model import FileModel  # noqa: PLC0415 - this module imports without the extra
 
     return Here(FileModel(BUILTIN if model is None else Path(model), contract, name))

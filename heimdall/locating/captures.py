@@ -1,4 +1,4 @@
-"""Convert a `Capture` to the same dataset that a worker would read from the job message."""
+"""Convert a `Capture` or `Arrivals` to the same dataset that a worker would read from the job message."""
 
 from dataclasses import replace
 from typing import Final
@@ -12,10 +12,10 @@ from heimdall.dsp.streamed import HELD_SAMPLES, Stream, StreamedSamples
 from heimdall.files.samples import Interleaved, Spool
 from heimdall.iq import sample_bytes
 from heimdall.jobs.digests import input_digest
-from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.reading import read_arrivals_job, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.cores import keep_freed_memory
-from heimdall.wire.job import SIGMF_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE, Arrivals
 
 _DIGEST_PART: Final = 1 << 16
 """Number of samples per receiver that are interleaved and hashed at a time."""
@@ -25,6 +25,14 @@ _SPOOLED_SAMPLES: Final = 1 << 27
 Longer recordings are converted again each time that they are read.
 """
 _SPOOLED_PART: Final = 1 << 18
+
+
+def read_job(job: Capture | Arrivals) -> tuple[JobDataset, str]:
+    """Return the dataset and the input digest of a capture, or of times of arrival."""
+    if isinstance(job, Capture):
+        return read_capture(job)
+    body = job.model_dump_json(exclude_none=True).encode()
+    return read_arrivals_job(job, body), input_digest(None, JSON_CONTENT_TYPE, None, blake3(body).digest())
 
 
 def read_capture(capture: Capture) -> tuple[JobDataset, str]:

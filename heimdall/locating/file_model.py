@@ -6,16 +6,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from blake3 import blake3
-
 from heimdall.capture import Capture
 from heimdall.dsp.progress import reporting_progress
 from heimdall.errors import LocalizationError, ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError
-from heimdall.jobs.digests import digest_with, input_digest
-from heimdall.jobs.reading import read_arrivals_job
-from heimdall.jobs.recording import JobDataset
-from heimdall.locating.captures import read_capture
+from heimdall.jobs.digests import digest_with
+from heimdall.locating.captures import read_job
 from heimdall.locating.cores import using_all_cores
 from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
 from heimdall.locating.loading import check_golden, load_model
@@ -32,7 +28,7 @@ from heimdall.locating.results import (
 from heimdall.locating.runs import Run, Sample, StepTimes, samples_of, split
 from heimdall.model.files import file_digest
 from heimdall.model.session import SessionOptions
-from heimdall.wire.job import JSON_CONTENT_TYPE, Arrivals, JobHeaders
+from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.problems import Problem
 
 Progress = Callable[[float], None]
@@ -100,7 +96,7 @@ class FileModel:
         """Read a job and check that the model accepts it. Return its items to locate, or the error."""
         content, job_id = job
         try:
-            recording, digest = read_capture(content) if isinstance(content, Capture) else _read_arrivals(content)
+            recording, digest = read_job(content)
         except JobError as error:
             return _refusal(error.problem(job_id) | {"session_id": headers.session_id})
         spec = JobSpec.of(job_id, recording, headers, digest_with(digest, headers.within), None)
@@ -173,8 +169,3 @@ class FileModel:
 
 def _refusal(problem: dict[str, object]) -> LocalizationError:
     return LocalizationError(Problem.model_validate(problem))
-
-
-def _read_arrivals(job: Arrivals) -> tuple[JobDataset, str]:
-    body = job.model_dump_json(exclude_none=True).encode()
-    return read_arrivals_job(job, body), input_digest(None, JSON_CONTENT_TYPE, None, blake3(body).digest())

@@ -1,7 +1,8 @@
 """Load an ONNX file with its contract, and check that it reproduces the contract's golden vectors."""
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import orjson
@@ -12,7 +13,7 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
-from heimdall.model.files import CONTRACT_NAME, contract_beside
+from heimdall.model.files import CONTRACT_NAME, contract_beside, is_json_file
 from heimdall.model.golden import fix_deviation
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -50,12 +51,33 @@ def read_contract(path: Path, session: OnnxSession, file: Path | None = None) ->
     text = embedded if file is None else file.read_bytes()
     if not text:
         raise ModelRejected(f"no contract: neither {CONTRACT_NAME} beside the model nor {METADATA_KEY} in its metadata")
+    return contract_from(text), text
+
+
+def contract_from(document: bytes | Mapping[str, Any]) -> ModelContract:
+    """Validate a contract, given as JSON text or already parsed. Raise ModelRejected if it is not valid."""
     try:
-        return ModelContract.model_validate(parse_contract(text)), text
+        return ModelContract.model_validate(parse_contract(document) if isinstance(document, bytes) else document)
     except orjson.JSONDecodeError as error:
         raise ModelRejected(f"the contract is not valid JSON: {error}") from error
     except ValidationError as error:
         raise ModelRejected(f"the contract is not valid: {explain(error, _MAX_REPORTED)}") from error
+
+
+def contract_in(path: Path) -> ModelContract:
+    """Read a contract from its JSON file, or from the model file that it belongs to.
+
+    Raises:
+        ModelRejected: the message names the file, and what is wrong with it.
+    """
+    try:
+        if is_json_file(path):
+            return contract_from(path.read_bytes())
+        return read_contract(path, OnnxSession(path, SessionOptions()))[0]
+    except OSError as error:
+        raise ModelRejected(f"{error.filename or path}: {error.strerror}") from None
+    except ModelRejected as error:
+        raise ModelRejected(f"{path}: {error.reason}") from None
 
 
 def check_golden(model: Model) -> list[Tensors]:

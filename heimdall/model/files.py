@@ -18,6 +18,12 @@ def contract_beside(model: Path, *, has_embedded: bool) -> Path | None:
     return beside if beside.exists() and (model.name == MODEL_NAME or not has_embedded) else None
 
 
+def is_json_file(path: Path) -> bool:
+    """Return whether a file is meant to be a contract rather than a model. Raise OSError if it cannot be read."""
+    with path.open("rb") as file:
+        return path.suffix.lower() == ".json" or file.read(1) == b"{"
+
+
 def file_digest(path: Path) -> str:
     """Return a file's digest, `sha256:…`.
 

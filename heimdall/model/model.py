@@ -47,12 +47,7 @@ class Model:
         Raises:
             ModelRejected: the contract's area or features are not valid.
         """
-        try:
-            return cls(contract, session, FeaturePlan(contract), Admission(contract))
-        except ShapelyError as error:
-            raise ModelRejected(f"the contract's area is not a polygon: {error}") from error
-        except ValueError as error:
-            raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
+        return cls(contract, session, *rules_of(contract))
 
     def item(self, recording: JobDataset, index: int = 0, *, keep_dead: bool = False) -> Item:
         """Decode one window of a recording, and assign its receivers to tensor rows.
@@ -140,6 +135,20 @@ def golden_recording(golden: Golden) -> JobDataset:
     if golden.arrivals is not None:
         return read_json(orjson.dumps(golden.arrivals))
     return read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
+
+
+def rules_of(contract: ModelContract) -> tuple[FeaturePlan, Admission]:
+    """Prepare a contract's feature computation and its checks of jobs.
+
+    Raises:
+        ModelRejected: the contract's area or features are not valid.
+    """
+    try:
+        return FeaturePlan(contract), Admission(contract)
+    except ShapelyError as error:
+        raise ModelRejected(f"the contract's area is not a polygon: {error}") from error
+    except ValueError as error:
+        raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
 
 
 def _body(golden: Golden) -> bytes:

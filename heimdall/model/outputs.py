@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance, is_positive_definite
-from heimdall.geo.wgs84 import POLE_DEG, degree_lengths_m, destination, plane_to_wgs84, wrap_longitude
+from heimdall.geo.wgs84 import POLE_DEG, degree_lengths_m, destination, plane_to_wgs84, wgs84_to_enu, wrap_longitude
 from heimdall.model.contract.document import CORRELATED_KINDS, EASTWARDS, ModelContract, Position, Uncertainty
 
 Outputs = Mapping[str, NDArray[np.generic]]
@@ -119,6 +119,20 @@ def _position(position: Position, raw: Sequence[float], origin: tuple[float, flo
     if position.metres_per_degree is None:
         return destination(*origin, east, north)
     return plane_to_wgs84(*origin, east, north, position.metres_per_degree)
+
+
+def position_output(
+    position: Position, latitude_deg: float, longitude_deg: float, origin: tuple[float, float] | None
+) -> tuple[float, float]:
+    """Return the raw position output that is read as the given position. This is the inverse of `_position`."""
+    origin_latitude, origin_longitude = origin or (0.0, 0.0)
+    north, east = latitude_deg - origin_latitude, wrap_longitude(longitude_deg - origin_longitude)
+    if position.frame == "enu_m" and position.metres_per_degree is None:
+        east, north = map(float, wgs84_to_enu(origin_latitude, origin_longitude, latitude_deg, longitude_deg))
+    elif position.frame == "enu_m" and position.metres_per_degree is not None:
+        north, east = north * position.metres_per_degree[0], east * position.metres_per_degree[1]
+    first, second = (east, north) if position.axes[0] in EASTWARDS else (north, east)
+    return (first - position.offset[0]) / position.scale[0], (second - position.offset[1]) / position.scale[1]
 
 
 def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[float], latitude_deg: float) -> Covariance:

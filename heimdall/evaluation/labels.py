@@ -8,7 +8,6 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -52,9 +51,10 @@ class Labelled:
         path: the file to load.
         name: the path within the dataset, without suffix. If several parts are annotated, it ends with the index of
             this part's first sample.
-        labels: the ground truth for each fix, in order. A batch recording has several.
+        labels: the ground truth for each fix, in order. A batch recording has several. Empty without ground truth.
         options: the read options that select the annotated part.
         within: the original job's search circle, if a worker saved this recording.
+        is_kept: whether a worker saved this recording, so that all of it was one job.
     """
 
     path: Path
@@ -62,6 +62,11 @@ class Labelled:
     labels: tuple[Label, ...]
     options: ReadOptions
     within: Within | None = None
+    is_kept: bool = False
+
+
+class NoLabel(CaptureError):
+    """Raised for a recording that has no ground truth."""
 
 
 class _Global(GlobalOnDisk):
@@ -83,17 +88,32 @@ def find_labelled(dataset: Path) -> list[Labelled]:
     """
     if not dataset.is_dir():
         raise CaptureError(f"{dataset}: {'a file' if dataset.is_file() else 'no such directory'}; {_WANTED}")
-    collections = sorted(dataset.rglob(f"*{COLLECTION_SUFFIX}"))
-    streams = {path: _streams(path) for path in collections}
-    taken = {meta for metas in streams.values() for meta in metas}
-    recordings = [path for path in sorted(dataset.rglob(f"*{META_SUFFIX}")) if path not in taken]
-    found = list(chain.from_iterable(_recording(path, _name(path, dataset)) for path in recordings))
-    found += [_collection(path, _name(path, dataset), metas) for path, metas in streams.items()]
-    if recordings and not found:
-        raise CaptureError(f"{dataset}: none of its {len(recordings)} kept recordings has a truth; {_WANTED}")
-    if not found:
+    paths = recordings_in(dataset)
+    if not paths:
         raise CaptureError(f"{dataset}: no {META_SUFFIX} or {COLLECTION_SUFFIX} file in it; {_WANTED}")
+    found = [part for path in paths for part in read_labels(path, _name(path, dataset)) if part.labels]
+    if not found:
+        raise CaptureError(f"{dataset}: none of its {len(paths)} kept recordings has a truth; {_WANTED}")
     return found
+
+
+def recordings_in(folder: Path) -> list[Path]:
+    """Return the SigMF recordings under a folder, followed by the collections. Their streams are not listed."""
+    collections = sorted(folder.rglob(f"*{COLLECTION_SUFFIX}"))
+    streams = {meta for path in collections for meta in _streams(path)}
+    return [*(path for path in sorted(folder.rglob(f"*{META_SUFFIX}")) if path not in streams), *collections]
+
+
+def read_labels(path: Path, name: str) -> list[Labelled]:
+    """Return the labelled parts of a recording or collection. A job that was kept without ground truth has no labels.
+
+    Raises:
+        NoLabel: any other recording has no ground truth.
+        CaptureError: the metadata or a label is not valid.
+    """
+    if path.suffix == COLLECTION_SUFFIX:
+        return [_collection(path, name, _streams(path))]
+    return list(_recording(path, name))
 
 
 def _streams(collection: Path) -> list[Path]:
@@ -114,12 +134,13 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
     """Yield the labelled parts of a recording, one per annotated range. A batch recording is yielded whole."""
     document = read_as(_Meta, path)
     annotations = _with_truth(document)
-    is_kept = _is_kept(path, document)
+    is_kept, within = _is_kept(path, document), document.global_.within
     if is_kept and not annotations:
+        yield Labelled(path, name, (), ReadOptions(), within, is_kept)
         return
     if samples := document.global_.samples:
         labels = (_label(path, _exactly(annotations, sample) if is_kept else annotations, sample) for sample in samples)
-        yield Labelled(path, name, tuple(labels), ReadOptions(), document.global_.within)
+        yield Labelled(path, name, tuple(labels), ReadOptions(), within, is_kept)
         return
     parts: dict[tuple[int, int | None], list[Annotation]] = {}
     for annotation in annotations:
@@ -128,7 +149,7 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
         raise _unlabelled(str(path))
     for (start, _), part in parts.items():
         named = name if len(parts) == 1 else f"{name}:{start}"
-        yield Labelled(path, named, (_label(path, part, None),), _selected(document, part[0]), document.global_.within)
+        yield Labelled(path, named, (_label(path, part, None),), _selected(document, part[0]), within, is_kept)
 
 
 def _is_kept(path: Path, document: _Meta) -> bool:
@@ -170,12 +191,12 @@ def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | 
     if not labels:
         raise _unlabelled(where)
     if len(labels) > 1:
-        raise CaptureError(f"{where}: {len(labels)} different labels; one sample to locate has one {TRUTH}")
+        raise CaptureError(f"{where}: {len(labels)} different labels; each window must have exactly one {TRUTH}")
     return labels.pop()
 
 
-def _unlabelled(where: str) -> CaptureError:
-    return CaptureError(
+def _unlabelled(where: str) -> NoLabel:
+    return NoLabel(
         f"{where}: no annotation with {TRUTH}; give it one such as "
         f'{{"core:sample_start": 0, "{TRUTH}": {{"type": "Point", "coordinates": [7.672, 45.044]}}}}'
     )

@@ -19,7 +19,7 @@ from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
 from worker.commands.model.init.stated import Preset, Stated, parse_value
-from worker.commands.model.inputs import NoSuchModel, candidate, read_recording, recording_files
+from worker.commands.model.inputs import NoSuchModel, candidate, contract_at, read_recording, recording_files
 from worker.commands.model.solver import SolverOptions
 from worker.rollout.registry import Registry
 
@@ -234,6 +234,27 @@ def golden(  # noqa: PLR0913 - a command's options
         target.write(document)
     if not met:
         raise typer.Exit(ExitCode.FAILED)
+
+
+@app.command(epilog="Exit codes: 0 written; 2 wrong input, or no recording is usable.")
+def features(  # noqa: PLR0913 - a command's options
+    model: Annotated[str, typer.Argument(metavar="MODEL_OR_CONTRACT", help="A contract, or a model as for `check`.")],
+    recordings: o.Recordings,
+    *,
+    output: Annotated[Path, option("-o --output FILE", "The .npz file to write.")],
+    contract: o.Contract = None,
+    unlabelled: Annotated[bool, option("--unlabelled", "Also take recordings without ground truth.")] = False,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False,
+) -> None:
+    """Write the model's inputs as workers compute them, with the ground truths, for training."""
+    from worker.commands.model.features import write_features  # noqa: PLC0415 - its imports take a second
+
+    with _errors():
+        o.check_output(output, force=force)
+        described = contract_at(model, contract, tracking_uri)
+        rows = write_features(described, recordings, output, stderr(), unlabelled=unlabelled)
+    stdout(soft_wrap=True).print(f"written: {output}; rows: {rows:,}")
 
 
 @app.command(epilog="Example: heimdall model solver fm.onnx --bands=-6000,6000 --max-lag-ms 0.5 --max-offset-hz 100")

@@ -19,7 +19,7 @@ from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
-from heimdall.model.files import MODEL_NAME, contract_beside
+from heimdall.model.files import MODEL_NAME, contract_beside, is_json_file
 from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
 from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
@@ -203,6 +203,18 @@ def validated(document: Document) -> ModelContract:
         return ModelContract.model_validate(document)
     except ValidationError as error:
         raise NoSuchModel(f"the contract is not valid: {explain(error)}") from None
+
+
+def contract_at(source: str, contract: Path | None, tracking_uri: str) -> ModelContract:
+    """Return the contract that `source` names: either its JSON file, or a model as for `candidate`.
+
+    Raises:
+        NoSuchModel, ModelRejected, Unavailable: it cannot be read, or is not valid.
+    """
+    if contract is None and Path(source).is_file() and is_json_file(Path(source)):
+        return validated(contract_document(Candidate(source, Path(source), Path(source))))
+    with candidate(source, contract, tracking_uri, weights=False) as found:
+        return validated(contract_document(found))
 
 
 def recording_files(paths: Sequence[Path]) -> Iterator[Path]:

@@ -32,6 +32,10 @@ Contract = Annotated[
     Path | None,
     option("--contract FILE", "The contract; default: the model's own, or contract.json beside it."),
 ]
+Recordings = Annotated[
+    list[Path],
+    typer.Argument(metavar="RECORDING", help="SigMF recordings, or folders of them, such as those of kept jobs."),
+]
 MaxBatch = Annotated[int, option("--max-batch N", "Largest batch to try.", min=1, max=1024)]
 Metrics = Annotated[
     list[str] | None,
@@ -54,6 +58,16 @@ class RunOptions:
         return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
 
 
+def check_output(output: Path, *, force: bool) -> None:
+    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and `force` is not set."""
+    if output.is_dir():
+        raise NoSuchModel(f"{output}: is a folder")
+    if not output.absolute().parent.is_dir():
+        raise NoSuchModel(f"{output}: its folder does not exist")
+    if output.exists() and not force:
+        raise NoSuchModel(f"{output}: exists; --force replaces it")
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
     """Where to write a contract."""
@@ -63,14 +77,8 @@ class Target:
 
     def check(self) -> None:
         """Check that the output path is usable, and that an existing file is overwritten only with --force."""
-        if self.output is None:
-            return
-        if self.output.is_dir():
-            raise NoSuchModel(f"{self.output}: is a folder")
-        if not self.output.absolute().parent.is_dir():
-            raise NoSuchModel(f"{self.output}: its folder does not exist")
-        if self.output.exists() and not self.force:
-            raise NoSuchModel(f"{self.output}: exists; --force replaces it")
+        if self.output is not None:
+            check_output(self.output, force=self.force)
 
     def write(self, contract: dict[str, Any]) -> None:
         """Write the contract as JSON."""

@@ -1,0 +1,148 @@
+"""Read SigMF recordings as training examples, each with the features of one item and its ground truth."""
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.evaluation.labels import Label, Labelled, NoLabel, read_labels, recordings_in
+from heimdall.files.load import load, load_scenes
+from heimdall.files.reading import ReadOptions
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.job_errors import JobError, SampleRateMismatch
+from heimdall.jobs.recording import JobDataset
+from heimdall.locating.extraction import FeatureExtractor, ItemFeatures
+from heimdall.omissions import Omissions
+from heimdall.wire.text import printable
+
+_UNLABELLED: Final = "recordings without ground truth"
+
+
+class Example(NamedTuple):
+    """One item of a recording, as a model sees it.
+
+    Attributes:
+        name: the recording's path without suffix. For one of several parts, `:` and its first sample follow.
+        label: its ground truth, or None.
+        capture: its samples, at the model's rate.
+    """
+
+    name: str
+    features: ItemFeatures
+    label: Label | None
+    capture: Capture
+
+
+def find_recordings(paths: Sequence[Path]) -> list[Path]:
+    """Return the metadata file of each given recording or collection, and of all those under each given folder.
+
+    A recording that is named twice, such as by its metadata and its data, is listed once.
+
+    Raises:
+        CaptureError: a path does not exist or is not SigMF, or a folder has no recordings.
+    """
+    found: dict[Path, Path] = {}
+    for path in paths:
+        for file in _recordings_at(path):
+            found.setdefault(file.resolve(), file)
+    return list(found.values())
+
+
+def _recordings_at(path: Path) -> list[Path]:
+    if path.is_dir():
+        if found := recordings_in(path):
+            return found
+        raise CaptureError(f"{path}: contains no {META_SUFFIX} or {COLLECTION_SUFFIX} file")
+    if not path.exists():
+        raise CaptureError(f"{path}: no such file or folder")
+    if path.suffix not in {META_SUFFIX, DATA_SUFFIX, COLLECTION_SUFFIX}:
+        raise CaptureError(f"{path}: not SigMF; give {META_SUFFIX} or {COLLECTION_SUFFIX} files, or their folders")
+    return [path.with_suffix(META_SUFFIX) if path.suffix == DATA_SUFFIX else path]
+
+
+def has_ground_truth(path: Path) -> bool:
+    """Return whether a recording has a valid label, without reading its samples."""
+    try:
+        return any(part.labels for part in read_labels(path, ""))
+    except CaptureError:
+        return False
+
+
+class ExampleReader:
+    """Reads recordings one at a time, and counts those that it leaves out or changes.
+
+    Args:
+        extractor: computes the model's features.
+        needs_truth: whether to leave out recordings without ground truth.
+    """
+
+    def __init__(self, extractor: FeatureExtractor, *, needs_truth: bool) -> None:
+        self._extractor = extractor
+        self._needs_truth = needs_truth
+        self.omissions = Omissions()
+        self._changed = 0
+        self._first_change = ""
+
+    def read(self, path: Path) -> Iterator[Example]:
+        """Yield the examples in a recording or collection: one per annotated part, or per window of a batch."""
+        try:
+            for part in self._parts(path):
+                if part.labels or not self._needs_truth:
+                    yield from self._examples(part)
+                else:
+                    self.omissions.add(_UNLABELLED, part.name)
+        except CaptureError as error:
+            self.omissions.add("recordings with invalid metadata", str(error))
+
+    def notes(self) -> list[str]:
+        """Return a line for each kind of input that was left out, and one for the recordings that were changed."""
+        changed = f"recordings resampled, shortened or read with a note: {self._changed:,}; the first was "
+        return [*self.omissions.notes(), *([changed + printable(self._first_change)] if self._changed else [])]
+
+    @staticmethod
+    def _parts(path: Path) -> list[Labelled]:
+        name = printable(path.with_suffix("").as_posix())
+        try:
+            return read_labels(path, name)
+        except NoLabel:
+            return [Labelled(path, name, (), ReadOptions())]
+
+    def _examples(self, part: Labelled) -> Iterator[Example]:
+        try:
+            capture, recording = self._admitted(part)
+        except CaptureError as error:
+            self.omissions.add("unreadable recordings", str(error))
+            return
+        except JobError as error:
+            self.omissions.add("recordings that the model refuses", f"{part.name}: {error}")
+            return
+        for index, (start, count) in enumerate(recording.ranges):
+            name = part.name if len(recording.ranges) == 1 else f"{part.name}:{start}"
+            try:
+                features = self._extractor.features(recording, index)
+            except JobError as error:
+                self.omissions.add("items with unusable samples", f"{name}: {error}")
+                continue
+            yield Example(
+                name, features, part.labels[index] if part.labels else None, capture.part(start, start + count)
+            )
+
+    def _admitted(self, part: Labelled) -> tuple[Capture, JobDataset]:
+        """Load the samples that `heimdall evaluate` would send, or all those of a kept job, at the model's rate."""
+        if part.is_kept:
+            loaded = next(load_scenes([part.path], ReadOptions(), limit_bytes=None))
+        else:
+            loaded = load(part.path, part.options, warn=False)
+        capture, notes = loaded.capture, list(loaded.notes)
+        try:
+            recording = self._extractor.admitted(capture, part.within)
+        except SampleRateMismatch:
+            if (rate := self._extractor.contract.sample_rate) is None:
+                raise
+            notes.append(f"{part.name}: resampled from {capture.sample_rate:.12g} to {rate:.12g} S/s")
+            capture = capture.resampled(rate)
+            recording = self._extractor.admitted(capture, part.within)
+        if notes:
+            self._changed, self._first_change = self._changed + 1, self._first_change or notes[0]
+        return capture, recording

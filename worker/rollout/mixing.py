@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import ModelRejected
-from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.document import QUANTISED_FROM, ModelContract
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
 
@@ -111,7 +111,10 @@ def rounding_tolerance(contract: ModelContract, name: str, expected: NDArray[np.
     is_absolute = name == contract.position.output and contract.position.frame == "wgs84_deg"
     if not is_absolute:  # A number near zero is a sum of terms as large as its neighbours', and no more exact.
         sizes = np.full_like(sizes, sizes.max(initial=0.0))
-    return _ROUNDING * sizes
+    if QUANTISED_FROM not in contract.card:
+        return _ROUNDING * sizes
+    # A last bit can flip the rounding of an integer. The model's golden vectors have measured room for that.
+    return _ROUNDING * sizes + max((golden.tolerance(name).atol for golden in contract.golden), default=0.0)
 
 
 def _tolerance(model: Model, name: str, expected: NDArray[np.float64]) -> NDArray[np.float64]:

@@ -33,6 +33,8 @@ from heimdall.wire.transmitter import Transmitter
 
 METADATA_KEY: Final = "heimdall.contract"
 """Key of the contract in the `metadata_props` of an ONNX file."""
+QUANTISED_FROM: Final = "quantized_from"
+"""The model card field that marks a quantised model. It holds the digest of the original."""
 
 
 def parse_contract(text: bytes) -> Any:

@@ -101,6 +101,7 @@ def shifted_in_batches(difference):
     return change
 
 
+QUANTISED = {"quantized_from": "sha256:0"}
 IN_KM = {"output": "position", "frame": "enu_m", "axes": ["east", "north"], "scale": [1000, 1000]}
 
 
@@ -119,5 +120,18 @@ IN_KM = {"output": "position", "frame": "enu_m", "axes": ["east", "north"], "sca
 def test_rounding_that_depends_on_the_batch_size_is_not_mixing(tmp_path, shape, changes, difference, failed):
     """The worker and `model check` accept a relative difference of 1e-6, although it is metres, and 3 % of sigma."""
     document = proven(shape, area=None, **changes)
+    report = report_on(tmp_path, shape, document, change=shifted_in_batches(difference))
+    assert {check for check, _ in failures(report)} == failed
+
+
+@pytest.mark.parametrize(
+    ("card", "difference", "failed"),
+    [({}, 2e-5, {"batch", "worker"}), (QUANTISED, 2e-5, set()), (QUANTISED, 2e-4, {"batch", "worker"})],
+)
+def test_only_a_quantised_model_may_differ_in_a_batch_by_its_golden_tolerance(tmp_path, card, difference, failed):
+    """The tolerance is 0.002 degrees, and the differences are 0.0009 and 0.009."""
+    shape = Shape(uncertainty=(1e-2, 1e-2))
+    document = proven(shape, card=card)
+    document["golden"] = [vector | {"atol": 2e-3} for vector in document["golden"]]
     report = report_on(tmp_path, shape, document, change=shifted_in_batches(difference))
     assert {check for check, _ in failures(report)} == failed

@@ -257,6 +257,32 @@ def features(  # noqa: PLR0913 - a command's options
     stdout(soft_wrap=True).print(f"written: {output}; rows: {rows:,}")
 
 
+@app.command(epilog="Exit codes: 0 written; 1 quantising does not help this model; 2 wrong input.")
+@grouped
+def quantize(  # noqa: PLR0913 - a command's options
+    model: o.ModelArgument,
+    recordings: o.Recordings,
+    *,
+    output: Annotated[Path, option("-o --output FILE", "The .onnx file to write.")],
+    contract: o.Contract = None,
+    force: Annotated[
+        bool, option("--force", "Write it even if it is no faster, moves the fixes too far, or the output exists.")
+    ] = False,
+    json: Annotated[bool, option("--json", "Print the comparison as one line of JSON.")] = False,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    run: o.RunOptions,
+) -> None:
+    """Make a network faster with 8-bit integers, and compare it with the original on held-out recordings."""
+    from worker.commands.model.quantize.command import Quantisation, quantise_model  # noqa: PLC0415 - slow imports
+
+    with _errors():
+        o.check_output(output, force=force)
+        with candidate(model, contract, tracking_uri) as found:
+            written = quantise_model(Quantisation(found, recordings, output, run.limits, force, json))
+    if not written:
+        raise typer.Exit(ExitCode.FAILED)
+
+
 @app.command(epilog="Example: heimdall model solver fm.onnx --bands=-6000,6000 --max-lag-ms 0.5 --max-offset-hz 100")
 @grouped
 def solver(

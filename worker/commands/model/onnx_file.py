@@ -87,6 +87,11 @@ def embed_weights(model: Path, whole: Path) -> None:
         raise ValueError(str(error)) from error
 
 
+def node_domains(model: onnx.ModelProto) -> set[str]:
+    """Return the operator sets that a model's nodes use, including those in nested graphs."""
+    return {part.domain for part in _parts(model) if isinstance(part, onnx.NodeProto)}
+
+
 def external_data(file: OnnxFile) -> str:
     """Describe which of a model's tensors are stored in external files."""
     places = sorted({location for _, location in file.external})

@@ -1,0 +1,54 @@
+"""Make the golden vectors of a quantised model.
+
+Another processor or provider computes the features and the float layers with other last bits. That flips the rounding
+of a few activations, and each flip causes more in the next layer. The outputs can thus differ by as much as quantising
+itself has changed them, so the tolerances follow from that measured change.
+"""
+
+import base64
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from heimdall.capture import Capture
+from heimdall.files.reading import DEFAULT_BODY_BYTES
+from heimdall.iq import sample_bytes
+from heimdall.model.contract.document import Golden
+from heimdall.model.golden import with_features_version
+from heimdall.model.model import Model
+from worker.commands.model.inputs import Document
+from worker.commands.model.quantize.comparison import Pair, rounding_errors
+
+VECTORS: Final = 2
+"""Number of golden vectors. Each adds a recording to the model file."""
+_QUANTILE: Final = 0.99
+_MARGIN: Final = 2.0
+"""Two processors may round in opposite directions, so they differ by up to twice the error of each."""
+_RTOL: Final = 1e-5
+_ATOL: Final = 1e-6
+"""Tolerances for ordinary rounding, which matter for an output that quantising does not change."""
+
+
+def golden_vectors(model: Model, captures: Sequence[Capture], pairs: Sequence[Pair]) -> list[Document]:
+    """Return a golden vector for each capture, with the quantised model's outputs.
+
+    Args:
+        pairs: the answers of both models on the held-out recordings.
+    """
+    errors = {name: np.quantile(rounding_errors(pairs, name), _QUANTILE) for name in model.contract.outputs}
+    tolerances = {name: {"rtol": _RTOL, "atol": _ATOL + _MARGIN * float(error)} for name, error in errors.items()}
+    return [_vector(model, capture) | {"tolerances": tolerances} for capture in captures]
+
+
+def _vector(model: Model, capture: Capture) -> Document:
+    fitting = DEFAULT_BODY_BYTES // (sample_bytes(capture.datatype) * capture.num_channels)
+    part = capture.part(0, max(fitting, model.contract.samples_at(capture.sample_rate)))
+    job: Document = {
+        "sigmf": with_features_version(replace(part, description={}).metadata()),
+        "body": base64.b64encode(part.body()).decode(),
+    }
+    every: Document = {name: [] for name in model.contract.outputs}
+    outputs, _, _ = model.reproduce(Golden.model_validate(job | {"expected": every}))
+    return job | {"expected": {name: values.tolist() for name, values in outputs.items()}}

@@ -1,0 +1,86 @@
+"""What quantising did to a model, the verdict on it, and its text for the terminal."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from pydantic import BaseModel
+
+MAX_SHIFT_SIGMAS: Final = 0.2
+"""Largest acceptable median shift of the fixes. As an independent error, it adds 1.4 % to the error of a fix."""
+MIN_SPEED_UP: Final = 1.05
+"""Smallest speed-up that counts as faster. Repeated measurements of one model differ by a few per cent."""
+
+
+class Shift(BaseModel):
+    """How far the quantised model's fixes are from the original's.
+
+    Attributes:
+        median_sigmas, p99_sigmas: quantiles of the Mahalanobis distance, by the original's covariance.
+        sigma_ratio: median factor by which the uncertainty grows.
+        lost_fixes: number of items that only the original locates.
+    """
+
+    median_sigmas: float
+    p99_sigmas: float
+    median_m: float
+    sigma_ratio: float
+    lost_fixes: int
+
+
+class Accuracy(BaseModel):
+    """A model's errors against the ground truth, with the names that `heimdall evaluate` uses."""
+
+    n: int
+    median_m: float
+    p90_m: float
+    coverage90: float
+
+
+class Comparison(BaseModel):
+    """The measurements of a quantised model and its original.
+
+    Attributes:
+        calibrated_on, held_out: numbers of items. No recording has items in both.
+        speed_up: the original's CPU time over the quantised model's, by batch size.
+        original, quantised: each model's accuracy, or None without ground truth.
+    """
+
+    calibrated_on: int
+    held_out: int
+    speed_up: dict[int, float]
+    shift: Shift
+    original: Accuracy | None
+    quantised: Accuracy | None
+
+    def objections(self) -> Iterator[str]:
+        """Yield each reason not to use the quantised model."""
+        size = max(self.speed_up)
+        if self.speed_up[size] < MIN_SPEED_UP:
+            yield (
+                f"it is no faster on this processor: {self.speed_up[size]:.2f} times the speed in batches of {size}, "
+                f"where {MIN_SPEED_UP:g} is needed"
+            )
+        if self.shift.median_sigmas > MAX_SHIFT_SIGMAS:
+            yield f"the median shift is {self.shift.median_sigmas:.2f} sigma, and the limit is {MAX_SHIFT_SIGMAS:g}"
+        if self.shift.lost_fixes:
+            yield f"it gives no valid fix for {self.shift.lost_fixes} items that the original locates"
+
+    def lines(self) -> Iterator[str]:
+        """Yield the report for the terminal."""
+        shift = self.shift
+        yield f"calibrated on {self.calibrated_on} items, and compared on {self.held_out} from other recordings"
+        speeds = ", ".join(f"{ratio:.2f} in batches of {size}" for size, ratio in self.speed_up.items())
+        yield f"speed-up:     {speeds} (the network alone, one thread)"
+        yield (
+            f"shift:        median {shift.median_sigmas:.2f} sigma ({shift.median_m:,.1f} m), "
+            f"99th percentile {shift.p99_sigmas:.2f} sigma; sigmas change by {shift.sigma_ratio - 1:+.1%}"
+        )
+        if self.original is None or self.quantised is None:
+            yield "error:        unknown, because no held-out recording has a ground truth"
+            return
+        before, after = self.original, self.quantised
+        yield (
+            f"error:        median {before.median_m:,.1f} → {after.median_m:,.1f} m, "
+            f"90th percentile {before.p90_m:,.1f} → {after.p90_m:,.1f} m ({after.n} items with ground truth)"
+        )
+        yield f"coverage:     {before.coverage90:.1%} → {after.coverage90:.1%} of the 90 % ellipses"

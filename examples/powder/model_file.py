@@ -13,11 +13,11 @@ from examples.powder.graph import build
 from examples.powder.iq import SAMPLE_RATE_HZ, SAMPLES, as_ci16, receive
 from examples.powder.survey import Array
 from examples.powder.training import MIN_PRESENT, Locator
-from examples.training.features import MASK_INPUT, FeaturePath
+from examples.training.features import MASK_INPUT
 from examples.training.golden import golden
 from examples.training.model_file import INPUTS, OUTPUTS, write_contract
+from heimdall import Preprocessor
 from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.contract.document import ModelContract
 from heimdall.simulation.scenes import EXTENSION, FreshScene
 
 CENTRE_FREQUENCY_HZ: Final = 462.7e6
@@ -145,9 +145,9 @@ def export(locator: Locator, campus: Campus, card: dict[str, Any], path: Path) -
     model = build(locator.ensemble, locator.sites_km, (BANDS, MEAN_DB, STD_DB, N_FFT))
     onnx.save(model, path)
     document = contract(campus, locator.scale, card)
-    features = FeaturePath(ModelContract.model_validate(document))
+    preprocess = Preprocessor(document)
     session = onnxruntime.InferenceSession(path, providers=["CPUExecutionProvider"])
-    document["golden"] = [golden(session, features, scene, atol=2e-3) for scene in _golden_scenes(campus)]
+    document["golden"] = [golden(session, preprocess, scene, atol=2e-3) for scene in _golden_scenes(campus)]
     write_contract(path, document)
     return path
 

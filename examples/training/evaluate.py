@@ -18,8 +18,9 @@ import numpy as np
 import onnxruntime
 
 from examples.training import card, mmse
-from examples.training.features import FeaturePath
+from examples.training.features import capture_of
 from examples.training.model_file import OUTPUTS, read_contract, write_contract
+from heimdall import Preprocessor
 from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.outputs import read_outputs
@@ -60,10 +61,10 @@ def chunks(scenes: Iterator[FreshScene]) -> Iterator[list[FreshScene]]:
 def locate(path: Path, network: Network, count: int, seed: int) -> Errors:
     """Locate new scenes with a model, and compare the fixes with the true positions."""
     contract = ModelContract.model_validate(read_contract(path))
-    features = FeaturePath(contract)
+    preprocess = Preprocessor(path)
     session = onnxruntime.InferenceSession(path, providers=["CPUExecutionProvider"])
     parts = [
-        _errors(contract, session.run(OUTPUTS, features(batch)), batch, network.origin)
+        _errors(contract, session.run(OUTPUTS, preprocess.batch(map(capture_of, batch))), batch, network.origin)
         for batch in chunks(fresh_scenes(network, count, seed))
     ]
     return Errors(np.concatenate([p.east_north_m for p in parts]), np.concatenate([p.squared for p in parts]))

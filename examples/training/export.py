@@ -7,11 +7,11 @@ import onnxruntime
 import torch
 
 from examples.training.card import LICENCE
-from examples.training.features import FRAMES, N_MELS, FeaturePath
+from examples.training.features import FRAMES, N_MELS
 from examples.training.golden import first_channels, golden
 from examples.training.model import DemoModel
 from examples.training.model_file import INPUTS, MIN_PRESENT, OUTPUTS, contract, write_contract
-from heimdall.model.contract.document import ModelContract
+from heimdall import Preprocessor
 from heimdall.simulation.network import Network
 from heimdall.simulation.scenes import FreshScene, fresh_scenes
 
@@ -57,7 +57,7 @@ def export(model: DemoModel, network: Network, scale: float, training_scenes: in
     session = onnxruntime.InferenceSession(path, providers=["CPUExecutionProvider"])
     document = contract(network, scale)
     document["card"] = {"data": "simulated", "licence": LICENCE, "training_samples": training_scenes}
-    features = FeaturePath(ModelContract.model_validate(document))
-    document["golden"] = [golden(session, features, scene) for scene in golden_scenes(network)]
+    preprocess = Preprocessor(document)
+    document["golden"] = [golden(session, preprocess, scene) for scene in golden_scenes(network)]
     write_contract(path, document)
     return path

@@ -1,24 +1,16 @@
-"""Compute the demo model's inputs: log-mel spectrograms of all receivers at their true level, and a receiver mask.
+"""Describe the demo model's inputs: log-mel spectrograms of all receivers at their true level, and a receiver mask.
 
-Training, calibration and evaluation use the same `heimdall.dsp` code as the worker.
+`heimdall.Preprocessor` computes them from this description, with the worker's code.
 """
 
-import json
-from collections.abc import Iterable
 from typing import Any, Final
 
-import numpy.typing as npt
-
+from heimdall import Capture
 from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import LogMelInput
-from heimdall.model.features import FeaturePlan, Tensors
-from heimdall.model.receiver_rows import Item
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ
+from heimdall.wire.sigmf import SigmfMetadata
 
 N_MELS: Final = 31
 FRAMES: Final = 31
@@ -61,24 +53,13 @@ MASK_INPUT: Final[dict[str, Any]] = {
 LOG_MEL: Final = LogMel(LogMelInput.model_validate(LOG_MEL_INPUT).spec)
 
 
-class FeaturePath:
-    """Converts recordings to a model's input tensors, with the same preprocessing as the worker."""
-
-    def __init__(self, contract: ModelContract) -> None:
-        self._plan = FeaturePlan(contract)
-        self._admission = Admission(contract)
-        self._level = contract.level
-
-    def __call__(self, scenes: Iterable[FreshScene]) -> dict[str, npt.NDArray[Any]]:
-        """Compute the input tensors of a batch of scenes, one row each."""
-        batch = list(scenes)
-        items = [self._item(scene) for scene in batch]
-        tensors: Tensors = self._plan.allocate(len(items), items[0].capture.samples.shape[-1])
-        for index, item in enumerate(items):
-            self._plan.fill(tensors, index, item)
-        return self._plan.feed(tensors)
-
-    def _item(self, scene: FreshScene) -> Item:
-        recording = read_sigmf(json.dumps(scene.metadata), scene.body)
-        self._admission.check(recording)
-        return self._plan.item(decode_capture(recording, 0, self._level))
+def capture_of(scene: FreshScene) -> Capture:
+    """Return a simulated scene as the capture that `heimdall.Preprocessor` takes."""
+    metadata = SigmfMetadata.model_validate(scene.metadata)
+    return Capture(
+        samples=scene.body,
+        datatype=scene.metadata["global"]["core:datatype"],
+        sample_rate=scene.metadata["global"]["core:sample_rate"],
+        center_frequency=metadata.center_frequency_hz,
+        receivers=metadata.global_.named,
+    )

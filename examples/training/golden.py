@@ -7,8 +7,9 @@ from typing import Any
 import numpy as np
 import onnxruntime
 
-from examples.training.features import FeaturePath
+from examples.training.features import capture_of
 from examples.training.model_file import OUTPUTS
+from heimdall import Preprocessor
 from heimdall.simulation.scenes import FreshScene
 
 
@@ -26,13 +27,13 @@ def first_channels(scene: FreshScene, count: int) -> FreshScene:
 
 def golden(
     session: onnxruntime.InferenceSession,
-    path: FeaturePath,
+    preprocess: Preprocessor,
     scene: FreshScene,
     outputs: Sequence[str] = OUTPUTS,
     atol: float = 1e-2,
 ) -> dict[str, Any]:
     """Build a golden vector from a recording and the model's outputs, which are stored without a batch axis."""
-    rows = session.run(outputs, path([scene]))
+    rows = session.run(outputs, preprocess.batch([capture_of(scene)]))
     return {
         "sigmf": scene.metadata,
         "body": base64.b64encode(scene.body).decode(),

@@ -14,6 +14,7 @@ With `--recordings FOLDER`, every step also trains on real recordings with groun
 
 import argparse
 import math
+import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,13 +25,12 @@ import torch
 from torch import Tensor
 
 from examples.training.export import export
-from examples.training.features import LOG_MEL, FeaturePath
+from examples.training.features import LOG_MEL
 from examples.training.model import BandPowers, DemoModel, Locator, negative_log_likelihood, received_level
-from examples.training.model_file import MIN_PRESENT, contract
-from examples.training.recordings import recorded_scenes
-from heimdall.errors import HeimdallError
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.contract.document import ModelContract
+from examples.training.model_file import INPUTS, MIN_PRESENT, contract
+from heimdall.commands.common.messages import stderr
+from heimdall.errors import CaptureError, HeimdallError
+from heimdall.locating.loading import contract_from
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.propagation import Scenes, draw_present, draw_scenes, thermal_noise_dbm
@@ -43,6 +43,8 @@ from heimdall.simulation.simulator import (
     shifted,
     white_noise,
 )
+from worker.commands.model.features import write_features
+from worker.commands.model.inputs import NoSuchModel
 
 MODELS: Final = Path(__file__).parents[1] / "models"
 BANK_SIZE: Final = 1_024
@@ -128,14 +130,20 @@ def draw_batch(network: Network, bank: Bank, count: int, rng: np.random.Generato
 
 
 def read_batch(network: Network, folder: Path) -> Batch:
-    """Load a folder's labelled recordings as a training batch. Raises HeimdallError if the model rejects one."""
-    features, rows = FeaturePath(ModelContract.model_validate(contract(network, 1.0))), []
-    for scene in recorded_scenes(folder):
-        inputs = {name: torch.from_numpy(values) for name, values in features([scene]).items()}
-        truth_m = np.array([wgs84_to_enu(*network.origin, scene.latitude_deg, scene.longitude_deg)], np.float32)
-        level = received_level(BandPowers()(inputs["log_mel"]))
-        rows.append((level, inputs["receiver_mask"], torch.from_numpy(truth_m / 1e3)))
-    return Batch(*map(torch.cat, zip(*rows, strict=True)))
+    """Load a folder's labelled recordings as a training batch, through the file of `heimdall model features`.
+
+    Raises:
+        HeimdallError, NoSuchModel: no recording with ground truth is usable.
+    """
+    with tempfile.TemporaryDirectory() as scratch:
+        features = Path(scratch, "features.npz")
+        write_features(contract_from(contract(network, 1.0)), [folder], features, stderr(), unlabelled=False)
+        with np.load(features) as arrays:
+            log_mel, mask, truth = (torch.from_numpy(arrays[name]) for name in (*INPUTS, "target"))
+    if truth.isnan().any():
+        raise CaptureError(f"{folder}: none of its recordings has a ground truth")
+    levels = [received_level(BandPowers()(part)) for part in log_mel.split(BATCH)]
+    return Batch(torch.cat(levels), mask, truth)
 
 
 def with_recorded(batch: Batch, recorded: Batch, rng: np.random.Generator) -> Batch:
@@ -220,7 +228,7 @@ def main() -> None:
     network = NETWORKS[arguments.network]
     try:
         recorded = arguments.recordings and read_batch(network, arguments.recordings)
-    except HeimdallError as error:
+    except (HeimdallError, NoSuchModel) as error:
         parser.error(f"--recordings: {error}")
     if recorded is not None:
         print(f"learning from {len(recorded.truth)} recorded scenes, and from simulated ones")

@@ -7,9 +7,10 @@ import onnxruntime
 import pytest
 
 from examples.training.evaluate import MODELS, coverage, locate
-from examples.training.features import FeaturePath
+from examples.training.features import capture_of
 from examples.training.mmse import errors_m
 from examples.training.model_file import INPUTS, OUTPUTS, read_contract
+from heimdall import Preprocessor
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.files import file_digest
 from heimdall.simulation.network import NETWORKS, Network
@@ -48,7 +49,7 @@ def test_model_output_does_not_depend_on_batching(network: Network) -> None:
     """A scene gives the same fix to within a metre alone and in a batch, even with receivers missing."""
     path = model_path(network)
     session = onnxruntime.InferenceSession(path, providers=["CPUExecutionProvider"])
-    tensors = FeaturePath(ModelContract.model_validate(read_contract(path)))(fresh_scenes(network, 6, 3))
+    tensors = Preprocessor(path).batch(map(capture_of, fresh_scenes(network, 6, 3)))
     together = session.run(OUTPUTS, tensors)
     alone = session.run(OUTPUTS, {name: tensors[name][4:5] for name in INPUTS})
     for batched, single in zip(together, alone, strict=True):

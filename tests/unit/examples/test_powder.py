@@ -19,12 +19,12 @@ from examples.powder.model_file import Campus, campus_of, export, sigmf_of
 from examples.powder.recordings import write_recordings
 from examples.powder.survey import ABSENT_DB, Survey, SurveyError, read_noise_floors, read_sites, read_survey
 from examples.powder.training import MIN_PRESENT, Recipe, Samples, augmented, calibration_scale, train
-from examples.training.features import FeaturePath
+from examples.training.features import capture_of
 from examples.training.model_file import OUTPUTS, read_contract
+from heimdall import Preprocessor
 from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import METRICS
 from heimdall.files.load import load
-from heimdall.model.contract.document import ModelContract
 from heimdall.model.files import file_digest
 from heimdall.simulation.scenes import FreshScene
 from worker.rollout.loading import LoadOptions, load_version
@@ -235,7 +235,7 @@ def test_exported_onnx_model_gives_nearly_the_same_fix_as_the_trained_locator(
     for level_db, present in zip(samples.level_db, samples.present > 0, strict=True):
         iq = receive(level_db[present].astype(np.float64), CAMPUS.noise_db[present], rng)
         scenes.append(FreshScene(sigmf_of(CAMPUS, np.flatnonzero(present).tolist(), "test"), as_ci16(iq), 0.0, 0.0))
-    tensors = FeaturePath(ModelContract.model_validate(read_contract(model)))(scenes)
+    tensors = Preprocessor(model).batch(map(capture_of, scenes))
     session = onnxruntime.InferenceSession(model, providers=["CPUExecutionProvider"])
     position, cholesky = session.run(OUTPUTS, tensors)
     expected = trained.locator(samples.level_db, samples.present)

@@ -11,10 +11,10 @@ import pytest
 torch = pytest.importorskip("torch", reason="PyTorch: `make torch` installs it")
 
 from examples.training import model, train  # noqa: E402 - only where PyTorch is
-from examples.training.features import FeaturePath  # noqa: E402
+from examples.training.features import capture_of  # noqa: E402
 from examples.training.model_file import contract  # noqa: E402
+from heimdall import Preprocessor  # noqa: E402
 from heimdall.jobs.reading import read_sigmf  # noqa: E402
-from heimdall.model.contract.document import ModelContract  # noqa: E402
 from heimdall.simulation.network import TORINO  # noqa: E402
 from heimdall.simulation.propagation import Scenes  # noqa: E402
 from heimdall.simulation.scenes import fresh_draws, fresh_scenes  # noqa: E402
@@ -25,7 +25,7 @@ from worker.feedback.kept import KeptJob  # noqa: E402
 def test_precomputed_signal_levels_match_the_levels_of_full_recordings() -> None:
     """Precomputed and recorded levels both differ from the true power only by the 0.3 dB gain error."""
     scenes, _ = fresh_draws(TORINO, 30, 1)
-    tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(fresh_scenes(TORINO, 30, 1))
+    tensors = Preprocessor(contract(TORINO, 1.0)).batch(map(capture_of, fresh_scenes(TORINO, 30, 1)))
     recorded = model.received_level(model.BandPowers()(torch.from_numpy(tensors["log_mel"]))).numpy()
     rng = np.random.default_rng(1)
     banked = train.heard_levels(train.record_bank(TORINO, rng), scenes, rng).numpy()
@@ -88,7 +88,7 @@ def test_saved_recordings_with_ground_truth_are_used_for_training(tmp_path) -> N
         for name, content in kept.files().items():
             (tmp_path / name).write_bytes(content)
     recorded = train.read_batch(TORINO, tmp_path)
-    tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(scenes[:1])
+    tensors = Preprocessor(contract(TORINO, 1.0)).batch([capture_of(scenes[0])])
     assert torch.equal(recorded.level, model.received_level(model.BandPowers()(torch.from_numpy(tensors["log_mel"]))))
     assert 1e3 * recorded.truth.numpy() == pytest.approx(fresh_draws(TORINO, 3, 1)[0].truth_m[:1], abs=1)
     with_them, without = (train.train(TORINO, 5, 2, extra)[0].locator.geometry.weights[0] for extra in (recorded, None))

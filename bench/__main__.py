@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from bench.peers import PEERS
 from bench.place import place
-from bench.report import commit_table, load_table, table
+from bench.report import commit_table, load_table, quantisation_note, table
 from bench.run import Contest
-from bench.subjects import HEIMDALL, PLAIN_SCRIPT, commit_subject, peer_subject
+from bench.subjects import HEIMDALL, PLAIN_SCRIPT, UNQUANTISED, commit_subject, peer_subject
 from bench.traffic.control import traffic
 from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
@@ -23,7 +23,7 @@ from docs.markers import replaced
 
 OUT: Final = Path("out/bench")
 PAGE: Final = Path("docs/benchmarks.md")
-USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "resnet", "tiny")
+USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "resnet", "resnet_int8", "tiny")
 USUAL_PEERS: Final = ("celery_batches", "mosec")
 
 
@@ -62,13 +62,15 @@ def _run(options: argparse.Namespace) -> int:
         contest = Contest(where, source, options.processes, rounds, options.turn_s)
         for name in options.workloads:
             under_load = name in options.under_load and not options.quick
-            report["turns"][name], failures = contest.measure(WORKLOADS[name], subjects, under_load=under_load)
+            compared = [*subjects, UNQUANTISED] if WORKLOADS[name].original else subjects
+            report["turns"][name], failures = contest.measure(WORKLOADS[name], compared, under_load=under_load)
             report["failures"] += failures
             (OUT / "report.json").write_text(json.dumps(report, indent=1))  # An interrupted run keeps what it has.
             print(table({name: report["turns"][name]}), *failures, sep="\n", flush=True)
     minutes = (time.monotonic() - began) / 60
     about = f"{report['machine']}; {options.processes} processes each; {rounds} rounds; {minutes:.0f} minutes."
-    text = "\n".join(filter(None, [table(report["turns"]), load_table(report["turns"]), about]))
+    parts = [part(report["turns"]) for part in (table, quantisation_note, load_table)]
+    text = "\n".join(filter(None, [*parts, about]))
     whole = "\n".join(filter(None, [commit_table(report["turns"]), text]))
     (OUT / "report.md").write_text(whole + "\n")
     if options.publish and not report["failures"]:

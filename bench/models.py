@@ -7,6 +7,10 @@ file.
 
 import base64
 import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -74,6 +78,23 @@ def build(plan: ModelPlan, directory: Path, golden_job: RawJob) -> Path:
     _write(model, document, path)
     document["golden"] = [_golden(Recipe(path), golden_job)]
     _write(model, document, path)
+    return path
+
+
+def quantise(original: Path, sigmf: str, bodies: Sequence[bytes], path: Path) -> Path:
+    """Write a quantised copy of a model with `heimdall model quantize`, which prints its report.
+
+    It needs `--force`, because random weights shift the fixes more than trained ones do.
+
+    Args:
+        sigmf, bodies: the recordings to calibrate and compare on, which share their metadata.
+    """
+    with tempfile.TemporaryDirectory(prefix="heimdall-bench-") as folder:
+        for number, body in enumerate(bodies):
+            Path(folder, f"{number}.sigmf-meta").write_text(sigmf)
+            Path(folder, f"{number}.sigmf-data").write_bytes(body)
+        command = ["model", "quantize", str(original), folder, "-o", str(path), "--force"]
+        subprocess.run([sys.executable, "-m", "heimdall.cli", *command], check=True)
     return path
 
 

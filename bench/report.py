@@ -11,6 +11,8 @@ Measured = Mapping[str, Turns]
 """All measurements of a benchmark run, keyed by workload name."""
 
 WORKER: Final = "heimdall"
+WORKER_UNQUANTISED: Final = "unquantised"
+"""The name of the worker that runs the original of a quantised model."""
 COMMIT_PREFIX: Final = "at-"
 """The name prefix of a benchmarked worker that runs the code of another git commit."""
 OWN_CORES: Final = "own_cores_"
@@ -53,6 +55,17 @@ def table(measured: Measured) -> str:
     return markdown(rows)
 
 
+def quantisation_note(measured: Measured) -> str:
+    """Say what quantising gains on each quantised workload, and that the peers gain too. It is empty without one."""
+    return "".join(
+        f"On *{workload}*, the worker's throughput is "
+        f"{estimate(turns[WORKER]['jobs_per_s'], turns[WORKER_UNQUANTISED]['jobs_per_s'])} times that with the "
+        "original model.\nThe quantised file is plain ONNX: the peers can run it too, and do so in that row.\n"
+        for workload, turns in measured.items()
+        if WORKER_UNQUANTISED in turns
+    )
+
+
 def commit_table(measured: Measured) -> str:
     """Format a table of CPU time per job relative to other commits. It is empty if no other commit was measured."""
     rows = [
@@ -84,7 +97,7 @@ def _under_load(turns: Turns) -> Iterator[tuple[str, Estimate]]:
 
 
 def _peers(turns: Turns) -> list[str]:
-    return [name for name in turns if name != WORKER and not name.startswith(COMMIT_PREFIX)]
+    return [name for name in turns if name not in {WORKER, WORKER_UNQUANTISED} and not name.startswith(COMMIT_PREFIX)]
 
 
 def markdown(rows: Sequence[Sequence[str]]) -> str:

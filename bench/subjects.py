@@ -11,7 +11,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, Literal
@@ -19,7 +19,7 @@ from typing import Final, Literal
 from bench.peers import Peer, PeerUnavailable, RunSettings
 from bench.peers.outcomes import READY
 from bench.place import Place, routing_key
-from bench.report import COMMIT_PREFIX, WORKER
+from bench.report import COMMIT_PREFIX, WORKER, WORKER_UNQUANTISED
 from bench.traffic.requests import Address
 from bench.workloads import Workload
 from heimdall.wire.events import EXCHANGE as EVENTS
@@ -194,6 +194,11 @@ def _worker(conditions: RunConditions) -> list[Program]:
     return [Program(command, place.stack.worker_env() | settings)]
 
 
+def _worker_with_original(conditions: RunConditions) -> list[Program]:
+    assert conditions.workload.original is not None, "it only runs on quantised workloads"
+    return _worker(replace(conditions, workload=conditions.workload.original))
+
+
 def _module(name: str) -> Callable[[RunConditions], list[Program]]:
     return lambda conditions: (
         [Program([sys.executable, "-m", name], conditions.settings().environment())] * conditions.processes
@@ -210,6 +215,10 @@ HEIMDALL: Final = Subject(
     },
     _worker,
 )
+UNQUANTISED: Final = Subject(
+    WORKER_UNQUANTISED, "worker", {**HEIMDALL.settings, "model": "the original, in float32"}, _worker_with_original
+)
+"""The worker with the original of a quantised workload's model. It shows what quantising gains."""
 PLAIN_SCRIPT: Final = Subject(
     "plain_script",
     "script",

@@ -3,7 +3,7 @@
 import json
 import struct
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from bench.models import SAMPLE_RATE_HZ, ModelPlan, build
+from bench.models import SAMPLE_RATE_HZ, ModelPlan, build, quantise
 from bench.recipe import RawJob
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.wgs84 import geodesic_distance_m
@@ -29,6 +29,8 @@ The file never changes, so that benchmarks of different commits are comparable.
 CLOCK_SIGMA_NS: Final = 100.0
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
+_QUANTISED_ON: Final = 300
+"""Number of recordings from which a quantised model is made."""
 _MOVED_EVERY: Final = 8
 _PLACES, _STEP_DEG = 10_000, 1e-7
 """Number and spacing (in degrees) of the positions that the benchmark jobs report for one moving receiver.
@@ -50,6 +52,7 @@ class Workload:
         drained: maximum number of jobs in the queue when throughput is measured.
         title: description for reports.
         file: the model file of a TDOA workload. All other models are built from `plan`.
+        original: the workload whose model is quantised to give this one's.
     """
 
     name: str
@@ -58,6 +61,7 @@ class Workload:
     drained: int
     title: str
     file: Path | None = None
+    original: "Workload | None" = None
 
     @property
     def body_bytes(self) -> int:
@@ -66,6 +70,9 @@ class Workload:
 
     def model(self) -> Path:
         """The model file, created if necessary."""
+        if self.original is not None:
+            bodies = self.make_bodies(_QUANTISED_ON, seed=98)
+            return quantise(self.original.model(), self.sigmf(), bodies, MODELS / f"{self.name}.onnx")
         return self.file or build(self.plan, MODELS, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
 
     def sigmf(self, number: int = 0) -> str:
@@ -192,6 +199,13 @@ def _metadata(workload: Workload) -> dict[str, Any]:
 
 
 _TIMED: Final = ModelPlan("timing", 7, 10_000)
+_RESNET: Final = Workload(
+    "resnet",
+    "cf32_le",
+    ModelPlan("resnet", 1, 8_192, n_fft=512, hop=128, n_mels=128, convolutional=True),
+    1_000,
+    "as narrow, through a ResNet-18",
+)
 WORKLOADS: Final[dict[str, Workload]] = {
     workload.name: workload
     for workload in (
@@ -207,13 +221,8 @@ WORKLOADS: Final[dict[str, Workload]] = {
         Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL),
         Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN),
         Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 time stamps", BUILTIN),
-        Workload(
-            "resnet",
-            "cf32_le",
-            ModelPlan("resnet", 1, 8_192, n_fft=512, hop=128, n_mels=128, convolutional=True),
-            1_000,
-            "as narrow, through a ResNet-18",
-        ),
+        _RESNET,
+        replace(_RESNET, name="resnet_int8", title="as resnet, quantised", original=_RESNET),
         Workload(
             "heavy",
             "cf32_le",

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from bench.report import commit_table, estimate, load_table, table
+from bench.report import commit_table, estimate, load_table, quantisation_note, table
 
 
 def test_paired_ratios_cancel_variations_in_machine_speed():
@@ -32,3 +32,16 @@ def test_latency_table_shows_a_peer_that_is_faster_than_the_worker():
         "| p95 at 70 % load, ms | 120 (120 to 120) |",
         "| p95 relative to a | 1.20 (1.20 to 1.20) |",
     ]
+
+
+def test_gain_of_quantising_stands_below_the_table_and_is_no_peer():
+    """The note compares the worker with itself, and says that the peers can run the same file."""
+    own = {"jobs_per_s": [300] * 3, "cpu_us": [1] * 3, "broker_cpu_us": [1] * 3}
+    measured = {"resnet_int8": {"heimdall": own, "unquantised": {"jobs_per_s": [200] * 3}}, "tiny": {"heimdall": own}}
+    note = quantisation_note(measured)
+    assert note.startswith("On *resnet_int8*, the worker's throughput is 1.50 (1.50 to 1.50) times")
+    assert ("the peers can run it too" in note, "tiny" in note, "unquantised" in table(measured)) == (
+        True,
+        False,
+        False,
+    )

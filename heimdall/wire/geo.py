@@ -61,7 +61,7 @@ class Receiver(BaseModel):
 
     def __hash__(self) -> int:
         # Receivers key the caches of every job; pydantic's own hash takes five times as long.
-        return hash((self.id, self.geolocation.coordinates, self.time_error_ns))
+        return hash((self.id, self.geolocation.coordinates, self.time_error_ns, self.full_scale_dbm))
 
     def with_time_sigma(self, sigma_ns: float | None) -> Self:
         """Return the receiver with `time_sigma_ns` set to `sigma_ns`, unless it already has a value."""

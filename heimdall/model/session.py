@@ -30,8 +30,10 @@ _CUDA: Final = "CUDAExecutionProvider"
 _OPENVINO: Final = "OpenVINOExecutionProvider"
 _MAX_TEXT: Final = 600
 _SILENT: Final = 4  # Whatever fails is raised, too.
-_PLACE_IN_SOURCE: Final = re.compile(r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?")
-"""Matches the C++ file and function signature in an ONNX Runtime error, which often dwarf the actual reason."""
+_PLACE_IN_SOURCE: Final = re.compile(
+    r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?(?:\[with [^]]*\] )?"
+)
+"""Matches the C++ file, signature and template arguments in an ONNX Runtime error, which often dwarf the reason."""
 _RUN_OPTIONS: Final[ContextVar[ort.RunOptions | None]] = ContextVar("run_options", default=None)
 
 ResultT = TypeVar("ResultT")

@@ -84,7 +84,8 @@ def strict_gpu(monkeypatch):
     def create_on_cpu(path, settings, providers, **more):
         requests.append(providers)
         if unknown := set(dict(providers).get(GPU[0], {})) - {"device_id"}:
-            raise RuntimeError(f"Unknown provider option: {unknown.pop()}")
+            source = "/core/options.cc:28 auto Parse(T&&) [with T = std::string]"
+            raise RuntimeError(f"{source} Unknown provider option: {unknown.pop()}")
         return create(path, settings, providers=GPU[1:], **more)
 
     monkeypatch.setattr(session_module.ort, "get_available_providers", lambda: list(GPU))
@@ -106,7 +107,9 @@ def test_provider_that_refuses_an_option_is_named_with_its_reason(tmp_path, stri
     """The model is rejected with ONNX Runtime's reason. If the fallback is allowed, it runs on the CPU instead."""
     onnx.save(graph(), tmp_path / "model.onnx")
     misspelt = {GPU[0]: {"device": "1"}}
-    with pytest.raises(ModelRejected, match=r"on CUDAExecutionProvider.*Unknown provider option: device"):
+    with pytest.raises(
+        ModelRejected, match=r"on CUDAExecutionProvider, CPUExecutionProvider: Unknown provider option: device"
+    ):
         OnnxSession(tmp_path / "model.onnx", SessionOptions(GPU, provider_options=misspelt))
     session = OnnxSession(tmp_path / "model.onnx", SessionOptions(GPU, fallback=True, provider_options=misspelt))
     assert (session.missing_providers, strict_gpu[-1]) == (GPU[:1], [(GPU[1], {})])

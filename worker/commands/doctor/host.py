@@ -67,7 +67,8 @@ def older(version: str, minimum: str) -> bool:
 
 
 def _releases() -> str:
-    packages = ("heimdall-worker", "onnxruntime", "mlflow-skinny", "redis", "aio-pika")
+    runtimes = ("onnxruntime", "onnxruntime-gpu", "onnxruntime-openvino")
+    packages = ("heimdall-worker", *runtimes, "mlflow-skinny", "redis", "aio-pika")
     found = [f"{name} {importlib.metadata.version(name)}" for name in packages if _installed(name)]
     return f"Python {platform.python_version()}, {', '.join(found)}"
 

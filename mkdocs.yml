@@ -80,6 +80,7 @@ nav:
       - Output formats: docs/outputs.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
+      - Serve a network faster: docs/faster-inference.md
       - Beacons and retraining: docs/beacons.md
       - Real data: docs/data.md
       - Contribute: CONTRIBUTING.md

@@ -1,8 +1,10 @@
-"""Run docs/tutorial-model.md as written, from exporting a trained model to getting a fix from it."""
+"""Run docs/tutorial-model.md as written, for a new network and for an existing one, up to a fix from each."""
 
 import json
 import math
 import re
+import subprocess
+import sys
 from importlib.util import find_spec
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
@@ -13,10 +15,23 @@ import onnx
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
+from heimdall.model.files import file_digest
 from tests.support.pages import ROOT, Block, Terminal, blocks
 from tests.support.station import Station
 
-BLOCKS = blocks("docs/tutorial-model.md")
+NEW_NETWORK = {
+    "record": [],
+    "contract": [],
+    "features": ["rows: 1,500"],
+    "train": [],
+    "dataset": ["True True"],
+    "serve": [r"evaluate: n=450 median_m=[1-4]\d{3}\.", r"shift: +median 0\.0", "1 of 1 workers agree", "version 2"],
+}
+ALL_BLOCKS = blocks("docs/tutorial-model.md")
+BLOCKS = ALL_BLOCKS[len(NEW_NETWORK) :]
+NEEDS_TORCH = pytest.mark.skipif(
+    not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it"
+)
 EXPECTED = {
     "export": [],
     "draft": ["Then: heimdall model golden"],
@@ -26,18 +41,42 @@ EXPECTED = {
 
 
 def test_tutorial_needs_at_most_four_commands_and_ten_model_options() -> None:
-    """The model tutorial needs at most four commands and ten model options.
+    """For an existing network, the tutorial needs at most four commands and ten model options.
 
     Each of its code blocks must also have an expected output in `EXPECTED`.
     """
-    assert [block.name for block in BLOCKS] == list(EXPECTED)
+    assert [block.name for block in ALL_BLOCKS] == [*NEW_NETWORK, *EXPECTED]
     typed = "".join(block.text for block in BLOCKS[1:])
     assert len(typed.replace("\\\n", " ").splitlines()) <= 4
     assert len(re.findall(r"--(?:set|preset|recording|like) ", typed)) <= 10
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it")
+@pytest.mark.timeout(1800)
+@NEEDS_TORCH
+def test_tutorial_trains_quantises_and_serves_a_new_network_from_the_wheel(
+    own_station: Station, tmp_path: Path
+) -> None:
+    """The steps need only the installed package, and the network's median error is below 5 km."""
+    packages, folder = tmp_path / "packages", tmp_path / "work"
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation"]
+    subprocess.run([*install, "--target", packages, ROOT], check=True)
+    folder.mkdir()
+    terminal = Terminal(own_station, folder)
+    (folder / "examples").unlink()
+    terminal.environment |= {"PYTHONPATH": str(packages), "OMP_NUM_THREADS": "1"}
+    assert str(packages) in terminal.run(Block("where", False, "python", "import heimdall; print(heimdall)"))[1]
+    own_station.worker()
+    for block in ALL_BLOCKS[: len(NEW_NETWORK)]:
+        code, output = terminal.run(block)
+        assert code == 0, (block.name, output)
+        assert [words for words in NEW_NETWORK[block.name] if not re.search(words, output)] == [], (block.name, output)
+    reply = json.loads(terminal.run(Block("reply", False, "sh", "heimdall locate --json test/0.sigmf-meta"))[1])
+    assert reply["model"]["digest"] == file_digest(folder / "fast.onnx")
+
+
+@pytest.mark.slow
+@NEEDS_TORCH
 def test_tutorial_deploys_a_pytorch_model_to_production(own_station: Station, tmp_path: Path) -> None:
     """The tutorial works with PyTorch's default ONNX exporter and `mlflow.onnx.log_model`."""
     terminal = Terminal(own_station, tmp_path)

@@ -184,7 +184,7 @@ class Settings(BaseSettings):
     provider_options: Annotated[dict[str, dict[str, str]], NoDecode] = Field(
         {},
         description="ONNX Runtime's options for each execution provider, as JSON: "
-        '`{"CUDAExecutionProvider": {"device_id": 1}}`.',
+        '`{"CUDAExecutionProvider": {"device_id": 1}}`. See [providers](faster-inference.md#execution-providers).',
     )
     kernels: Literal["auto", "compiled", "numpy"] = Field(
         "auto",

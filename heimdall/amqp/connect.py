@@ -66,13 +66,18 @@ class Nodes:
             BrokerUnreachable: `attempt` raised this error for every node.
             ConnectionError: all nodes failed. The message gives the reason for each.
         """
-        _, prepared = await self._rotation.first(
-            attempt,
-            head_start_s=min(_HEAD_START_S, timeout / (len(self.urls) + 1)),
-            discard=lambda opened: opened[0].close(),
-            failed=self._failure,
-        )
+        _, prepared = await self.race(attempt, timeout, discard=lambda opened: opened[0].close())
         return prepared
+
+    async def race(
+        self,
+        attempt: Callable[[URL], Awaitable[Prepared]],
+        timeout: float,
+        discard: Callable[[Prepared], Awaitable[object]],
+    ) -> Prepared:
+        """Do as `first` does, for any protocol. `discard` closes what a second successful call has opened."""
+        head_start_s = min(_HEAD_START_S, timeout / (len(self.urls) + 1))
+        return await self._rotation.first(attempt, head_start_s=head_start_s, discard=discard, failed=self._failure)
 
     def _failure(self, errors: dict[URL, Exception]) -> Exception:
         for error in errors.values():

@@ -6,10 +6,13 @@ AMQP 1.0 and holds the affected messages unsettled. It requeues the remaining me
 0-9-1 reader.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Any, Final, cast
+
+from yarl import URL
 
 from heimdall.amqp.channel import nodes_of
 from heimdall.errors import BrokerUnreachable, reason_of
@@ -18,6 +21,7 @@ from worker.commands.dead.amqp10.connection import Amqp10Error, Amqp10Receiver, 
 from worker.commands.dead.amqp10.message import Amqp10Message, read_message
 from worker.commands.dead.letter import Letter, read_letter, unreadable
 
+_CONNECT_S: Final = 60.0
 ROUND: Final = 32
 """Largest number of messages that keep their order when requeued together (see `worker.commands.dead.queue`)."""
 
@@ -73,6 +77,12 @@ class Amqp10Letters:
         return bool(message.foreign)
 
 
+async def _attach(node: URL) -> tuple[AsyncExitStack, Amqp10Receiver]:
+    """Attach to the dead-letter queue on one node. Closing the returned stack closes the connection."""
+    opened = AsyncExitStack()
+    return opened, await opened.enter_async_context(open_receiver(node, DEAD))
+
+
 @asynccontextmanager
 async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Letters]:
     """Receive the dead letters that AMQP 0-9-1 cannot represent, and hold them during the `with` block.
@@ -82,7 +92,9 @@ async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Lette
     """
     try:
         async with AsyncExitStack() as exits:
-            receiver = await nodes_of(url).first(lambda node: exits.enter_async_context(open_receiver(node, DEAD)))
+            async with asyncio.timeout(_CONNECT_S):
+                opened, receiver = await nodes_of(url).race(_attach, _CONNECT_S, lambda other: other[0].aclose())
+            exits.push_async_exit(opened)
             amqp10 = Amqp10Letters(receiver)
             await amqp10.collect(limit)
             yield amqp10

@@ -202,7 +202,8 @@ class Submission:
             **self._truth(content_type),
             "within": self._within(),
         }
-        return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | from_query | headers))
+        stated: dict[str, Any] = trace | from_query | headers
+        return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **stated)
 
     def _frame(self) -> LocalFrame | None:
         return frame_of_job(self.upload.transmission.job) if self.upload else None

@@ -61,7 +61,7 @@ class Measures:
 
     def __init__(self, contract: ModelContract) -> None:
         self._check = next((check for check in contract.checks if check.statistics), None)
-        statistics = self._check and self._check.statistics
+        statistics = self._check.statistics if self._check else None
         self._familiarity = None if statistics is None else Familiarity(statistics)
         self._layout: dict[str, tuple[tuple[int, ...], float, type]] = {}
         if contract.checks or contract.needs_arrivals:

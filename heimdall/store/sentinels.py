@@ -24,7 +24,7 @@ class Sentinels(Sentinel):
     """
 
     def __init__(self, sentinels: Sequence[Address], sentinel_kwargs: dict[str, Any]) -> None:
-        super().__init__(sentinels, sentinel_kwargs=sentinel_kwargs)  # type: ignore[no-untyped-call]
+        super().__init__(sentinels, sentinel_kwargs=sentinel_kwargs)
         self._asking: dict[Redis, asyncio.Task[Address]] = {}
         """The latest question to each Sentinel. It outlives the call that asked it, so a slow Sentinel has its say."""
         self._named: dict[Redis, Address] = {}
@@ -43,7 +43,8 @@ class Sentinels(Sentinel):
         """
         questions = {self._ask(sentinel, service_name) for sentinel in self.sentinels}
         pending, answers = questions, []
-        loop, deadline = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        deadline: float | None = None
         while pending:
             timeout = None if deadline is None else deadline - loop.time()
             done, pending = await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)

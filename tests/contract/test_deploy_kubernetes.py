@@ -368,13 +368,14 @@ def test_rabbitmq_configuration_matches_the_compose_configuration(manifests: tup
     if only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["replicas"] > 1:  # Queues must grow onto late nodes.
         growing = {"enabled": "true", "target_group_size": "3", "interval": "60000"}
         laptop |= {f"quorum_queue.continuous_membership_reconciliation.{key}": value for key, value in growing.items()}
+        laptop["net_ticktime"] = settings_of(ROOT / "deploy/rabbitmq/cluster.conf", "=")["net_ticktime"]
     assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
 
 
 def test_cluster_configuration_matches_the_single_broker_configuration() -> None:
     """cluster.conf has the same settings as rabbitmq.conf, except for clustering and single-node tuning."""
     single, cluster = (settings_of(ROOT / "deploy/rabbitmq" / name, "=") for name in ("rabbitmq.conf", "cluster.conf"))
-    common = {name: value for name, value in cluster.items() if not name.startswith("cluster_")}
+    common = {name: value for name, value in cluster.items() if not name.startswith(("cluster_", "net_ticktime"))}
     assert common == {name: value for name, value in single.items() if name not in ALONE}
 
 

@@ -25,6 +25,7 @@ spec:
       vm_memory_high_watermark.relative = 0.6
       disk_free_limit.absolute = 2GB
       heartbeat = 10
+      net_ticktime = 10
       max_message_size = 8388608
       quorum_queue.continuous_membership_reconciliation.enabled = true
       quorum_queue.continuous_membership_reconciliation.target_group_size = 3

@@ -14,7 +14,7 @@ from rich.table import Table
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import progress_bar, silence_amqp, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
-from heimdall.commands.common.parameters import AsJson, option
+from heimdall.commands.common.parameters import AsJson, JobPriority, option
 from heimdall.commands.evaluate_model import EvaluatedModel
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import Gate, parse_gate
@@ -61,6 +61,7 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     out: Out = None,
     timeout: Timeout = _TIMEOUT_S,
     concurrency: Concurrency = 16,
+    priority: JobPriority = None,
     json: AsJson = False,
 ) -> None:
     """Measure the accuracy of the model that serves, or of a local one, on recordings with known positions."""
@@ -70,7 +71,8 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
         _create_output_folder(out)
         earlier = [scene for path in datasets if path.is_file() for scene in read_report(path)]
         labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
-        evaluation = evaluate([*earlier, *_ask(backend, labelled, timeout, concurrency, messages)])
+        options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
+        evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages)])
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
@@ -86,7 +88,7 @@ def _create_output_folder(out: Path | None) -> None:
 
 
 def _ask(
-    backend: EvaluatedModel, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
+    backend: EvaluatedModel, labelled: list[Labelled], options: JobOptions, concurrency: int, messages: Console
 ) -> list[Scene]:
     silence_amqp()
     notes: list[Sequence[str]] = []
@@ -97,8 +99,7 @@ def _ask(
             advance(len(notes))
 
         async def run() -> list[Scene]:
-            async with backend.open(min(timeout, 10.0)) as requester:
-                options: JobOptions = {"timeout": timeout, "resample": True}
+            async with backend.open(min(options["timeout"], 10.0)) as requester:
                 at_once = 1 if backend.is_local else concurrency
                 return await ask_all(requester, labelled, options, concurrency=at_once, done=done)
 

@@ -141,12 +141,16 @@ async def test_only_a_single_waiting_call_is_urgent_by_default(amqp_url, method,
         (f"locate {SCENE} --window-ms 20 --priority urgent", {9}),
         (f"publish {SCENE} --window-ms 20", {0}),
         (f"publish {SCENE} --window-ms 20 --priority urgent", {9}),
-        ("evaluate examples", {0}),
-        ("evaluate examples --priority urgent", {9}),
+        ("evaluate LABELLED", {0}),
+        ("evaluate LABELLED --priority urgent", {9}),
     ],
 )
-async def test_commands_send_only_a_lone_job_as_urgent(amqp_url, line, priorities):
+async def test_commands_send_only_a_lone_job_as_urgent(amqp_url, tmp_path, line, priorities):
     """`--priority` overrides that."""
+    truth = {"core:sample_start": 0, "heimdall:truth": {"type": "Point", "coordinates": [7.672, 45.044]}}
+    (tmp_path / "scene.sigmf-meta").write_text(json.dumps(metadata() | {"annotations": [truth]}))
+    (tmp_path / "scene.sigmf-data").write_bytes(tone())
+    line = line.replace("LABELLED", str(tmp_path))
     async with fake_worker(amqp_url) as worker:
         reply = worker.reply
         worker.reply = lambda job, outcome: reply(job, outcome) if job.reply_to else asyncio.sleep(0)

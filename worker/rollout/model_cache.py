@@ -22,7 +22,7 @@ import structlog
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from heimdall.whole_files import write_whole
 from worker.errors import Unavailable
-from worker.rollout.plan import Rollout, VersionRecord
+from worker.rollout.plan import Rollout, VersionRecord, is_change_expected
 from worker.rollout.registry.process import RegistryProcess
 
 log = structlog.get_logger(__name__)
@@ -87,7 +87,9 @@ class ModelCache:
         if self._home is None:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
-        content = orjson.dumps(asdict(rollout) | {"format_version": _FORMAT_VERSION})
+        document = asdict(rollout) | {"format_version": _FORMAT_VERSION}
+        del document["expects_change"]  # It is among the canary's tags.
+        content = orjson.dumps(document)
         write_whole(self._home / _ROLLOUT, content, mode=0o600)
         used = {self._cache_path(record) for record in rollout.versions}
         for directory in self._home.iterdir():
@@ -123,7 +125,7 @@ class ModelCache:
             canary, shadow = (
                 VersionRecord(**part) if part else None for part in (document["canary"], document["shadow"])
             )
-            weight, expects_change = float(document["canary_weight"]), bool(document.get("expects_change"))
+            weight, expects_change = float(document["canary_weight"]), is_change_expected(canary)
             return Rollout(VersionRecord(**document["primary"]), canary, weight, shadow, expects_change)
         except (OSError, ValueError, TypeError, LookupError) as error:
             raise Unavailable(f"no last-known roll-out: {type(error).__name__}: {error}") from error

@@ -153,8 +153,12 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
     primary = _primary(view)
     canary, shadow = _version_in_role(view, CANARY, primary), _version_in_role(view, SHADOW, primary)
     weight = weight_of(canary) if canary else 0.0
-    expects_change = canary is not None and EXPECT_CHANGE_TAG in canary.tags
-    return Rollout(primary, canary if weight else None, weight, shadow, expects_change)
+    return Rollout(primary, canary if weight else None, weight, shadow, is_change_expected(canary))
+
+
+def is_change_expected(canary: VersionRecord | None) -> bool:
+    """Return whether the operator has said that this canary corrects production."""
+    return canary is not None and EXPECT_CHANGE_TAG in canary.tags
 
 
 def planned_parts(view: RegistryView) -> dict[str, str]:

@@ -14,7 +14,7 @@ from worker.commands.ctl.execution import carry_out
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import parts_of, rollbacks_of
 from worker.rollout.checklist import Evidence, Point, check
-from worker.rollout.plan import EXPECT_CHANGE_TAG, VersionRecord, rollback_of
+from worker.rollout.plan import VersionRecord, is_change_expected, rollback_of
 from worker.telemetry.performance import summarise
 
 _REPLY_S: Final = 10.0
@@ -56,7 +56,7 @@ class FleetFigures:
             {version: _against(report[version], production)} for report in self.reports(version) if version in report
         ]
         figures, theirs = summarise(version, reports), summarise(production, self.reports(production))
-        return check(Evidence(figures, theirs, self.rollback(record), EXPECT_CHANGE_TAG in record.tags))
+        return check(Evidence(figures, theirs, self.rollback(record), is_change_expected(record)))
 
 
 def _against(figures: VersionFigures, production: str) -> VersionFigures:

@@ -122,6 +122,6 @@ def test_imports_of_documented_programs_resolve(page: str, text: str) -> None:
             for alias in node.names:
                 if alias.name not in ELSEWHERE:
                     importlib.import_module(alias.name)
-        elif isinstance(node, ast.ImportFrom):
+        elif isinstance(node, ast.ImportFrom) and (node.module or "").partition(".")[0] not in ELSEWHERE:
             module = importlib.import_module(node.module or "")
             assert all(hasattr(module, alias.name) for alias in node.names), page

@@ -4,7 +4,7 @@ import orjson
 import pytest
 
 from heimdall.amqp.replies import read_reply
-from heimdall.amqp.subscriber import RawEvent, _read
+from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.errors import BadReply, LocalizationError
 from heimdall.outcomes import read_outcome
 from heimdall.wire.events import COMPLETE
@@ -27,7 +27,7 @@ def test_unknown_fields_from_newer_workers_are_ignored() -> None:
     body = orjson.dumps(document)
     assert read_reply("j", JSON_CONTENT_TYPE, body, batch=False) == read_outcome("j", body) == result("j")
     event = {"event": COMPLETE, "timestamp": document["timestamp"], "data": document}
-    read = _read(RawEvent(COMPLETE, orjson.dumps(event)))
+    read = read_event(RawEvent(COMPLETE, orjson.dumps(event)))
     assert read is not None
     assert read.data == result("j")
 

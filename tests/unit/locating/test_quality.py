@@ -8,7 +8,7 @@ import pytest
 
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
 from heimdall.locating.quality import NOTHING_TO_CHECK
-from heimdall.model.measures import HEARD, UNFAMILIARITY
+from heimdall.model.measures import HEARD, OUTLIER, UNFAMILIARITY
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.support.runs import located, result_of
@@ -114,7 +114,7 @@ def test_cached_model_output_includes_the_values_needed_for_quality_checks(tmp_p
     [job] = located(version, sigmf_message(3))
     row = job.computed.results[0].output.row
     again = _read_row(_write_row(row))
-    assert set(again) == {"position", "uncertainty", "confidence", HEARD, UNFAMILIARITY}
+    assert set(again) == {"position", "uncertainty", "confidence", HEARD, OUTLIER, UNFAMILIARITY}
     assert all((again[name] == row[name]).all() for name in row)
 
 

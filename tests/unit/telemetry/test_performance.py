@@ -38,6 +38,15 @@ def test_statistics_are_empty_before_the_first_job():
         "truth_coverage95": None,
         "truth_no_fix_count": 0,
         "truth_fix_rate": None,
+        "compared_count": 0,
+        "compared_no_fix_count": 0,
+        "compared_places": 0,
+        "distance_p50_m": None,
+        "distance_p90_m": None,
+        "distance_p50_sigmas": None,
+        "mean_offset_sigmas": None,
+        "width_ratio_p50": None,
+        "contradiction_rate": None,
     }
 
 

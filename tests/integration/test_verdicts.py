@@ -17,6 +17,7 @@ from heimdall.solver import BUILTIN
 from tests.support.metrics import page
 from tests.support.station import publisher
 from tests.support.waiting import until
+from worker.rollout.checklist import SAMPLES
 from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG
 
 pytestmark = pytest.mark.slow
@@ -95,7 +96,7 @@ async def test_a_canary_with_swapped_axes_is_withdrawn_unless_a_change_is_expect
     await operator.run("ctl canary 3 --weight 10 --expect-change --timeout 600")
     await operator.run("ctl canary 3 --weight 50 --timeout 600")
     assert "3" in await operator.locate(100)
-    await operator.reached("compared_count", 100)
+    await operator.reached("compared_count", 70)
     assert "canary at 50 %" in await operator.run("model list")
     assert json.loads(await operator.run("model judge 3 --json", 4))["verdict"] == "too little evidence"
     await operator.run("ctl canary --off")
@@ -107,7 +108,7 @@ async def test_beacons_keep_a_canary_that_corrects_production(own_station, tmp_p
     operator = Operator(own_station, swapped(tmp_path), NETWORK)
     await operator.run("ctl canary 3 --weight 50 --timeout 600")
     await operator.locate(300, beacons=True)
-    await operator.reached("compared_count", 300)
+    await operator.reached("compared_count", SAMPLES)
     await operator.reached("truth_count", 300)
     assert "the beacons overrule this" in await operator.run("model judge 3")
 
@@ -127,10 +128,10 @@ async def test_promote_says_what_is_held_against_a_shadow_and_promotes_it(own_st
 async def test_the_builtin_model_passes_as_a_canary_of_the_example_network(own_station):
     """Its fixes are a hundred times more accurate, and so differ from production's by production's whole error."""
     operator = Operator(own_station, NETWORK, BUILTIN)
-    assert "contradicts" not in await operator.run("ctl canary 3 --weight 10 --timeout 600")
+    assert "contradicts" not in await operator.run("ctl canary 3 --weight 50 --timeout 600")
     await operator.run("model judge 3", 4)
     await operator.locate(300)
-    await operator.reached("compared_count", 300)
+    await operator.reached("compared_count", SAMPLES)
     ran = json.loads(await operator.run("model judge 3 --json", None))
     assert [
         point for point in ran["points"] if point["state"] in {"fail", "unknown"} and point["name"] != "latency"

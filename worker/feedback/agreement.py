@@ -35,6 +35,11 @@ log = structlog.get_logger(__name__)
 
 FIRST_SAMPLES: Final = 300
 """Number of a candidate's first samples that are all compared, however busy the worker is: enough for a judgement."""
+PROVING_JOBS: Final = 10
+"""Number of jobs that a canary must have answered in this process before it is run on production's jobs too.
+
+A canary that crashes the process is found out only on its own jobs. It must not crash it again and again on others.
+"""
 TIME_SHARE: Final = 0.1
 """Share of the time that later comparisons may take. A shadow takes more while the worker has nothing else to do."""
 WAITING_BYTES: Final = 64 << 20
@@ -93,6 +98,7 @@ class Agreement:
         self._rested_at = 0.0
         self._offered: WeakKeyDictionary[ModelVersion, dict[str, int]] = WeakKeyDictionary()
         """For each candidate, the number of samples that were taken for comparison with each production version."""
+        self._answered: WeakKeyDictionary[ModelVersion, int] = WeakKeyDictionary()
         self._stage = TimeLimitedStage("comparison")
 
     def offer(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
@@ -100,12 +106,14 @@ class Agreement:
         production, is_idle = rollout.primary, not self._bytes
         has_rested = is_idle and time.monotonic() >= self._rested_at
         located = [computed for computed in jobs if computed.fixes]
-        if rollout.canary is not None:
-            # A job that production took over from the canary has already been tried on both.
-            either = [job for job in located if job.job.version in rollout.versions and not job.job.first_attempt]
-            self._take(_Offer(either, production, rollout.canary, is_shadow=False), has_time=has_rested)
+        answered = [computed for computed in located if computed.job.version is production]
+        if (canary := rollout.canary) is not None:
+            chosen = [computed for computed in located if computed.job.version is canary]
+            self._answered[canary] = self._answered.get(canary, 0) + len(chosen)
+            if self._answered[canary] >= PROVING_JOBS:  # A job that production took over has been tried on both.
+                chosen += [computed for computed in answered if computed.job.first_attempt is None]
+            self._take(_Offer(chosen, production, canary, is_shadow=False), has_time=has_rested)
         if rollout.shadow is not None:
-            answered = [computed for computed in located if computed.job.version is production]
             has_time = has_rested or (is_idle and not self.under_load())
             self._take(_Offer(answered, production, rollout.shadow, is_shadow=True), has_time=has_time)
 

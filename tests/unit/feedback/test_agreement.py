@@ -126,15 +126,13 @@ async def test_a_canary_is_compared_on_its_own_jobs_and_on_those_of_production(d
     """The shadow gets only production's jobs. The figures outlive the canary, and start afresh if it returns."""
     shadow = replace(production, record=replace(production.record, version="9"))
     jobs = answered(production, sigmf_message(1)) + answered(candidate, sigmf_message(1))
-    desk.offer(jobs, Rollout(production, candidate, 50.0, shadow))
+    for _ in range(agreement.PROVING_JOBS):  # Only in the last round does the canary get production's job too.
+        desk.offer(jobs, Rollout(production, candidate, 50.0, shadow))
     await desk.agreement.idle()
     desk.performance.retire(candidate.label)
     figures = desk.figures(candidate)
-    assert (figures["compared_count"], figures["contradiction_rate"], desk.figures(shadow)["compared_count"]) == (
-        2,
-        0,
-        1,
-    )
+    assert (figures["compared_count"], figures["contradiction_rate"]) == (agreement.PROVING_JOBS + 1, 0)
+    assert desk.figures(shadow)["compared_count"] == agreement.PROVING_JOBS
     assert figures["distance_p50_m"] == pytest.approx(1111, rel=0.01)
     assert figures["mean_offset_sigmas"] == pytest.approx(1 / np.sqrt(5), rel=0.01)
     desk.performance.serve(production.label, [production.label, candidate.label])
@@ -151,6 +149,7 @@ async def test_a_busy_worker_compares_the_first_jobs_and_then_some(desk, product
         return examine(*arguments)
 
     monkeypatch.setattr(agreement, "FIRST_SAMPLES", 2)
+    monkeypatch.setattr(agreement, "PROVING_JOBS", 0)
     monkeypatch.setattr(agreement, "_examine", slowly)
     monkeypatch.setattr(agreement, "time", SimpleNamespace(monotonic=lambda: clock.now))
     jobs, rollout, counts = answered(production, sigmf_message(1)), Rollout(production, **{role: candidate}), []

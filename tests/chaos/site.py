@@ -52,7 +52,7 @@ def site() -> Iterator[Site]:
     with tempfile.TemporaryDirectory(prefix="heimdall-chaos-") as name, Stack.running() as stack:
         directory = Path(name)
         registry = Registry(f"sqlite:///{directory}/mlflow.db", NAME)
-        registry.register(write_model(directory / "model.onnx"))
+        registry.register(write_model(directory / "model.onnx"), alias="production")
         path = make_bodies().write(directory / "bodies.json")
         yield Site(stack.broker, stack.store, directory / "mlflow.db", path, directory)
 

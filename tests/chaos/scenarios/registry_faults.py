@@ -76,7 +76,7 @@ def disk_full(world: World) -> None:
     with world.load():
         world.answers(50)
         model = write_model(world.directory / "next.onnx", latitude=LATITUDE + 1.0)
-        version = Registry(world.tracking_uri, "heimdall").register(model)
+        version = Registry(world.tracking_uri, "heimdall").register(model, alias="production")
         with world.disturbance():
             filler = _fill(worker, disk)
             answer = broker_side.command(world.amqp_url, "reload", timeout=60.0)

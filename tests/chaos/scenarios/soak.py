@@ -102,7 +102,7 @@ def _swap(world: World) -> None:
     checked.
     """
     model = write_model(world.directory / "next.onnx", latitude=LATITUDE + world.rng.random())
-    Registry(world.tracking_uri, "heimdall").register(model)
+    Registry(world.tracking_uri, "heimdall").register(model, alias="production")
     broker_side.command(world.amqp_url, "reload", timeout=90.0)
 
 

@@ -101,7 +101,7 @@ def deadly_proofs(world: World) -> None:
             graph = onnx.load(model)
             spoil(graph)
             onnx.save(graph, model)
-            registry.register(model)
+            registry.register(model, alias="production")
             with world.disturbance():
                 _refused(world, f"a version that is {kind}")
             world.answers(20)

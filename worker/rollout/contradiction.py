@@ -16,6 +16,7 @@ from itertools import product
 from typing import Final, NamedTuple
 
 import numpy as np
+from scipy.special import chdtrc
 
 from heimdall.geo.ellipse import sigma_area_m2
 from heimdall.geo.paths import earth_centred_m
@@ -37,6 +38,8 @@ reach both limits. A transmitter whose fixes keep missing it by the same bias do
 """
 _REMEMBERED_FIXES: Final = 8
 """Number of recent fixes that decide whether a place is contradicted, so that a fault which begins late is noticed."""
+_WARNING_LEVEL: Final = 0.01
+"""Significance level of the chi-squared test on a few recordings. It is not strict, as it only leads to a warning."""
 _MOST: Final = 0.5
 
 
@@ -84,6 +87,14 @@ def _difference(production: Estimate, candidate: Estimate) -> Difference:
         place_m=tuple(earth_centred_m(*production[:2]).round(2).tolist()),
         sigma_m=math.sqrt(production_m2 / math.pi),
     )
+
+
+def contradict_together(sigmas: Sequence[float]) -> bool:
+    """Return whether a few pairs of fixes, at these distances in combined sigmas, are too far apart on the whole."""
+    if not sigmas:
+        return False
+    chance = chdtrc(2 * len(sigmas), sum(distance**2 for distance in sigmas))
+    return bool(chance < _WARNING_LEVEL or max(sigmas) > CONTRADICTION_SIGMAS)
 
 
 @dataclass(slots=True)

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from tests.support.verdicts import Area, differences, estimates, withdrawn_after
-from worker.rollout.contradiction import PLACES, Contradictions, Difference, difference
+from worker.rollout.contradiction import PLACES, Contradictions, Difference, contradict_together, difference
 
 AREAS = [
     Area(shared=0.9),
@@ -74,3 +74,11 @@ def test_number_of_places_is_bounded():
     for place in range(2 * PLACES):
         contradictions.observe(Difference(0.0, (0.0, 0.0), 1.0, (10.0 * place,), 1.0))
     assert len(contradictions.places) == PLACES
+
+
+@pytest.mark.parametrize(
+    ("sigmas", "contradict"), [([], False), ([1.2, 2.5, 0.4], False), ([2.5] * 3, True), ([0.1] * 9 + [4.0], True)]
+)
+def test_a_few_recordings_are_judged_together(sigmas, contradict):
+    """Several large distances count even if none is a contradiction by itself."""
+    assert contradict_together(sigmas) is contradict

@@ -14,6 +14,7 @@ from heimdall.wire.validation import explain
 from worker.child import ChildLimits, run_child
 from worker.commands.ctl.evidence import fleet_figures
 from worker.rollout.compatibility import newly_refused
+from worker.rollout.contradiction import contradict_together
 from worker.rollout.plan import VersionRecord, plan_rollout, rollback_of
 from worker.rollout.registry.client import Registry
 
@@ -80,11 +81,11 @@ def _differences(registry: Registry, production: VersionRecord, record: VersionR
 def _contradiction(production: Path, candidate: Path) -> str | None:
     """Describe where a candidate contradicts production's golden recordings. Validation reports one that cannot run."""
     order = {"production": str(production / MODEL_NAME), "candidate": str(candidate / MODEL_NAME)}
-    compared = [line for line in run_child(_SECOND_OPINION, order, _LIMITS).lines if "contradicts" in line]
-    distances_m = [line["distance_m"] for line in compared if line["contradicts"]]
-    if not distances_m:
+    compared = [line for line in run_child(_SECOND_OPINION, order, _LIMITS).lines if "sigmas" in line]
+    if not contradict_together([line["sigmas"] for line in compared]):
         return None
-    return f"on {len(distances_m)} of {len(compared)} golden recordings, by up to {max(distances_m):,.0f} m"
+    farthest_m = max(line["distance_m"] for line in compared)
+    return f"on its golden recordings: {len(compared)} compared, up to {farthest_m:,.0f} m apart"
 
 
 def _contract(folder: Path, record: VersionRecord) -> ModelContract:

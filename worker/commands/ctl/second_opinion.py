@@ -18,7 +18,7 @@ def work(order: Line, tell: Tell) -> None:
     for golden in production.contract.golden:
         if golden.tensors is None and (ours := _locate(production, golden)) and (theirs := _locate(candidate, golden)):
             found = difference(ours, theirs)
-            tell({"distance_m": found.distance_m, "contradicts": found.contradicts})
+            tell({"distance_m": found.distance_m, "sigmas": found.sigmas})
 
 
 def _locate(model: Model, golden: Golden) -> list[Estimate]:

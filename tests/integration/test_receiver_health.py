@@ -14,6 +14,7 @@ from heimdall.solver import BUILTIN
 from tests.integration.test_dashboard import RECEIVER_PANELS, RULES, ask, next_scrape, read_panel
 from tests.support.receiver_faults import jobs, with_fault
 from tests.support.station import publisher
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 FAULTS = {"Venaria": "weak", "Superga": "dead", "Mirafiori": "late", "Settimo": "absent"}
@@ -45,17 +46,15 @@ async def test_alerts_name_faulty_receivers_and_stay_quiet_while_transmitters_mo
     }
 
     def top(*options):
-        return CliRunner().invoke(app, ["top", "--once", "--url", own_station.amqp_url, *options]).output
+        return CliRunner().invoke(app, ["top", "--once", "--amqp-url", own_station.amqp_url, *options]).stdout
 
     async def send(made, sampled):
-        """Send the jobs again and again, until the worker has sampled the first receiver this often in all."""
+        """Send the jobs again and again, until the worker has sampled some receiver this often in all."""
         while True:
             for metadata, body in made:
                 await sender.locate(body, sigmf=metadata)
-            if (
-                max(entry["jobs"] for entry in json.loads(await asyncio.to_thread(top, "--json"))["receivers"])
-                > sampled
-            ):
+            receivers = json.loads(await asyncio.to_thread(top, "--json"))["receivers"]
+            if any(entry["jobs"] > sampled for entry in receivers):
                 return
 
     def alerts():
@@ -78,4 +77,4 @@ async def test_alerts_name_faulty_receivers_and_stay_quiet_while_transmitters_mo
     assert shown["Is excluded"]["Mirafiori"] > 0.9
     assert shown["Relative level"]["Venaria"] == pytest.approx(-10, abs=3)
     assert shown["Timing residual"]["Mirafiori"] == pytest.approx(2e-6, rel=0.2)
-    assert "Venaria: its relative level has changed by -" in await asyncio.to_thread(top)
+    await asyncio.to_thread(wait_until, lambda: "Venaria: its relative level has changed by -" in top())

@@ -74,6 +74,11 @@ class Operator:
         """Wait until a figure of version 3 has reached a count."""
         await until(lambda: page(self.worker, "/model/performance")[1][key] >= count)
 
+    async def objections(self):
+        """Return the points that version 3 fails or lacks evidence for, except the machine-dependent latency."""
+        points = json.loads(await self.run("model judge 3 --json", None))["points"]
+        return {p["name"]: p["state"] for p in points if p["state"] in {"fail", "unknown"} and p["name"] != "latency"}
+
     def tags(self):
         """Return the tags of version 3."""
         return self.station.registry.find(version="3").tags
@@ -98,7 +103,7 @@ async def test_a_canary_with_swapped_axes_is_withdrawn_unless_a_change_is_expect
     assert "3" in await operator.locate(100)
     await operator.reached("compared_count", 70)
     assert "canary at 50 %" in await operator.run("model list")
-    assert json.loads(await operator.run("model judge 3 --json", 4))["verdict"] == "too little evidence"
+    assert (await operator.objections())["contradictions"] == "unknown"
     await operator.run("ctl canary --off")
     assert not operator.tags().keys() & {FAILED_TAG, EXPECT_CHANGE_TAG}
 
@@ -110,7 +115,8 @@ async def test_beacons_keep_a_canary_that_corrects_production(own_station, tmp_p
     await operator.locate(300, beacons=True)
     await operator.reached("compared_count", SAMPLES)
     await operator.reached("truth_count", 300)
-    assert "the beacons overrule this" in await operator.run("model judge 3")
+    assert "the beacons overrule this" in await operator.run("model judge 3", None)
+    assert await operator.objections() == {}
 
 
 async def test_promote_says_what_is_held_against_a_shadow_and_promotes_it(own_station, tmp_path):
@@ -132,8 +138,5 @@ async def test_the_builtin_model_passes_as_a_canary_of_the_example_network(own_s
     await operator.run("model judge 3", 4)
     await operator.locate(300)
     await operator.reached("compared_count", SAMPLES)
-    ran = json.loads(await operator.run("model judge 3 --json", None))
-    assert [
-        point for point in ran["points"] if point["state"] in {"fail", "unknown"} and point["name"] != "latency"
-    ] == []
+    assert await operator.objections() == {}
     assert "is production" in await operator.run("model judge 2", 2)

@@ -44,7 +44,7 @@ def judge_version(tracking_uri: str, name: str, version: str, amqp_url: str) -> 
         ModelRejected, Unavailable: the version does not exist or is production, or the registry does not answer.
         CaptureError: the broker's URL is not valid.
     """
-    registry = Registry(tracking_uri, name)
+    registry = Registry(tracking_uri, name, with_metrics=False)
     record, production = registry.find(version=version), plan_rollout(registry.view()).primary.version
     if version == production:
         raise ModelRejected(f"version {version} is production: judge a canary or a shadow against it")

@@ -247,3 +247,20 @@ def test_expired_calibration_is_counted_once_if_a_recording_is_prepared_again(ca
     first, again = prepared(recording), prepared(recording, is_repeat=True)
     assert again.ignored == first.ignored
     assert caplog.text.count("oak is left out") == 1
+
+
+def test_summary_quotes_the_first_of_several_omissions():
+    """The example in the summary is the earliest one, where a user would start to look."""
+    rows = [f"t{number},{name},{stamp}" for number in range(3) for name, stamp in stamps.stamps().items()]
+    Path("log.csv").write_text("\n".join([stamps.HEADER, *rows, "t0,early,1", "t2,late,1"]))
+    _, ran = locate("--arrivals", "log.csv", table="gateways.csv")
+    assert "warning: receptions left out: 2; the first was early in t0 " in ran.stderr
+
+
+def test_recurring_warning_is_shown_exactly_once(tmp_path):
+    """An expired calibration is announced at the first window, and only counted at the others."""
+    wandering.write(tmp_path, in_metres=False)
+    *others, oak = Path("iq/receivers.csv").read_text().splitlines()
+    Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
+    fixes, ran = locate("--window-ms=20", "--start=0.1", "--duration=0.04", "iq/*-meta", table="clocks.csv")
+    assert (len(fixes), left_out(ran)["channels of oak"], ran.stderr.count("oak is left out")) == (2, 2, 1)

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from heimdall.files.reading import Loaded, ReadOptions, Window
     from heimdall.files.windows import cut
     from heimdall.local import Locator, locate, locate_all
+    from heimdall.omissions import InputReport
     from heimdall.options import JobOptions, PublishOptions
     from heimdall.preprocessor import Preprocessor
     from heimdall.receivers.table import read_receivers
@@ -73,6 +74,7 @@ __all__ = [
     "ErrorCode",
     "HeimdallClient",
     "HeimdallError",
+    "InputReport",
     "InvalidUrl",
     "JobOptions",
     "Loaded",
@@ -150,6 +152,7 @@ _MODULES: Final = {
     "receivers.table": ("read_receivers",),
     "files.windows": ("cut",),
     "local": ("Locator", "locate", "locate_all"),
+    "omissions": ("InputReport",),
     "options": ("JobOptions", "PublishOptions"),
     "preprocessor": ("Preprocessor",),
     "stamps.stream": ("read_arrivals",),

@@ -18,6 +18,7 @@ from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
 from heimdall.errors import CaptureError, HeimdallError
+from heimdall.omissions import InputReport, log_summary
 from heimdall.options import (
     DEFAULT_OUTSTANDING,
     DEFAULT_PATIENCE_S,
@@ -149,9 +150,8 @@ class HeimdallClient:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
         (request,) = await _requests([_identified(capture, options.get("job_id"))], options)
-        (outcome,) = after_transport(
-            [request], [await self._transport.result(request, with_priority(options, _PRIORITY.get()))]
-        )
+        answer = await self._transport.result(request, with_priority(options, _PRIORITY.get()))
+        (outcome,) = after_transport([request], [answer], report=options.get("report"))
         return cast(JobResult, outcome.result)
 
     async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
@@ -270,9 +270,11 @@ class ConcurrentJobs:
     def __init__(self, client: HeimdallClient, concurrency: int, options: JobOptions) -> None:
         check_options(options, JobOptions.__annotations__)
         self._client = client
-        self._options = options
+        self._is_own_report = options.get("report") is None
+        self._report = options.get("report") or InputReport()
+        self._options: JobOptions = options | {"report": self._report}
         self._slots = places(concurrency)
-        self._review = Review()
+        self._review = Review(self._report)
         self._distinct = DistinctJobIds()
         self._started: list[tuple[list[Request], list[asyncio.Task[JobResult | HeimdallError]]]] = []
 
@@ -299,9 +301,9 @@ class ConcurrentJobs:
         """Wait for all jobs, and return each one's result or error in the order of the input."""
         outcomes = []
         for requests, tasks in self._started:
-            outcomes += after_transport(requests, await asyncio.gather(*tasks), self._review)
-        for note in self._review.notes():
-            logger.warning("%s", note)
+            outcomes += after_transport(requests, await asyncio.gather(*tasks), self._review, self._report)
+        if self._is_own_report:
+            log_summary(self._report)
         return [outcome.error or cast(LocalizationResult, outcome.result) for outcome in outcomes]
 
     async def cancel(self) -> None:
@@ -314,6 +316,7 @@ class ConcurrentJobs:
         """Locate one request, and return its result or error. This calls `locate`, which a subclass may override."""
         _PRIORITY.set("normal")  # For this task alone.
         options = self._options.copy()
+        del options["report"]  # The steps for the whole batch have it.
         if request.transmission.job_id is not None:
             options["job_id"] = request.transmission.job_id
         if request.within is not None:

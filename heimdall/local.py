@@ -1,6 +1,5 @@
 """Locate transmitters in the calling process, without a broker or worker. Recordings may be of any size."""
 
-import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Unpack, cast
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.files.reading import ReadOptions
 from heimdall.locating.members import Members
+from heimdall.omissions import InputReport, reporting
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
 from heimdall.steps.cut import batches_of
@@ -28,8 +28,6 @@ from heimdall.wire.result import JobResult, LocalizationResult
 
 if TYPE_CHECKING:
     from heimdall.band.transmitters import Transmitters
-
-logger = logging.getLogger(__name__)
 
 ModelPath = str | os.PathLike[str]
 """The path of an ONNX file."""
@@ -130,12 +128,12 @@ class Locator:
             [5, 5, 5]
         """
         refuse_shared_job_id(options)
-        review = Review()
-        for batch in batches_of(map(_single, jobs), ahead=isinstance(jobs, Sequence)):
-            for outcome in locate_batch(self._here, batch, options, review=review):
-                yield outcome.error or cast(LocalizationResult, outcome.result)
-        for note in review.notes():
-            logger.warning("%s", note)
+        with reporting(options.get("report")) as report:
+            review = Review(report)
+            options["report"] = report
+            for batch in batches_of(map(_single, jobs), ahead=isinstance(jobs, Sequence)):
+                for outcome in locate_batch(self._here, batch, options, review=review):
+                    yield outcome.error or cast(LocalizationResult, outcome.result)
 
     def answers(
         self,
@@ -183,7 +181,7 @@ def locate(  # noqa: PLR0913
         >>> result.ellipse.semi_major_m < 100
         True
     """
-    transmission = _single(_as_transmission(capture, receivers, time_sigma_ns, reading))
+    transmission = _single(_as_transmission(capture, receivers, time_sigma_ns, reading, options.get("report")))
     options.setdefault("resample", not isinstance(capture, Locatable))
     here = _builtin() if model is None else load_here(model)
     return cast(LocalizationResult, here.result(transmission, options, progress))
@@ -223,7 +221,8 @@ def locate_all(  # noqa: PLR0913
     """
     check_options(options, JobOptions.__annotations__)
     here = _builtin() if model is None else load_here(model)
-    recording = replace(_as_transmission(capture, receivers, time_sigma_ns, reading), job_id=options.get("job_id"))
+    recording = _as_transmission(capture, receivers, time_sigma_ns, reading, options.get("report"))
+    recording = replace(recording, job_id=options.get("job_id"))
     searched = Search(recording, options, min_snr_db).run(here, progress)
     if searched.error:
         raise copy(searched.error)
@@ -235,9 +234,10 @@ def _as_transmission(
     receivers: GivenReceivers | None,
     time_sigma_ns: float | None,
     reading: ReadOptions | None,
+    report: InputReport | None,
 ) -> Transmission:
     if not isinstance(source, Locatable):
-        return read_recording(source, receivers, time_sigma_ns, reading)
+        return read_recording(source, receivers, time_sigma_ns, reading, report)
     if any(argument is not None for argument in (receivers, time_sigma_ns, reading)):
         raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(source).__name__} has its own")
     return transmission_of(source)

@@ -1,11 +1,12 @@
-"""Count the input that a command skips, so that the command can print a summary when it ends.
+"""The report of what the client's steps left out of their input, and of what they assumed about it.
 
 Every file, capture, row and uplink is either used, or reported here with its reason.
 """
 
 import logging
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from threading import RLock
 from typing import NamedTuple
 
 from heimdall.option_names import for_caller
@@ -15,67 +16,122 @@ logger = logging.getLogger(__name__)
 
 
 class Omission(NamedTuple):
-    """A record of skipped input: its kind (such as "files"), an example with location and reason, and a count."""
+    """Skipped input of one kind.
+
+    Attributes:
+        kind: what was skipped, such as `files` or `receptions`.
+        example: where the first of them is, and why it was skipped.
+        number: how many were skipped.
+    """
 
     kind: str
     example: str
     number: int = 1
 
 
-def log_omissions(
-    log: logging.Logger, text: str, omissions: Sequence[Omission], level: int = logging.WARNING, *, recurs: bool = False
-) -> None:
-    """Log a message about skipped input, and attach the counts for the command's final summary.
+class InputReport:
+    """What was left out of the input, and what was assumed about it. Commands print this report when they end.
 
-    Set `recurs` for a message that repeats, for example for every window. Commands then show it only once.
+    Pass one object as `report=` to any number of calls, also from several threads. Skipped input is only counted, so
+    the report does not grow with it.
+
+    Examples:
+        >>> report = heimdall.InputReport()
+        >>> receivers = heimdall.read_receivers("examples/tables/receivers.csv")[1:]
+        >>> table = heimdall.read_arrivals("examples/tables/arrivals.csv", receivers, time_sigma_ns=100, report=report)
+        >>> fixes = list(heimdall.Locator().locate_many(table, report=report))
+        >>> report.left_out["receptions"].number
+        3
     """
-    log.log(level, "%s", printable(for_caller(text)), extra={"omissions": omissions, "recurs": recurs})
-
-
-def log_skipped(log: logging.Logger, kind: str, reason: object, number: int = 1) -> None:
-    """Log a warning that some unusable input was skipped, and count it for the final summary."""
-    log_omissions(log, f"skipped: {reason}", [Omission(kind, str(reason), number)])
-
-
-def count_omission(log: logging.Logger, omission: Omission) -> None:
-    """Count skipped input for the final summary without showing a message. A negative number reduces the count."""
-    log.info("%s left out: %+d", omission.kind, omission.number, extra={"omissions": [omission], "only_counts": True})
-
-
-class Omissions:
-    """Counts skipped input by kind, and keeps the first example of each. Its size does not grow with the input."""
 
     def __init__(self) -> None:
-        self._counts: Counter[str] = Counter()
-        self._first: dict[str, str] = {}
+        self._counted: dict[str, Omission] = {}
+        self._held: dict[str, dict[Hashable, str]] = {}
+        self._wordings: dict[str, Callable[[int], str]] = {}
+        self._warnings: dict[str, str] = {}
+        self._lock = RLock()
 
-    def add(self, kind: str, example: str, count: int = 1) -> None:
-        """Count omissions of a kind, such as "rows without a transmission". The example says where and why."""
-        self._counts[kind] += count
-        self._first.setdefault(kind, example)
-        if self._counts[kind] <= 0:
-            del self._counts[kind], self._first[kind]
+    @property
+    def left_out(self) -> dict[str, Omission]:
+        """The skipped input, by its kind."""
+        with self._lock:
+            held = (Omission(kind, next(iter(own.values())), len(own)) for kind, own in self._held.items() if own)
+            return {omission.kind: omission for omission in (*held, *self._counted.values())}
 
-    def announce(self, kind: str, example: str, count: int = 1) -> None:
-        """Count skipped input, and immediately log the first occurrence of each kind.
+    @property
+    def warnings(self) -> dict[str, str]:
+        """The assumptions and doubts that concern the fixes, as {warning code: latest message}."""
+        with self._lock:
+            return dict(self._warnings)
 
-        A live stream does not end, so its user would never see the final summary.
-        """
-        if kind not in self._counts:
-            logger.warning("%s; %s are left out", printable(example), kind)
-        self.add(kind, example, count)
-
-    def add_logged(self, record: logging.LogRecord) -> bool:
-        """Count the omissions attached to a log record, and return whether the record should be displayed."""
-        omissions: Sequence[Omission] = getattr(record, "omissions", ())
-        is_known = all(omission.kind in self._counts for omission in omissions)
-        for omission in omissions:
-            self.add(*omission)
-        return not (getattr(record, "only_counts", False) or (is_known and getattr(record, "recurs", False)))
-
-    def notes(self) -> list[str]:
-        """Return one summary line for each kind of skipped input."""
-        return [
-            printable(f"{kind} left out: {count:,}; the first was {self._first[kind]}")
-            for kind, count in self._counts.items()
+    def summary(self) -> list[str]:
+        """Return one line for each kind of skipped input, and one for each warning."""
+        lines = [
+            self._wordings[kind](number)
+            if kind in self._wordings
+            else f"{kind} left out: {number:,}; the first was {example}"
+            for kind, example, number in self.left_out.values()
         ]
+        return list(map(printable, [*lines, *self.warnings.values()]))
+
+    def add(self, kind: str, example: str, number: int = 1, wording: Callable[[int], str] | None = None) -> bool:
+        """Count skipped input, and return whether it is the first of its kind.
+
+        Args:
+            kind: what was skipped, such as "rows without a name".
+            example: where it is, and why it was skipped.
+            number: how many were skipped.
+            wording: turns the total into this kind's line of the summary, if the usual line does not suit.
+        """
+        with self._lock:
+            before = self._counted.get(kind)
+            if before is None:
+                self._counted[kind] = Omission(kind, example, number)
+            else:
+                self._counted[kind] = before._replace(number=before.number + number)
+            if wording:
+                self._wordings[kind] = wording
+        return before is None
+
+    def announce(self, kind: str, example: str, number: int = 1) -> None:
+        """Count skipped input, and log the first of each kind at once, because a live stream has no end."""
+        if self.add(kind, example, number):
+            logger.warning("%s; %s are left out", printable(example), kind)
+
+    def skip(self, kind: str, reason: object, number: int = 1) -> None:
+        """Count unusable input, and log a warning with the reason."""
+        self.add(kind, str(reason), number)
+        logger.warning("skipped: %s", printable(for_caller(str(reason))))
+
+    def hold(self, kind: str, key: Hashable, example: str) -> None:
+        """Count an item as skipped until `release` is called with its key, such as a file that may still be used."""
+        with self._lock:
+            self._held.setdefault(kind, {})[key] = example
+
+    def release(self, kind: str, key: Hashable) -> None:
+        """Stop counting an item that `hold` has counted."""
+        with self._lock:
+            self._held.get(kind, {}).pop(key, None)
+
+    def warn(self, code: str, message: str | None) -> None:
+        """Record a warning, replacing the last one with this code. None withdraws it."""
+        with self._lock:
+            if message is None:
+                self._warnings.pop(code, None)
+            else:
+                self._warnings[code] = for_caller(message)
+
+
+@contextmanager
+def reporting(given: InputReport | None, prefix: str = "") -> Iterator[InputReport]:
+    """Yield the caller's report. Without one, yield a new report, and log its summary at the end."""
+    report = given or InputReport()
+    yield report
+    if given is None:
+        log_summary(report, prefix)
+
+
+def log_summary(report: InputReport, prefix: str = "") -> None:
+    """Log each line of a report's summary as a warning."""
+    for line in report.summary():
+        logger.warning("%s%s", prefix, line)

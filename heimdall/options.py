@@ -6,6 +6,7 @@ from typing import Final, Protocol, TypedDict, Unpack
 
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
+from heimdall.omissions import InputReport
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals, Priority
 from heimdall.wire.result import JobResult
@@ -63,6 +64,7 @@ class JobOptions(CommonOptions, total=False):
         expire: whether the worker may skip the job once the timeout has passed. Default: true.
         resample: whether to resample to the model's rate and send a new job if the worker replies
             `sample_rate_mismatch`. Default: false.
+        report: collects what is left out of the input, and what is assumed about it. Without one, that is logged.
     """
 
     job_id: str | None
@@ -70,6 +72,7 @@ class JobOptions(CommonOptions, total=False):
     attempt_timeout: float | None
     expire: bool
     resample: bool
+    report: InputReport | None
 
 
 class Requester(Protocol):
@@ -86,11 +89,13 @@ class PublishOptions(CommonOptions, total=False):
         deadline_ms: Unix time in milliseconds after which the job expires. By default, it never does.
         patience_s: seconds to keep retrying if the broker rejects the job or is unreachable. Default: 60.
         store: where to put bodies that are too large for a message. By default, they are rejected.
+        report: collects what is left out of the input, and what is assumed about it.
     """
 
     deadline_ms: int | None
     patience_s: float
     store: ClaimStore | None
+    report: InputReport | None
 
 
 def with_priority(options: JobOptions, default: Priority) -> JobOptions:

@@ -201,6 +201,7 @@ class Publishing:
         stated: JobOptions = {
             "job_id": self._job_id(source, key, stretch, rate),
             "session_id": how.options.get("session_id"),
+            "report": how.options.get("report"),
         }
         emissions = EmissionJobs(capture, stated, how.min_snr_db)
         pieces = emissions.pieces()
@@ -297,7 +298,8 @@ class Publishing:
             capture = loaded.capture
         else:
             capture = source.read(stretch, rate)
-        (request,) = before_transport([with_time_sigma(capture, how.time_sigma_ns)], {}, ci16=how.compact)
+        options = {"report": how.options.get("report")}
+        (request,) = before_transport([with_time_sigma(capture, how.time_sigma_ns)], options, ci16=how.compact)
         return cast(Capture, job_of(request.transmission))
 
     def _key(self, source: Source) -> str:

@@ -26,7 +26,7 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import sample_bytes
 from heimdall.jobs.recording import CLIPPED_FRACTION
 from heimdall.locating.cores import keep_freed_memory, using_all_cores
-from heimdall.omissions import Omission, count_omission
+from heimdall.omissions import InputReport
 from heimdall.options import JobOptions
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import NANOSECONDS
@@ -103,7 +103,8 @@ class EmissionJobs:
     """
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
-        capture, _ = calibrated_channels(capture)
+        self._report = options.get("report") or InputReport()
+        capture, _ = calibrated_channels(capture, self._report)
         self.steadied, self._options = steadied(capture), options
         self.min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
         whole = self.steadied.corrected()
@@ -157,12 +158,11 @@ class EmissionJobs:
             for start, stop in _evenly(*span, max(longest, math.ceil((span[1] - span[0]) / _JOBS_PER_BOX))):
                 spare = max(stop - start - longest, 0) // 2
                 try:
-                    capture = calibrated_channels(cutter.cut(band_hz, start + spare, stop - spare))[0].corrected()
+                    narrow = cutter.cut(band_hz, start + spare, stop - spare)
+                    capture = calibrated_channels(narrow, self._report)[0].corrected()
                 except CaptureError as error:
                     self._uncalibrated += 1
-                    count_omission(
-                        logger, Omission("emissions", f"at {offset_s + start / grid.rate_hz:.3f} s: {error}")
-                    )
+                    self._report.add("emissions", f"at {offset_s + start / grid.rate_hz:.3f} s: {error}")
                     if self._uncalibrated == 1:
                         self.notes.append(f"emissions are left out; of the first, {error}")
                     continue

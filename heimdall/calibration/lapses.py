@@ -11,34 +11,42 @@ from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import sample_bytes
-from heimdall.omissions import Omission, log_omissions
+from heimdall.omissions import InputReport
+from heimdall.option_names import for_caller
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.listed import clock_of
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
 
 Lapsed = tuple[IgnoredReceiver, ...]
 
 
-def calibrated_channels(capture: Capture, *, is_repeat: bool = False) -> tuple[Capture, Lapsed]:
-    """Drop and log the channels whose calibration has expired. Return the capture and the excluded receivers.
+def calibrated_channels(capture: Capture, report: InputReport | None = None) -> tuple[Capture, Lapsed]:
+    """Drop the channels whose calibration has expired. Return the capture and the excluded receivers.
 
     Args:
-        is_repeat: whether this recording was handled before. If so, its channels are not logged and counted again.
+        report: counts the dropped channels. A receiver is logged only the first time that it is counted there.
     """
+    capture, lapsed = valid_channels(capture)
+    report = report or InputReport()
+    for receiver in lapsed:
+        if report.add(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}"):
+            logger.warning("%s", printable(for_caller(f"{receiver.id} is left out: {receiver.reason}")))
+    return capture, lapsed
+
+
+def valid_channels(capture: Capture) -> tuple[Capture, Lapsed]:
+    """Do as `calibrated_channels`, for a recording whose dropped channels have been reported before."""
     if capture.capture_time is None or not any(map(clock_of, capture.receivers)):
         return capture, ()
     time_ns = middle_ns(capture)
     rows, lapsed = _sorted_out((receiver, clock_of(receiver), time_ns) for receiver in capture.receivers)
     if not lapsed:
         return capture, ()
-    if not is_repeat:
-        for receiver in lapsed:
-            omission = Omission(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}")
-            log_omissions(logger, f"{receiver.id} is left out: {receiver.reason}", [omission], recurs=True)
     receivers = [capture.receivers[row] for row in rows]
     return replace(capture, samples=_channels(capture, rows), receivers=receivers, channels=None), lapsed
 

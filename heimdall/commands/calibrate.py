@@ -31,7 +31,7 @@ from heimdall.files.notes import log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sidecars import expanded
-from heimdall.omissions import Omissions, log_skipped
+from heimdall.omissions import InputReport
 from heimdall.quantities import parse_place
 from heimdall.receivers.clock import UNCALIBRATED
 from heimdall.receivers.listed import frame_of, listed
@@ -119,7 +119,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Estimate each receiver's clock error, and write a table for the --receivers option of other commands."""
     messages = stderr(soft_wrap=True)
-    with reporting_errors(messages), showing_log(messages):
+    with reporting_errors(messages), showing_log(messages) as report:
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings of the reference, or --arrivals")
         if described.propagation == "sky":
@@ -131,7 +131,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         reading = replace(reading, receivers=tuple(listed(receiver, clock=None) for receiver in reading.receivers))
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
-            heard = _references_from_recordings(files, _readings(reading, part, capture), place)
+            heard = _references_from_recordings(files, _readings(reading, part, capture), place, report)
         else:
             heard = _references_from_arrivals(stamps, unstated, reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
@@ -182,19 +182,20 @@ def _references_from_arrivals(
     assert stamps.arrivals is not None
     given = stamps.given(replace(described, rx=None, receivers=None, propagation=None))
     table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
-    heard = _references_from_table(chain.from_iterable(table.batches()), reading, place)
-    for note in table.notes():
+    heard = _references_from_table(chain.from_iterable(table.batches()), reading, place, given.report)
+    for note in given.report.summary():
         _warn(note)
     return heard
 
 
-def _references_from_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _References:
+def _references_from_table(
+    table: Iterable[Transmission], reading: ReadOptions, place: Point | None, report: InputReport
+) -> _References:
     """Collect reference transmissions from a table, skipping those that are invalid or have no known position."""
     references, places, faults, unplaced = [], [], [], 0
-    omissions = Omissions()
     for transmission in table:
         for receiver in transmission.ignored:
-            omissions.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
+            report.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
         if not isinstance(transmission.job, Arrivals):
             faults.append(transmission.job)
         elif known := transmission.place or place:
@@ -207,8 +208,6 @@ def _references_from_table(table: Iterable[Transmission], reading: ReadOptions, 
         raise CaptureError(advice if unplaced or not faults else str(faults[0]))
     if faults:
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
-    for note in omissions.notes():
-        _warn(note)
     if unplaced:
         logger.info("transmissions without a place are left out: %d", unplaced)
     middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
@@ -227,14 +226,14 @@ def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Seque
 
 
 def _references_from_recordings(
-    files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None
+    files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None, report: InputReport
 ) -> _References:
     if place is None:
         raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
     references, faults, frequency_hz = [], [], None
     for loaded in (scene for reading in readings for scene in load_scenes(files, reading, None)):
-        log_notes(logger, loaded.notes)
+        log_notes(logger, loaded.notes, report)
         frequency_hz = loaded.capture.center_frequency
         receivers |= {receiver.id: receiver for receiver in loaded.capture.receivers}
         try:
@@ -245,7 +244,7 @@ def _references_from_recordings(
     if faults and (not references or len(readings) > 1):
         raise CaptureError(faults[0])
     for fault in faults:
-        log_skipped(logger, "recordings", fault)
+        report.skip("recordings", fault)
     known = readings[0].receivers or list(receivers.values())
     return _References(known, references, place, frequency_hz, has_skipped_recordings=bool(faults))
 

@@ -3,7 +3,6 @@
 Results go to standard output, everything else to standard error.
 """
 
-import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -31,10 +30,10 @@ from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.journal import Journal
-from heimdall.omissions import log_skipped
+from heimdall.omissions import InputReport
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.quantities import parse_rate
-from heimdall.steps.complete import Outcome, count_rejected
+from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
 from heimdall.steps.prepare import check_within, job_of, prepared
@@ -44,8 +43,6 @@ from heimdall.steps.search import Monitor, Search
 from heimdall.transmission import Transmission
 from heimdall.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
-
-logger = logging.getLogger(__name__)
 
 _NO_RECEIVERS: Final = (
     "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
@@ -140,7 +137,7 @@ def locate(  # noqa: PLR0913 - a command's options
     messages = stderr()
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
     options |= {"truth": truth, "within": within, "priority": priority}
-    with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
+    with reporting_errors(messages), showing_log(messages, verbose=output.verbose) as input_report:
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
         if files and files.count(STDIN) > 1:
@@ -150,17 +147,17 @@ def locate(  # noqa: PLR0913 - a command's options
         check_within(within)
         if backend.is_local:  # A worker's answer is also stored and published, for others who may want to draw it.
             options["compact"] = not output.needs_geojson
-        run = _Run(backend, options | {"resample": True}, output, part, messages)
+        run = _Run(backend, options | {"resample": True, "report": input_report}, output, part, messages, input_report)
         if stamps.arrivals is not None:
-            given = stamps.given(described)
+            given = replace(stamps.given(described), report=input_report)
             output.check(receivers=given.receivers)
-            review = Review(by_option=all(receiver.time_sigma_ns is None for receiver in given.receivers))
+            review = Review(input_report, by_option=all(receiver.time_sigma_ns is None for receiver in given.receivers))
             raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), review))
         reading = part.reading(described)
         output.check(files or [], None if watching.watch and not reading.receivers else reading.receivers)
         is_cut = part.window_ms is not None or band.all_transmitters or (output.tracks and not watching.watch)
         limit_bytes = None if backend.is_local or is_cut else JOB_BYTES
-        recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture)
+        recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
         raise typer.Exit(run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings))
@@ -175,12 +172,13 @@ class _Run:
     output: OutputOptions
     part: PartOptions
     messages: Console
+    input_report: InputReport
 
     def files(self, recordings: Recordings) -> ExitCode:
         found = recordings.read()
         window_s = track_window_s(found) if self._window_s is None and self.output.tracks else self._window_s
         if window_s is not None:
-            kept, counts = usable(found, partial(count_windows, window_s=window_s))
+            kept, counts = usable(found, partial(count_windows, window_s=window_s), self.input_report)
             windows = (window for recording in kept for window in windows_of(recording, window_s, named=len(found) > 1))
             return _exit_code(self._locate(batches_of(windows), sum(counts)), unusable=len(found) - len(kept))
         found = [self._sendable(recording) for recording in found]  # All are checked before the first is sent.
@@ -211,15 +209,14 @@ class _Run:
         try:
             return self._locate(stamps.batches(), stamps.count, review).exit_code
         finally:
-            notes = [*stamps.notes(), *review.notes()]
             if len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local:
-                notes.append(_ONE_SESSION)
-            for note in notes:
-                self.messages.print(f"warning: {note}", soft_wrap=True)
+                self.input_report.warn("one_session", _ONE_SESSION)
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
         found = recordings.read()
-        kept, searches = usable(found, lambda recording: Search(recording, self.options, band.min_snr_db))
+        kept, searches = usable(
+            found, lambda recording: Search(recording, self.options, band.min_snr_db), self.input_report
+        )
         outcomes, lines = [], []
         with self.backend.opened(self.options["timeout"]) as backend:
             for recording, search in zip(kept, searches, strict=True):
@@ -257,10 +254,10 @@ class _Run:
                     [recording] if self._window_s is None else windows_of(recording, self._window_s, named=True)
                 )
             except CaptureError as error:
-                log_skipped(logger, "recordings", error)
+                self.input_report.skip("recordings", error)
 
     def _sendable(self, recording: Transmission) -> Transmission:
-        recording = prepared(recording, ci16=self.part.ci16)
+        recording = prepared(recording, self.input_report, ci16=self.part.ci16)
         try:
             if isinstance(recording.job, Capture) and not self.backend.is_local:
                 make_job(recording.job, user_id=None)
@@ -286,10 +283,9 @@ class _Run:
                 advance(before + share * size)
 
             for batch in batches:
-                ready = [prepared(job, ci16=True) for job in batch] if self.part.ci16 else batch
+                ready = [prepared(job, self.input_report, ci16=True) for job in batch] if self.part.ci16 else batch
                 outcomes = locate_batch(backend, ready, self.options, partial(show_progress, done, len(batch)), review)
                 report.add(outcomes)
-                count_rejected(outcomes)
                 done += len(batch)
         return report
 

@@ -35,13 +35,14 @@ from heimdall.files.sidecars import expanded
 from heimdall.files.sources import Source, check
 from heimdall.files.windows import Windows
 from heimdall.journal import Journal
-from heimdall.omissions import Omission, log_omissions
+from heimdall.omissions import InputReport
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.quantities import parse_quantity, parse_rate
 from heimdall.steps.prepare import check_within
 from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
 from heimdall.wire.job import ROUTING_KEY
+from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
 
@@ -153,7 +154,7 @@ def publish(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Publish recordings window by window. See the results with `heimdall follow`."""
     messages = stderr()
-    with reporting_errors(messages), showing_log(messages, verbose=verbose):
+    with reporting_errors(messages), showing_log(messages, verbose=verbose) as report:
         rate = described.rate
         if rate is not None and window_ms is not None and windows_per_s is None and _meant_as_windows(rate):
             described, windows_per_s = replace(described, rate=None), rate
@@ -167,6 +168,7 @@ def publish(  # noqa: PLR0913 - a command's options
             "priority": priority,
             "store": None if flow.claims is None else ClaimStore(flow.claims, above_bytes=flow.claims_above),
             "patience_s": flow.patience,
+            "report": report,
         }
         how = RecordingOptions(
             windows=Windows(None if window_ms is None else window_ms / _MS_PER_S, _hop_s(windows_per_s)),
@@ -206,12 +208,13 @@ def _hop_s(rate: str | None) -> float | None:
 def _run(
     paths: Sequence[Path], reading: ReadOptions, how: RecordingOptions, flow: FlowOptions, messages: Console
 ) -> None:
-    sources = [] if flow.watch else _sources(paths, reading)
+    report = how.options["report"] or InputReport()
+    sources = [] if flow.watch else _sources(paths, reading, report)
     check_folders(paths if flow.watch else ())
-    progress = Progress(messages, how.windows, by_line=flow.json)
+    progress = Progress(messages, how.windows, report, by_line=flow.json)
     try:
         with Journal(flow.journal) as journal, progress:
-            watched = _watched(paths, reading, flow, journal) if flow.watch else None
+            watched = _watched(paths, reading, flow, journal, report) if flow.watch else None
             asyncio.run(_publish(watched or sources, how, flow, journal, progress))
     except BaseException as error:
         is_ctrl_c = isinstance(error, KeyboardInterrupt)
@@ -225,9 +228,9 @@ def _run(
         raise typer.Exit(ExitCode.FAILED)
 
 
-def _sources(paths: Sequence[Path], reading: ReadOptions) -> list[Source]:
+def _sources(paths: Sequence[Path], reading: ReadOptions, report: InputReport) -> list[Source]:
     """Open all recordings in advance, so that any invalid file is reported before publishing starts."""
-    files = [file for path in paths for file in (_recordings_in(path) if path.is_dir() else [path])]
+    files = [file for path in paths for file in (_recordings_in(path, report) if path.is_dir() else [path])]
     if not files:
         raise CaptureError(f"{', '.join(map(str, paths))}: no recordings found")
     sources = open_scenes(files, reading)
@@ -236,9 +239,9 @@ def _sources(paths: Sequence[Path], reading: ReadOptions) -> list[Source]:
     return sources
 
 
-def _recordings_in(folder: Path) -> list[Path]:
+def _recordings_in(folder: Path, report: InputReport) -> list[Path]:
     found = files_in(folder)
-    found.report_others(folder)
+    found.report_others(folder, report)
     return found.recordings
 
 
@@ -268,19 +271,18 @@ async def _publish(
                     progress.expect(source, publishing)
                     await publishing.publish(source)
                 except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
-                    log_omissions(
-                        logger, f"{source.name}: skipped: {error}", [Omission("recordings", f"{source.name}: {error}")]
-                    )
+                    progress.report.add("recordings", f"{source.name}: {error}")
+                    logger.warning("%s", printable(f"{source.name}: skipped: {error}"))
         await sender.drain()
 
 
 async def _watched(
-    paths: Sequence[Path], reading: ReadOptions, flow: FlowOptions, journal: Journal
+    paths: Sequence[Path], reading: ReadOptions, flow: FlowOptions, journal: Journal, report: InputReport
 ) -> AsyncIterator[Source]:
     """Watch folders for ever, and yield each recording once it is complete."""
     logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, paths)))
-    folders = [WatchedFolder(path, reading, SETTLED_S) for path in paths]
-    together = SceneWatcher(paths, reading, journal, wait_s=flow.wait) if flow.together else None
+    folders = [WatchedFolder(path, reading, SETTLED_S, report=report) for path in paths]
+    together = SceneWatcher(paths, reading, journal, wait_s=flow.wait, report=report) if flow.together else None
     while True:
         scenes = together.look() if together else (scene for folder in folders for scene in folder.look().values())
         while scene := await asyncio.to_thread(next, scenes, ()):

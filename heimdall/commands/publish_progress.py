@@ -14,6 +14,7 @@ from rich.console import Console
 from heimdall.files.notes import LeftOut, log_notes
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
+from heimdall.omissions import InputReport
 from heimdall.publishing import Confirmed, Publishing
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -27,10 +28,12 @@ class Progress:
     """Shows a progress bar on a terminal, a summary at the end, and optionally a line of JSON per job.
 
     Args:
+        report: counts the parts of recordings that are not published.
         by_line: print each confirmed job to standard output.
     """
 
-    def __init__(self, messages: Console, windows: Windows, *, by_line: bool) -> None:
+    def __init__(self, messages: Console, windows: Windows, report: InputReport, *, by_line: bool) -> None:
+        self.report = report
         self._messages = messages
         self._windows = windows
         self._by_line = by_line
@@ -68,14 +71,14 @@ class Progress:
         todo = len(publishing.todo(source))
         self._expected += todo
         self._bar.update(self._task, total=self._expected)
-        log_notes(logger, source.notes)
+        log_notes(logger, source.notes, self.report)
         if is_growing(source):
             return
         self._before += self._windows.count(source.duration_s) - todo
         left_s = self._windows.left_s(source.duration_s)
         if left_s > _NEGLIGIBLE_S:
             note = f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped"
-            log_notes(logger, [LeftOut(note, "partial windows")])
+            log_notes(logger, [LeftOut(note, "partial windows")], self.report)
 
     def confirmed(self, confirmation: Confirmed) -> None:
         """Count a job (one time window or emission of a recording) that the broker has confirmed."""

@@ -13,7 +13,7 @@ from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_S
 from heimdall.job_errors import JobError, SampleRateMismatch
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.extraction import FeatureExtractor, ItemFeatures
-from heimdall.omissions import Omissions
+from heimdall.omissions import InputReport
 from heimdall.wire.text import printable
 
 _UNLABELLED: Final = "recordings without ground truth"
@@ -80,7 +80,7 @@ class ExampleReader:
     def __init__(self, extractor: FeatureExtractor, *, needs_truth: bool) -> None:
         self._extractor = extractor
         self._needs_truth = needs_truth
-        self.omissions = Omissions()
+        self.report = InputReport()
         self._changed = 0
         self._first_change = ""
 
@@ -91,14 +91,14 @@ class ExampleReader:
                 if part.labels or not self._needs_truth:
                     yield from self._examples(part)
                 else:
-                    self.omissions.add(_UNLABELLED, part.name)
+                    self.report.add(_UNLABELLED, part.name)
         except CaptureError as error:
-            self.omissions.add("recordings with invalid metadata", str(error))
+            self.report.add("recordings with invalid metadata", str(error))
 
     def notes(self) -> list[str]:
         """Return a line for each kind of input that was left out, and one for the recordings that were changed."""
         changed = f"recordings resampled, shortened or read with a note: {self._changed:,}; the first was "
-        return [*self.omissions.notes(), *([changed + printable(self._first_change)] if self._changed else [])]
+        return [*self.report.summary(), *([changed + printable(self._first_change)] if self._changed else [])]
 
     @staticmethod
     def _parts(path: Path) -> list[Labelled]:
@@ -112,17 +112,17 @@ class ExampleReader:
         try:
             capture, recording = self._admitted(part)
         except CaptureError as error:
-            self.omissions.add("unreadable recordings", str(error))
+            self.report.add("unreadable recordings", str(error))
             return
         except JobError as error:
-            self.omissions.add("recordings that the model refuses", f"{part.name}: {error}")
+            self.report.add("recordings that the model refuses", f"{part.name}: {error}")
             return
         for index, (start, count) in enumerate(recording.ranges):
             name = part.name if len(recording.ranges) == 1 else f"{part.name}:{start}"
             try:
                 features = self._extractor.features(recording, index)
             except JobError as error:
-                self.omissions.add("items with unusable samples", f"{name}: {error}")
+                self.report.add("items with unusable samples", f"{name}: {error}")
                 continue
             yield Example(
                 name, features, part.labels[index] if part.labels else None, capture.part(start, start + count)

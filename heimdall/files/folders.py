@@ -26,8 +26,9 @@ from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
 from heimdall.files.sources import Source, check, is_known, open_sources
-from heimdall.omissions import Omission, count_omission, log_omissions, log_skipped
+from heimdall.omissions import InputReport
 from heimdall.text.documents import read_as
+from heimdall.wire.text import printable
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
@@ -67,10 +68,12 @@ class FolderListing:
             f" and {more} more" if more > 0 else ""
         )
 
-    def report_others(self, folder: Path) -> None:
-        """Log the files that were skipped because they are not recordings."""
+    def report_others(self, folder: Path, report: InputReport) -> None:
+        """Log and count the files that were skipped because they are not recordings."""
+        for file in self.others:
+            report.hold(_OTHER_FILES, file, str(file))
         if note := self.note(folder):
-            log_omissions(logger, note, [Omission(_OTHER_FILES, str(self.others[0]), len(self.others))], logging.INFO)
+            logger.info("%s", printable(note))
 
 
 def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListing:
@@ -153,9 +156,10 @@ class WatchedFolder:
         settled_s: how long a file must be unchanged to count as complete.
         is_expected: returns True for files that are not recordings but should be skipped silently.
         by_file: whether to treat each file of a Digital RF channel as a separate recording.
+        report: counts the files that are skipped.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         folder: Path,
         options: ReadOptions,
@@ -163,7 +167,9 @@ class WatchedFolder:
         is_expected: Callable[[Path], bool] = lambda _: False,
         *,
         by_file: bool = False,
+        report: InputReport | None = None,
     ) -> None:
+        self._report = report or InputReport()
         self._is_expected, self._by_file = is_expected, by_file
         self._reported_notes: set[str] = set()
         self._folder = folder
@@ -202,10 +208,11 @@ class WatchedFolder:
         """List the folder's recordings, and log any other file the first time it is seen."""
         found = files_in(self._folder, unreadable=given_up)
         new = [file for file in found.others if file not in self._others and not self._is_expected(file)]
-        if gone := self._others.difference(found.others):  # Renamed when complete, or joined by their metadata.
-            count_omission(logger, Omission(_OTHER_FILES, "", -len(gone)))
+        gone = self._others.difference(found.others)  # Renamed when complete, or joined by their metadata.
+        for file in gone:
+            self._report.release(_OTHER_FILES, file)
         self._others = (self._others - gone).union(new)
-        FolderListing([], new).report_others(self._folder)
+        FolderListing([], new).report_others(self._folder, self._report)
         return found.recordings
 
     def _grown(self, channel: Path) -> list[Source]:
@@ -271,4 +278,4 @@ class WatchedFolder:
             self._changed[file] = (state, now)
         elif now - since >= _PATIENCE_S and self._finished.get(file) != state:
             self._finished[file] = state
-            log_skipped(logger, "files", error)
+            self._report.skip("files", error)

@@ -12,7 +12,7 @@ from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
-from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced
+from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced, count_notes
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.reduction import fit, read_best
@@ -22,6 +22,7 @@ from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
+from heimdall.omissions import InputReport
 from heimdall.option_names import for_caller
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -34,7 +35,9 @@ JOB_BYTES: Final = 4 * 1024 * 1024
 """The largest message body that a worker accepts by default."""
 
 
-def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = True) -> Loaded:
+def load(
+    file: str | Path, options: ReadOptions | None = None, *, warn: bool = True, report: InputReport | None = None
+) -> Loaded:
     """Read IQ from a file.
 
     This reads the time window in `options.window`, or otherwise as much as a worker accepts by default.
@@ -43,6 +46,7 @@ def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = T
         file: a file in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
         options: information that the file lacks, such as its sample rate.
         warn: whether to log a warning if the recording is reduced or partly skipped. The result's notes always say so.
+        report: counts the parts that are skipped.
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
@@ -54,11 +58,15 @@ def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = T
     first, *others = expanded([file])
     if others:
         raise CaptureError(f"{file} matches {1 + len(others)} files; for one file per receiver, use load_together")
-    return _load_for_a_job(_open(first, options), options, warn=warn)
+    return _load_for_a_job(_open(first, options), options, report, warn=warn)
 
 
 def load_together(
-    files: Iterable[str | Path] | str, options: ReadOptions | None = None, *, warn: bool = True
+    files: Iterable[str | Path] | str,
+    options: ReadOptions | None = None,
+    *,
+    warn: bool = True,
+    report: InputReport | None = None,
 ) -> Loaded:
     """Read simultaneous recordings, one single-channel file per receiver, into one capture.
 
@@ -66,6 +74,7 @@ def load_together(
         files: paths, or patterns such as `*.wav`. They are matched to `options.receivers` by name, or else by order.
         options: information that the files lack, such as the receivers' positions.
         warn: whether to log a warning if the recordings are reduced or partly skipped.
+        report: counts the parts that are skipped.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files do not form one scene.
@@ -78,7 +87,7 @@ def load_together(
     options, paths = options or ReadOptions(), [Path(file) for file in expanded(files)]
     if not paths:
         raise CaptureError("no files are given: load_together needs one for each receiver")
-    return _load_for_a_job(open_together(paths, options), options, warn=warn)
+    return _load_for_a_job(open_together(paths, options), options, report, warn=warn)
 
 
 def load_scenes(
@@ -153,8 +162,12 @@ def _open(file: str | Path, options: ReadOptions) -> list[Source]:
     return [with_options(open_stdin(options), options)] if str(file) == STDIN else open_sources(Path(file), options)
 
 
-def _load_for_a_job(sources: Sequence[Source], options: ReadOptions, *, warn: bool) -> Loaded:
+def _load_for_a_job(
+    sources: Sequence[Source], options: ReadOptions, report: InputReport | None, *, warn: bool
+) -> Loaded:
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
+    if report:
+        count_notes(report, loaded.notes)
     for note in loaded.notes:
         if warn and isinstance(note, Reduced):
             logger.warning(

@@ -7,7 +7,9 @@ import logging
 from collections.abc import Iterable
 from typing import Self
 
-from heimdall.omissions import Omission, log_omissions
+from heimdall.omissions import InputReport, Omission
+from heimdall.option_names import for_caller
+from heimdall.wire.text import printable
 
 
 class Routine(str):
@@ -47,15 +49,24 @@ class NotChosen(LeftOut):
     __slots__ = ()
 
 
-def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
-    """Log routine notes at DEBUG level and all others at INFO, merging identical notes about different files."""
+def count_notes(report: InputReport, notes: Iterable[str]) -> None:
+    """Add the input that the notes say was skipped to a report."""
+    for note in dict.fromkeys(notes):
+        if isinstance(note, LeftOut):
+            report.add(*note.omission)
+
+
+def log_notes(logger: logging.Logger, notes: Iterable[str], report: InputReport | None = None) -> None:
+    """Log routine notes at DEBUG level and all others at INFO, merging identical notes about different files.
+
+    Skipped input is counted in `report`, if one is given.
+    """
     notes = list(dict.fromkeys(notes))
+    if report:
+        count_notes(report, notes)
     for level, routine in ((logging.DEBUG, True), (logging.INFO, False)):
-        chosen = [note for note in notes if isinstance(note, Routine) is routine]
-        omissions = [note.omission for note in chosen if isinstance(note, LeftOut)]
-        for note in merged_notes(chosen):
-            log_omissions(logger, note, omissions, level)
-            omissions = []  # The first message carries them all.
+        for note in merged_notes(note for note in notes if isinstance(note, Routine) is routine):
+            logger.log(level, "%s", printable(for_caller(note)))
 
 
 def merged_notes(notes: Iterable[str]) -> list[str]:

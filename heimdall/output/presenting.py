@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from heimdall.calibration.lapses import calibrated_channels
+from heimdall.calibration.lapses import valid_channels
 from heimdall.capture import Capture
 from heimdall.output import rows
 from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
@@ -76,7 +76,7 @@ def page_of(results: Sequence[tuple[str, Result]], marks: Mapping[str, Position]
     ]
     fixes = [entry for entry in entries if isinstance(entry, Found)]
     frame = frame_of_fix(fixes[0].fix) if fixes else None
-    corrected = capture and calibrated_channels(capture)[0].corrected()
+    corrected = capture and valid_channels(capture)[0].corrected()
     for found in fixes:
         found.capture = None if isinstance(found.fix, SampleResult) else corrected
     page = Page([Mark(name, frame.degrees(*at) if frame else at) for name, at in marks.items()])

@@ -53,10 +53,6 @@ class LiveTable:
         self._recent: OrderedDict[int, list[Row]] = OrderedDict()
         self._remembered = self._next_choice = 0
 
-    def notes(self) -> list[str]:
-        """Return summary lines about the rows that have been skipped so far."""
-        return self._reader.omissions.notes()
-
     def batches(self, events: Iterable[Line | Pause]) -> Iterator[list[Transmission]]:
         """Yield batches of the transmissions that are complete at each pause, and the remaining ones at the end."""
         times: deque[tuple[int, float]] = deque()  # (line number, clock) at each pause.
@@ -163,7 +159,7 @@ class LiveTable:
         answered = self._answered.get((name, source))
         if answered and self._reader.grouping.is_late(rows, answered):
             where = self._reader.columns.where(rows[0][0])
-            self._reader.omissions.announce("late rows", f"{where}: {_LATE}", len(rows))
+            self._reader.report.announce("late rows", f"{where}: {_LATE}", len(rows))
             return True
         self._remembered += len(rows) - len(self._answered.pop((name, source), ()))
         self._answered[name, source] = rows

@@ -3,13 +3,13 @@
 import logging
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import islice
 from typing import Any
 
 from heimdall.errors import CaptureError
-from heimdall.omissions import Omissions
+from heimdall.omissions import InputReport
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire
 from heimdall.stamps.dates import is_date, stamp_ns
@@ -36,6 +36,7 @@ class Given:
 
     Attributes:
         is_synchronised: false if the clock errors are still unknown, as during calibration.
+        report: counts the rows and uplinks that are skipped.
     """
 
     receivers: Sequence[Receiver]
@@ -46,6 +47,7 @@ class Given:
     counter_period: str | None = None
     center_frequency: float | None = None
     is_synchronised: bool = True
+    report: InputReport = field(default_factory=InputReport)
 
 
 class RowReader:
@@ -76,7 +78,7 @@ class RowReader:
         self.most_rows = MOST_PAIRS if self.columns.has_pairs else MOST_ROWS
         self._unwrapper: Unwrapper | None = None
         self._timeline: Timeline | None = None
-        self.omissions = Omissions()
+        self.report = given.report
         self._sample: list[Stamps] = []
         self._surveyed = 0
         self.resolution = Resolution()
@@ -105,7 +107,7 @@ class RowReader:
         row = self.header.row(cells, line)
         self.filled(cells)
         if row and self.columns.name not in row.cells:
-            self.omissions.announce("rows without a name", f"{row.where}: no transmission")
+            self.report.announce("rows without a name", f"{row.where}: no transmission")
         return row.cells.get(self.columns.name) if row else None
 
     def filled(self, cells: list[str]) -> list[str]:
@@ -150,7 +152,7 @@ class RowReader:
             self._set_stamps(receptions, stamps)
             transmitter, place, fault = self.columns.described(rows)
             if fault:
-                self.omissions.announce("faulty heights and places", fault)
+                self.report.announce("faulty heights and places", fault)
             fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
             if source and len(source) <= MAX_SESSION_ID:  # Followers know a source by its session.
                 fields["session_id"] = source
@@ -165,7 +167,7 @@ class RowReader:
         if remarks.doubts:
             transmission.doubts = {**(transmission.doubts or {}), **remarks.doubts}
         for reason in remarks.unused_pairs:
-            self.omissions.add("pairs", reason)
+            self.report.add("pairs", reason)
         transmission.time_s = None if time_ns is None else time_ns / NANOSECONDS
         return transmission
 

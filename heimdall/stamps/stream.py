@@ -4,11 +4,13 @@ import logging
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
+from heimdall.omissions import InputReport, reporting
 from heimdall.receivers.table import read_receivers
 from heimdall.stamps.lines import LONGEST_LINE, Line, Pause, Piece, lines_in, too_long
 from heimdall.stamps.live_table import LiveTable
@@ -37,6 +39,7 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
     tick_rate_hz: float | None = None,
     counter_period: str | None = None,
     center_frequency: float | None = None,
+    report: InputReport | None = None,
 ) -> list[Transmission]:
     """Read a table of times of arrival, as `heimdall locate --arrivals` does.
 
@@ -51,6 +54,7 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         tick_rate_hz: the number of ticks per second, if the table has an `arrival_ticks` column.
         counter_period: the period of counters that wrap around, such as "40bit" or "1s".
         center_frequency: the signal's frequency in hertz, which decides whether a sky wave is considered.
+        report: collects the rows and uplinks that are skipped. Without one, they are logged.
 
     Returns:
         The transmissions in the table's order. If a transmission has an invalid row, its `job` holds the error.
@@ -67,12 +71,12 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         counter_period=counter_period,
         center_frequency=center_frequency,
     )
-    source = open_arrivals(Path(path), given)
-    transmissions = [transmission for batch in source.batches() for transmission in batch]
-    for note in source.notes():
-        logger.warning("%s: %s", path, note)
-    for doubt in next((transmission.doubts.values() for transmission in transmissions if transmission.doubts), ()):
-        logger.warning("%s: %s", path, doubt)
+    with reporting(report, f"{path}: ") as report:  # noqa: PLR1704 - the same report, or its default
+        source = open_arrivals(Path(path), replace(given, report=report))
+        transmissions = [transmission for batch in source.batches() for transmission in batch]
+        for transmission in transmissions:
+            for code, message in (transmission.doubts or {}).items():
+                report.warn(code, message)
     return transmissions
 
 
@@ -91,11 +95,6 @@ class ArrivalsStream:
 
     def __init__(self, pieces: Iterable[Piece], given: Given, where: str = _WHERE) -> None:
         self._events, self._given, self._where = lines_in(pieces, where), given, where
-        self._reader: JsonReader | LiveTable | None = None
-
-    def notes(self) -> list[str]:
-        """Return summary lines about the input that has been skipped so far."""
-        return self._reader.notes() if self._reader else []
 
     def batches(self) -> Iterator[list[Transmission]]:
         """Yield batches of complete transmissions, blocking until some are available.
@@ -114,12 +113,11 @@ class ArrivalsStream:
         if JSON_LINE.match(head[-1].text or ""):
             if len(head) > 1:
                 logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
-            self._reader = JsonReader(self._where, self._given)
-            yield from _json_batches(chain(head[-1:], self._events), self._reader, self._where)
+            reader = JsonReader(self._where, self._given)
+            yield from _json_batches(chain(head[-1:], self._events), reader, self._where)
         else:
             texts = (line.text or "" for line in chain(head, lines))
-            self._reader = LiveTable(RowReader(texts, self._where, self._given))
-            yield from self._reader.batches(self._events)
+            yield from LiveTable(RowReader(texts, self._where, self._given)).batches(self._events)
 
 
 def _json_batches(events: Iterable[Line | Pause], reader: JsonReader, where: str) -> Iterator[list[Transmission]]:

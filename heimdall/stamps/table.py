@@ -67,10 +67,6 @@ class ArrivalsTable:
     def __len__(self) -> int:
         return len(self._starts) - 1
 
-    def notes(self) -> list[str]:
-        """Return summary lines about the rows that have been skipped so far."""
-        return self._reader.omissions.notes()
-
     def batches(self) -> Iterator[list[Transmission]]:
         """Iterate over the transmissions in batches of up to `BATCH`."""
         self._reader.rewind()

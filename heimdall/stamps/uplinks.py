@@ -37,6 +37,7 @@ _WRAPPERS: Final = ("result", "data")
 """Keys under which The Things Stack nests an uplink: `result` in its Storage Integration, `data` in events."""
 _RECENT_EVENTS: Final = 64
 """Number of recent uplinks kept to detect duplicates. Several servers of The Things Stack may report each one."""
+_OTHER_LINES: Final = "lines without an uplink"
 _REPEATED: Final = "another event has reported them already"
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
 _RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
@@ -80,8 +81,7 @@ class JsonReader:
         self._network = Network(given.receivers, given.time_sigma_ns, where)
         if self._network.frame:
             raise CaptureError(f"{where}: JSON has places on Earth, and --receivers has local metres")
-        self._uplinks = self._other_events = 0
-        self._skipped: Counter[str] = Counter()
+        self._uplinks = 0
         self._recent: deque[_Uplink] = deque(maxlen=_RECENT_EVENTS)
         self._coarse: set[str] = set()
 
@@ -95,13 +95,12 @@ class JsonReader:
                 job = self._network.prepared(self._own_job(event, where), ignored)
                 return Transmission(name, job, ignored=tuple(ignored), source=job.session_id)
             if (uplink := _chirpstack(event) or _things_stack(event)) is None:
-                self._other_events += 1
-                if self._other_events == 1:
+                if self._given.report.add(_OTHER_LINES, where, wording=lambda count: f"{_OTHER_LINES}: {count:,}"):
                     logger.warning(
                         "%s: not an uplink of ChirpStack 4 or The Things Stack; such lines are skipped", where
                     )
                 return None
-            if "uplink_message" not in event and "rxInfo" not in event and self._is_repeated(uplink):
+            if "uplink_message" not in event and "rxInfo" not in event and self._is_repeated(uplink, where):
                 return None
             if uplink.device:
                 name = f"{uplink.device}-{uplink.frame if type(uplink.frame) is int else 0}"
@@ -109,21 +108,21 @@ class JsonReader:
         except CaptureError as error:
             return Transmission(name, error)
 
-    def notes(self) -> list[str]:
-        """Return summary lines about the uplinks and other lines that have been skipped."""
-        notes = [
-            f"{count:,} of {self._uplinks:,} uplinks were not located: {why}"
-            for why, count in self._skipped.most_common()
-        ]
-        return [*notes, f"lines without an uplink: {self._other_events:,}"] if self._other_events else notes
+    def _count_skipped(self, why: str, where: str) -> bool:
+        """Count an uplink that is not located, and return whether it is the first with this cause."""
 
-    def _is_repeated(self, uplink: _Uplink) -> bool:
+        def wording(count: int) -> str:
+            return f"{count:,} of {self._uplinks:,} uplinks were not located: {why}"
+
+        return self._given.report.add(f"uplinks ({why})", where, wording=wording)
+
+    def _is_repeated(self, uplink: _Uplink, where: str) -> bool:
         """Return whether an uplink duplicates a recent one. Count it as skipped if so, and otherwise remember it."""
         if uplink not in self._recent:
             self._recent.append(uplink)
             return False
         self._uplinks += 1
-        self._skipped[_REPEATED] += 1
+        self._count_skipped(_REPEATED, where)
         return True
 
     def _own_job(self, event: dict[str, Any], where: str) -> Arrivals:
@@ -207,9 +206,8 @@ class JsonReader:
             why = _RELAYED
         elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
-        if why not in self._skipped:  # Said at once, because a live stream has no end.
+        if self._count_skipped(why, where):  # Said at once, because a live stream has no end.
             logger.warning("%s: this uplink and its like are not located: %s", where, why)
-        self._skipped[why] += 1
 
 
 def _object_in(text: str, where: str) -> dict[str, Any]:

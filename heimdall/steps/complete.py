@@ -1,21 +1,18 @@
 """Add client-side information to results: excluded receivers, local position, date, source and warnings."""
 
-import logging
 from collections.abc import Iterable, Mapping
 from copy import copy
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.locating.members import Members, encode_members, parse_members
-from heimdall.omissions import Omission, count_omission
+from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import JobResult, LocalizationResult
-
-logger = logging.getLogger(__name__)
 
 Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
@@ -117,12 +114,17 @@ class Outcome:
             self._answer = self._answer.model_validate_json(encode_members(members))
 
 
-def count_rejected(outcomes: Iterable[Outcome]) -> None:
-    """Count how often the model excluded a receiver from these fixes, for the command's final summary."""
-    rejected = [(outcome.transmission.name, *entry) for outcome in outcomes for entry in outcome.rejected()]
-    if rejected:
-        name, receiver, reason = rejected[0]
-        count_omission(logger, Omission("rejected receptions", f"{receiver} in {name} ({reason})", len(rejected)))
+def report_outcomes(report: InputReport, outcomes: Iterable[Outcome]) -> None:
+    """Add the receptions that these fixes did not use, and the client's warnings about them, to a report."""
+    for outcome in outcomes:
+        transmission = outcome.transmission
+        for code, message in (transmission.doubts or {}).items():
+            report.warn(code, message)
+        if transmission.ignored and isinstance(transmission.job, Arrivals):
+            first = transmission.ignored[0]
+            report.add("receptions", f"{first.id} in {transmission.name} ({first.reason})", len(transmission.ignored))
+        for receiver, reason in outcome.rejected():
+            report.add("rejected receptions", f"{receiver} in {transmission.name} ({reason})")
 
 
 def answered(name: str, answer: Result | Problem) -> Outcome:

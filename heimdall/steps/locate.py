@@ -62,7 +62,8 @@ def locate_batch(
     if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
         for frame in {frame_of_job(request.transmission.job) for request in valid}:
             truth_headers(truth, frame)
-    return after_transport(requests, backend.answers(valid, options, progress or (lambda _: None)), review)
+    answers = backend.answers(valid, options, progress or (lambda _: None))
+    return after_transport(requests, answers, review, options.get("report"))
 
 
 @dataclass(frozen=True, slots=True)

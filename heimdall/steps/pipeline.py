@@ -9,7 +9,8 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.steps.complete import Answer, Outcome
+from heimdall.omissions import InputReport
+from heimdall.steps.complete import Answer, Outcome, report_outcomes
 from heimdall.steps.prepare import Locatable, prepared, transmission_of, within_of
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
@@ -65,7 +66,7 @@ def before_transport(
     Raises:
         CaptureError: an option is not valid. A fault of one input becomes the `error` of its request instead.
     """
-    transmissions = [prepared(transmission_of(given), ci16=ci16) for given in batch]
+    transmissions = [prepared(transmission_of(given), options.get("report"), ci16=ci16) for given in batch]
     if review is not None:
         transmissions = review.before(transmissions)
     requests = []
@@ -76,7 +77,10 @@ def before_transport(
 
 
 def after_transport(
-    requests: Sequence[Request], answers: Iterable[Answer], review: Review | None = None
+    requests: Sequence[Request],
+    answers: Iterable[Answer],
+    review: Review | None = None,
+    report: InputReport | None = None,
 ) -> list[Outcome]:
     """Add client-side information to each result, and check that timing errors match their specified sigma.
 
@@ -84,7 +88,10 @@ def after_transport(
         requests: the list that `before_transport` returned.
         answers: a result or error for each request that was sent (has no `error`), in order.
         review: the object that was passed to `before_transport`.
+        report: collects the receptions that were not used, and the client's warnings.
     """
     remaining = iter(answers)
     outcomes = [Outcome(request.transmission, request.error or next(remaining)).complete() for request in requests]
+    if report is not None:
+        report_outcomes(report, outcomes)
     return outcomes if review is None else review.after(outcomes)

@@ -8,11 +8,12 @@ from copy import copy
 from dataclasses import replace
 from functools import lru_cache
 
-from heimdall.calibration.lapses import calibrated_channels
+from heimdall.calibration.lapses import calibrated_channels, valid_channels
 from heimdall.capture import Capture, as_ci16
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.files.reading import Loaded
 from heimdall.geo.local_frame import LocalFrame
+from heimdall.omissions import InputReport
 from heimdall.options import Circle
 from heimdall.quantities import parse_within
 from heimdall.transmission import Job, Transmission, frame_of_job
@@ -35,19 +36,22 @@ def transmission_of(given: Locatable) -> Transmission:
     return Transmission("", given)
 
 
-def prepared(transmission: Transmission, *, ci16: bool = False, is_repeat: bool = False) -> Transmission:
+def prepared(
+    transmission: Transmission, report: InputReport | None = None, *, ci16: bool = False, is_repeat: bool = False
+) -> Transmission:
     """Apply the receivers' clock calibration to a recording. This is idempotent.
 
     A receiver whose calibration has expired is excluded. If too few remain, the returned transmission holds the error.
     Times of arrival are returned unchanged, because they were corrected when they were read.
 
     Args:
+        report: counts the excluded receivers.
         ci16: whether to send the samples as 16-bit integers.
         is_repeat: whether the recording was prepared before, so that excluded receivers are already counted.
     """
     if not isinstance(transmission.job, Capture):
         return transmission
-    capture, lapsed = calibrated_channels(transmission.job, is_repeat=is_repeat)
+    capture, lapsed = valid_channels(transmission.job) if is_repeat else calibrated_channels(transmission.job, report)
     try:
         capture = capture.corrected()
     except CaptureError as error:

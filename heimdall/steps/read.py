@@ -4,7 +4,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import count
 from os import PathLike
@@ -15,12 +15,12 @@ from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
 from heimdall.files.folders import POLL_S, identity, slug
 from heimdall.files.load import load_scenes, load_sources
-from heimdall.files.notes import LeftOut, NotChosen, Routine, log_notes
+from heimdall.files.notes import LeftOut, NotChosen, Routine, count_notes, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.journal import Journal
-from heimdall.omissions import log_skipped
+from heimdall.omissions import InputReport
 from heimdall.option_names import for_caller
 from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.rows import Given
@@ -51,6 +51,7 @@ class Recordings:
     limit_bytes: int | None = None
     job_id: str | None = None
     each_capture: bool = False
+    report: InputReport = field(default_factory=InputReport)
 
     def read(self, *, is_repeat: bool = False) -> list[Transmission]:
         """Return one transmission for each set of simultaneous recordings in the files.
@@ -83,7 +84,7 @@ class Recordings:
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
                 notes.append("for a fix from every capture, give --each-capture")
         finally:
-            log_notes(logger, notes)
+            log_notes(logger, notes, self.report)
         if self.job_id is not None and len(transmissions) > 1:
             raise CaptureError("--job-id names one job: give one FILE with it")
         return transmissions
@@ -98,7 +99,8 @@ class Recordings:
         """
         folders = [Path(name) for name in expanded(self.files)]
         check_folders(folders)
-        return self._watched(SceneWatcher(folders, self.reading, journal, wait_s=wait_s), journal, Pace(wait_s))
+        watcher = SceneWatcher(folders, self.reading, journal, wait_s=wait_s, report=self.report)
+        return self._watched(watcher, journal, Pace(wait_s))
 
     def _watched(self, watcher: SceneWatcher, journal: Journal, pace: Pace) -> Iterator[Transmission]:
         logger.info("watching %s; Ctrl-C ends", ", ".join(self.files))
@@ -109,11 +111,11 @@ class Recordings:
                     key = f"located-{identity(files)}"
                     if not journal.holds(key, 0):
                         loaded = load_sources(scene, self.reading, self.limit_bytes)
-                        log_notes(logger, loaded.notes)
+                        log_notes(logger, loaded.notes, self.report)
                         pace.begin(files, loaded.capture.duration_s)
                         yield replace(transmission_of(loaded), receipt=Receipt(partial(journal.add, key, 0)))
                 except CaptureError as error:
-                    log_skipped(logger, "recordings", error)
+                    self.report.skip("recordings", error)
             time.sleep(POLL_S)
 
     def _at_rate(self, rate: float) -> list[Transmission]:
@@ -122,11 +124,11 @@ class Recordings:
 
 
 def usable(
-    recordings: Sequence[Transmission], begin: Callable[[Transmission], Value]
+    recordings: Sequence[Transmission], begin: Callable[[Transmission], Value], report: InputReport
 ) -> tuple[list[Transmission], list[Value]]:
     """Call the function `begin` on each recording, and return (accepted recordings, their return values).
 
-    If `begin` raises CaptureError for a recording, that recording is logged and skipped.
+    If `begin` raises CaptureError for a recording, that recording is reported and skipped.
 
     Raises:
         CaptureError: `begin` failed for every recording.
@@ -141,12 +143,16 @@ def usable(
     if errors and not accepted:
         raise errors[0]
     for reason in errors:
-        log_skipped(logger, "recordings", reason)
+        report.skip("recordings", reason)
     return accepted, values
 
 
 def read_recording(
-    files: Files, receivers: GivenReceivers | None, time_sigma_ns: float | None, reading: ReadOptions | None
+    files: Files,
+    receivers: GivenReceivers | None,
+    time_sigma_ns: float | None,
+    reading: ReadOptions | None,
+    report: InputReport | None = None,
 ) -> Transmission:
     """Read the files of one recording in full. Any assumptions made while reading are logged as warnings.
 
@@ -171,6 +177,8 @@ def read_recording(
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
     for note in loaded.notes:
         logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", for_caller(note))
+    if report:
+        count_notes(report, loaded.notes)
     return transmission_of(loaded)
 
 
@@ -204,10 +212,6 @@ class Stamps:
     def batches(self) -> Iterator[list[Transmission]]:
         """Iterate over batches of transmissions in order. For a stream, this blocks until more are available."""
         return (list(map(self._numbered, batch)) for batch in self._source.batches())
-
-    def notes(self) -> list[str]:
-        """Return summary lines about the input that has been skipped so far."""
-        return self._source.notes()
 
     def _numbered(self, transmission: Transmission) -> Transmission:
         transmission.job_id = self._job_id or f"{slug(transmission.name)}-{self._run}-{next(self._numbers)}"

@@ -1,12 +1,11 @@
 """Detect arrival timestamps that are rounded, or whose scatter does not match their specified uncertainty."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.job_errors import FaultyRow
-from heimdall.omissions import Omissions
+from heimdall.omissions import InputReport
 from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
 from heimdall.steps.complete import Outcome
@@ -33,15 +32,14 @@ class Review:
     """Accumulates statistics on the timestamps of one input, batch by batch. Recordings pass through unchanged.
 
     Args:
+        report: gets the warning about the sigma.
         by_option: whether the clock sigma came from `--time-sigma`, so that warnings should name that option.
     """
 
-    def __init__(self, *, by_option: bool = False) -> None:
-        self._by_option = by_option
+    def __init__(self, report: InputReport, *, by_option: bool = False) -> None:
+        self._report, self._by_option = report, by_option
         self._rounding, self._scatter = Rounding(), Scatter()
         self._contradiction: Contradiction | None = None
-        self._doubts: dict[str, str] = {}
-        self._omissions = Omissions()
 
     def before(self, batch: list[Transmission]) -> list[Transmission]:
         """Return the transmissions, with increased timing uncertainty if their timestamps appear to be rounded."""
@@ -66,17 +64,12 @@ class Review:
                 sampled = True
         if sampled:
             self._contradiction = self._scatter.contradiction()
+            self._report.warn("sigma_mismatch", self._contradiction and self._sigma_warning(self._contradiction))
         if self._contradiction and self._contradiction.ratio > _MISLEADING:
             warnings = {"sigma_too_small": self._sigma_warning(self._contradiction)}
             for outcome in fixes:
                 outcome.doubt(warnings)
-        self._count(outcome.transmission for outcome in outcomes)
         return outcomes
-
-    def notes(self) -> list[str]:
-        """Return the warnings that concern the input as a whole."""
-        notes = [*self._omissions.notes(), *self._doubts.values()]
-        return [*notes, self._sigma_warning(self._contradiction)] if self._contradiction else notes
 
     def _allowing_for_rounding(self, transmission: Transmission) -> Transmission:
         if not isinstance(transmission.job, Arrivals):
@@ -85,16 +78,6 @@ class Review:
             return replace(transmission, job=self._rounding.widened(transmission.job))
         except CaptureError as error:
             return as_faulty_row(transmission, error)
-
-    def _count(self, transmissions: Iterable[Transmission]) -> None:
-        for transmission in transmissions:
-            if transmission.doubts:
-                self._doubts.update(transmission.doubts)
-            if transmission.ignored and isinstance(transmission.job, Arrivals):
-                first = transmission.ignored[0]
-                self._omissions.add(
-                    "receptions", f"{first.id} in {transmission.name} ({first.reason})", len(transmission.ignored)
-                )
 
     def _sigma_warning(self, mismatch: Contradiction) -> str:
         sigma = duration(mismatch.time_sigma_ns, 2)

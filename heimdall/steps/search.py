@@ -12,7 +12,7 @@ from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.journal import Journal
-from heimdall.omissions import log_skipped
+from heimdall.omissions import InputReport
 from heimdall.options import JobOptions, with_priority
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
@@ -63,7 +63,7 @@ class Search:
         capture = job_of(recording)
         if not isinstance(capture, Capture):
             raise TypeError("all transmitters are searched in a recording; times of arrival have no band")
-        capture, lapsed = calibrated_channels(capture)
+        capture, lapsed = calibrated_channels(capture, options.get("report"))
         try:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
@@ -71,6 +71,8 @@ class Search:
         self._recording = replace(recording, job=self._search.steadied, ignored=(*recording.ignored, *lapsed))
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = with_priority(options, "normal") | {"compact": True, "expire": False, "resample": True}
+        # It is normal that a receiver misses an emission, so only the merged fixes are reported.
+        self._report = self._options.pop("report", None)
 
     def run(
         self,
@@ -86,7 +88,7 @@ class Search:
             recognise: may rename the transmitters, for example to match those of earlier recordings.
         """
         error = self._locate(backend, progress or (lambda _: None))
-        transmitters, recording = self._search.transmitters(), prepared(self._recording)
+        transmitters, recording = self._search.transmitters(), prepared(self._recording, self._report)
         named = ((prefix + fix.transmitter, fix) for fix in recognise(transmitters))
         outcomes = [Outcome(replace(recording, name=name, source=name), fix).complete() for name, fix in named]
         transmitters[:] = [outcome.result for outcome in outcomes]  # type: ignore[misc]  # Completing keeps their class.
@@ -124,6 +126,7 @@ class Monitor:
             from heimdall.band.roster import Roster  # noqa: PLC0415
         check_search(options, min_snr_db)
         self._options, self._min_snr_db, self._roster = options, min_snr_db, Roster(_names(journal))
+        self._report = options.get("report") or InputReport()
 
     def search(self, recording: Transmission, backend: Backend) -> list[Outcome]:
         """Search the next recording, and return an outcome for each transmitter found.
@@ -138,7 +141,7 @@ class Monitor:
             search = Search(recording, self._options, self._min_snr_db)
             searched = search.run(backend, recognise=lambda found: self._roster.recognised(found, start_s))
         except CaptureError as error:
-            log_skipped(logger, "recordings", error)
+            self._report.skip("recordings", error)
             return []
         for outcome in searched.outcomes:
             outcome.transmission.begins_track = outcome.transmission.source in self._roster.returned

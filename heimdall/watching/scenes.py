@@ -22,7 +22,7 @@ from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.journal import Journal
-from heimdall.omissions import Omission, count_omission, log_omissions, log_skipped
+from heimdall.omissions import InputReport
 from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
@@ -57,9 +57,10 @@ class SceneWatcher:
         journal: an open journal.
         wait_s: how long to wait for missing receivers after a group's latest file.
         settled_s: seconds without a change after which a file counts as complete.
+        report: counts the files that are skipped.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         folders: Sequence[Path],
         options: ReadOptions,
@@ -67,10 +68,13 @@ class SceneWatcher:
         *,
         wait_s: float = WAIT_S,
         settled_s: float = SETTLED_S,
+        report: InputReport | None = None,
     ) -> None:
+        self._report = report or InputReport()
         self._options, self._alone, self._journal = options, as_one_channel(options), journal
         self._folders = [
-            WatchedFolder(folder, self._alone, settled_s, may_hold_positions, by_file=True) for folder in folders
+            WatchedFolder(folder, self._alone, settled_s, may_hold_positions, by_file=True, report=self._report)
+            for folder in folders
         ]
         self._paths = folders
         self._positions = Positions(folders, options.receivers)
@@ -90,7 +94,7 @@ class SceneWatcher:
         before, self._receivers = self._receivers, self._positions.receivers()
         files = []
         for path in sorted({*complete, *(self._unnamed if before != self._receivers else ())}):
-            with _skipping():
+            with _skipping(self._report):
                 sources = complete.pop(path, None) or open_sources(path, self._alone)
                 if not (captures := _of_one_receiver(sources)):
                     yield open_sources(path, self._options)
@@ -101,7 +105,7 @@ class SceneWatcher:
             {receiver.id for receiver in self._receivers} or set(self._seen), time.monotonic()
         ):
             self._seen |= group.receivers
-            with _skipping(len(group.files)):
+            with _skipping(self._report, len(group.files)):
                 yield self._of_group(group)
 
     def _delivery(self, path: Path, captures: Sequence[StoredCapture]) -> Delivery | None:
@@ -117,12 +121,12 @@ class SceneWatcher:
                     f"{first.title}: not used until its receiver is known: its name must contain that of a receiver "
                     f"in --receivers, or in the folder's {TABLE}"
                 )
-                count_omission(logger, Omission(_UNNAMED, first.title))
+                self._report.hold(_UNNAMED, path, first.title)
             self._unnamed.add(path)
             return None
         if path in self._unnamed:
             self._unnamed.remove(path)
-            count_omission(logger, Omission(_UNNAMED, first.title, -1))
+            self._report.release(_UNNAMED, path)
         return Delivery(
             path=path,
             receiver=first.receivers[0].geolocation if named is None else named.id,
@@ -149,7 +153,7 @@ class SceneWatcher:
             self._grouper.close(members)
             since, held = self._partial.pop(number, (now, []))
             held = list({member.path: member for member in (*held, *members)}.values())
-            with _skipping(len(held)):
+            with _skipping(self._report, len(held)):
                 if scene := self._combined(held, number):
                     yield scene
                 else:
@@ -158,11 +162,11 @@ class SceneWatcher:
             if now - since >= self._patience_s:
                 del self._partial[number]
                 why = "used before; since then, files of that time have changed or gone"
-                log_skipped(logger, "files", f"{_names(held)}: {why}", len(held))
+                self._report.skip("files", f"{_names(held)}: {why}", len(held))
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
                 why = "the other files of its time were used without it; see --wait"
-                log_skipped(logger, "files", f"{file.path.name}: {why}")
+                self._report.skip("files", f"{file.path.name}: {why}")
 
     def _of_group(self, group: Group) -> Scene:
         files = group.usable()
@@ -173,7 +177,8 @@ class SceneWatcher:
             )
         if stubs := [file for file in group.files.values() if file not in files]:
             text = f"{_names(stubs)}: left out, being much shorter than the other files of that time"
-            log_omissions(logger, text, [Omission("files", text, len(stubs))])
+            self._report.add("files", text, len(stubs))
+            _warn(text)
         if missing := [receiver.id for receiver in self._receivers if receiver.id in self._seen - group.receivers]:
             _warn(f"{files[0].path.name} and {len(files) - 1} more: going on without {', '.join(missing)}")
         return self._combined(files, None)
@@ -220,12 +225,12 @@ def _names(files: Iterable[Delivery]) -> str:
 
 
 @contextmanager
-def _skipping(files: int = 1) -> Iterator[None]:
-    """Catch a CaptureError in the `with` block, and log the affected files as skipped."""
+def _skipping(report: InputReport, files: int = 1) -> Iterator[None]:
+    """Catch a CaptureError in the `with` block, and report the affected files as skipped."""
     try:
         yield
     except CaptureError as error:
-        log_skipped(logger, "files", error, files)
+        report.skip("files", error, files)
 
 
 def _warn(text: str) -> None:

@@ -7,11 +7,15 @@ import stat
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 import typer
 from rich.console import Console
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+
+if TYPE_CHECKING:
+    from heimdall.omissions import InputReport
 
 
 def write_utf8() -> None:
@@ -58,21 +62,23 @@ def _console(*, stderr: bool, soft_wrap: bool) -> Console:
 
 
 @contextmanager
-def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
-    """Show the library's log messages on the console, and finish with a summary of skipped input.
+def showing_log(console: Console, *, verbose: bool = False) -> Iterator["InputReport"]:
+    """Show the library's log messages on the console. Yield a report for the steps, and finish with its summary.
 
     Debug messages appear only if `verbose` is set.
     """
-    handler = _Messages(console)
+    from heimdall.omissions import InputReport  # noqa: PLC0415 - it loads pydantic, which `--help` does not need
+
+    handler, report = _Messages(console), InputReport()
     logger = logging.getLogger("heimdall")
     logger.addHandler(handler)
     logger.setLevel(logging.DEBUG if verbose else logging.INFO)
     silence_amqp()
     try:
-        yield
+        yield report
     finally:
         logger.removeHandler(handler)
-        for note in handler.omissions.notes():
+        for note in report.summary():
             console.print(f"warning: {note}", soft_wrap=True)
 
 
@@ -100,11 +106,8 @@ def silence_amqp() -> None:
 
 class _Messages(logging.Handler):
     def __init__(self, console: Console) -> None:
-        from heimdall.omissions import Omissions  # noqa: PLC0415 - it loads pydantic, which `--help` does not need
-
         super().__init__()
-        self._console, self.omissions = console, Omissions()
+        self._console = console
 
     def emit(self, record: logging.LogRecord) -> None:
-        if self.omissions.add_logged(record):
-            self._console.print(record.getMessage(), style="dim", soft_wrap=True)
+        self._console.print(record.getMessage(), style="dim", soft_wrap=True)

@@ -17,6 +17,7 @@ from heimdall.files.sources import Source, open_sources
 from heimdall.files.windows import Stretch, Windows
 from heimdall.job_errors import NoCommonSignal
 from heimdall.journal import Journal
+from heimdall.omissions import InputReport
 from heimdall.publishing import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
 from tests.unit.client.fakes import rate_mismatch
 
@@ -132,7 +133,7 @@ async def test_sample_rate_probe_is_a_separate_job_if_windows_are_sent_by_claim_
 
 def test_non_utf8_file_name_is_supported(capsys: pytest.CaptureFixture[str]) -> None:
     """Progress is printed as valid JSON even if the file name is not valid UTF-8."""
-    progress = Progress(stderr(), Windows(), by_line=True)
+    progress = Progress(stderr(), Windows(), InputReport(), by_line=True)
     progress.confirmed(Confirmed("Gr\udcfcn", "Gr-n", "Gr-n-0", Stretch(0, 0, None)))
     assert json.loads(capsys.readouterr().out)["source"] == "Gr\\udcfcn"
 

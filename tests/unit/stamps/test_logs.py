@@ -48,8 +48,9 @@ def read(text, **options):
 def streamed(*pieces, **options):
     """Feed chunks of text to an `ArrivalsStream`, and return its transmissions and notes."""
     pieces = [Piece(piece.encode()) if isinstance(piece, str) else piece for piece in pieces]
-    stream = ArrivalsStream(pieces, Given(receivers=read_receivers("anchors.csv"), time_sigma_ns=0.1, **options))
-    return [transmission for batch in stream.batches() for transmission in batch], stream.notes()
+    given = Given(receivers=read_receivers("anchors.csv"), time_sigma_ns=0.1, **options)
+    stream = ArrivalsStream(pieces, given)
+    return [transmission for batch in stream.batches() for transmission in batch], given.report.summary()
 
 
 def run(line, receivers="anchors.csv"):

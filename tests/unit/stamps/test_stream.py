@@ -3,11 +3,13 @@
 import gzip
 import json
 import tracemalloc
+from dataclasses import replace
 from itertools import count, islice
 
 import pytest
 
 from heimdall import CaptureError, receiver
+from heimdall.omissions import InputReport
 from heimdall.stamps import saved
 from heimdall.stamps.lines import LONGEST_LINE, Piece
 from heimdall.stamps.rows import Given
@@ -22,9 +24,9 @@ servers = pytest.mark.parametrize("server", [chirpstack, things_stack])
 
 def read(text, given=UNLISTED, size=1000):
     """Stream `text` in chunks of `size` bytes, and return the transmissions and notes."""
-    data = text.encode()
+    data, given = text.encode(), replace(given, report=InputReport())
     stream = ArrivalsStream((Piece(data[start : start + size]) for start in range(0, len(data), size)), given)
-    return [transmission for batch in stream.batches() for transmission in batch], stream.notes()
+    return [transmission for batch in stream.batches() for transmission in batch], given.report.summary()
 
 
 def heard(transmission):

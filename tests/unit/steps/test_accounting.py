@@ -1,7 +1,6 @@
 """Tests that every file, capture, row and uplink is either used or reported as skipped at the end of a run."""
 
 import json
-import logging
 import random
 import re
 from pathlib import Path
@@ -12,7 +11,6 @@ import pytest
 import heimdall
 from heimdall.files.combine import open_as_scene
 from heimdall.journal import Journal
-from heimdall.omissions import Omissions
 from heimdall.steps.prepare import prepared
 from heimdall.steps.read import Recordings
 from heimdall.watching.scenes import SceneWatcher
@@ -201,39 +199,33 @@ def test_receivers_that_the_model_rejects_are_counted():
     assert "the first was elm in at0-" in ran.stderr
 
 
-def test_watched_files_count_as_skipped_only_until_they_are_used(caplog):
+def test_watched_files_count_as_skipped_only_until_they_are_used():
     """A file is removed from the skipped count once its receiver becomes known or the file is renamed."""
+    report = heimdall.InputReport()
 
     def totals():
-        omissions = Omissions()
-        for logged in caplog.records:
-            omissions.add_logged(logged)
-        return [note.partition(";")[0] for note in omissions.notes()]
+        return [note.partition(";")[0] for note in report.summary()]
 
-    caplog.set_level(logging.INFO)
     Path("in").mkdir()
     for name in NAMES:
         rooftops.write(f"in/{name}", 0, rooftops.samples(0, name))
     waiting = Path("rx.csv").rename("in/receivers.part")
     with Journal(None) as journal:
-        watcher = SceneWatcher([Path("in")], heimdall.ReadOptions(), journal, wait_s=0, settled_s=0)
+        watcher = SceneWatcher([Path("in")], heimdall.ReadOptions(), journal, wait_s=0, settled_s=0, report=report)
         assert not [*watcher.look(), *watcher.look()]
         assert totals() == ["files other than recordings left out: 1", "files of unknown receivers left out: 5"]
         waiting.rename("in/receivers.csv")
         assert (len([*watcher.look(), *watcher.look()]), totals()) == (1, [])
 
 
-def test_skipped_captures_are_counted_once_if_a_recording_is_read_again(caplog):
+def test_skipped_captures_are_counted_once_if_a_recording_is_read_again():
     """Reading the files again at the sample rate of the workers' model does not double the count."""
-    caplog.set_level(logging.INFO, "heimdall")
     files, _ = interrupted("a file for each capture")
     reading = heimdall.ReadOptions(receivers=heimdall.read_receivers(Path("rx.csv")))
-    (recording,) = Recordings(files, reading).read()
+    report = heimdall.InputReport()
+    (recording,) = Recordings(files, reading, report=report).read()
     recording.reread(recording.job.sample_rate / 2)
-    omissions = Omissions()
-    for logged in caplog.records:
-        omissions.add_logged(logged)
-    (note,) = omissions.notes()
+    (note,) = report.summary()
     assert note.startswith("captures left out: 2;")
 
 
@@ -264,3 +256,18 @@ def test_recurring_warning_is_shown_exactly_once(tmp_path):
     Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
     fixes, ran = locate("--window-ms=20", "--start=0.1", "--duration=0.04", "iq/*-meta", table="clocks.csv")
     assert (len(fixes), left_out(ran)["channels of oak"], ran.stderr.count("oak is left out")) == (2, 2, 1)
+
+
+def test_python_callers_get_the_report_that_the_command_prints():
+    """Reading and locating add to one report, whose summary is the ending of the command."""
+    rows = [f"t0,{name},{stamp}" for name, stamp in stamps.stamps().items()]
+    Path("log.csv").write_text("\n".join([stamps.HEADER, *rows, "t0,unknown,1", ",g1,1"]))
+    report = heimdall.InputReport()
+    table = heimdall.read_arrivals("log.csv", "gateways.csv", time_sigma_ns=50, report=report)
+    list(heimdall.Locator().locate_many(table, report=report))
+    _, ran = locate("--arrivals", "log.csv", table="gateways.csv")
+    numbers = {kind: omission.number for kind, omission in report.left_out.items()}
+    assert numbers == left_out(ran) == {"rows without a name": 1, "receptions": 1}
+
+    heimdall.locate(record(0, NAMES[:3]) + record(3600), receivers="rx.csv", time_sigma_ns=50, report=report)
+    assert report.left_out["captures"].number == 1

@@ -50,7 +50,7 @@ def write_features(
             for done, file in enumerate(files, 1):
                 for example in reader.read(file):
                     if difference := _shape_difference(example, writer):
-                        reader.omissions.add("items of another length", difference)
+                        reader.report.add("items of another length", difference)
                         continue
                     writer.append(example.features.inputs | _truth(example, extractor))
                     names.append(example.name)

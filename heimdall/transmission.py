@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from pydantic import Field
 
+from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError
 from heimdall.geo.local_frame import LocalFrame
@@ -62,6 +63,7 @@ class Transmission:
         reread: a function that reads the recording again at another sample rate.
         receipt: tracks when an input from a watched folder has been fully processed.
         begins_track: whether to start a new track, because the source's earlier fixes may be another transmitter's.
+        assumed: what was assumed while reading. It becomes a warning in the result if it matters to the fix.
     """
 
     name: str
@@ -79,3 +81,4 @@ class Transmission:
     reread: "Callable[[float], Transmission] | None" = None
     receipt: Receipt | None = None
     begins_track: bool = False
+    assumed: Assumptions | None = None

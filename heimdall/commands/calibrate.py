@@ -7,14 +7,16 @@ from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from statistics import median_low
+from types import MappingProxyType
 from typing import Annotated, Final, NamedTuple
 
 import orjson
 import typer
 from rich.table import Table
 
+from heimdall.assumptions import Assumptions, clock_sigma_m
 from heimdall.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
-from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
+from heimdall.calibration.misfit import FittedClock, doubts, missing_altitudes, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
@@ -94,6 +96,7 @@ class _References(NamedTuple):
     place: Point
     frequency_hz: float | None
     has_skipped_recordings: bool = False
+    overridden_m: Mapping[str, float] = MappingProxyType({})
 
 
 @app.command(
@@ -138,6 +141,11 @@ def calibrate(  # noqa: PLR0913 - a command's options
             _warn(doubt)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
         sigma_ns = usual_ns if stated_ns is None else stated_ns
+        sigma_m = clock_sigma_m(heard.receivers, sigma_ns)
+        for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
+            _warn(doubt)
+        if doubt := missing_altitudes(heard.place, heard.receivers, sigma_m):
+            _warn(doubt)
         on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,
@@ -193,7 +201,10 @@ def _references_from_table(
 ) -> _References:
     """Collect reference transmissions from a table, skipping those that are invalid or have no known position."""
     references, places, faults, unplaced = [], [], [], 0
+    overridden_m: dict[str, float] = {}
     for transmission in table:
+        if transmission.assumed:
+            overridden_m |= transmission.assumed.overridden_m
         for receiver in transmission.ignored:
             report.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
         if not isinstance(transmission.job, Arrivals):
@@ -211,7 +222,7 @@ def _references_from_table(
     if unplaced:
         logger.info("transmissions without a place are left out: %d", unplaced)
     middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
-    return _References(reading.receivers, references, middle, reading.center_frequency)
+    return _References(reading.receivers, references, middle, reading.center_frequency, overridden_m=overridden_m)
 
 
 def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Sequence[int] | None) -> list[ReadOptions]:
@@ -232,8 +243,13 @@ def _references_from_recordings(
         raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
     references, faults, frequency_hz = [], [], None
+    overridden_m: dict[str, float] = {}
     for loaded in (scene for reading in readings for scene in load_scenes(files, reading, None)):
         log_notes(logger, loaded.notes, report)
+        if loaded.assumed:
+            overridden_m |= loaded.assumed.overridden_m
+            for _, doubt in loaded.assumed.about_span((0.0, loaded.capture.duration_s), "give --part {start}:{end}"):
+                _warn(printable(f"{loaded.name}: {doubt}"))
         frequency_hz = loaded.capture.center_frequency
         receivers |= {receiver.id: receiver for receiver in loaded.capture.receivers}
         try:
@@ -246,7 +262,9 @@ def _references_from_recordings(
     for fault in faults:
         report.skip("recordings", fault)
     known = readings[0].receivers or list(receivers.values())
-    return _References(known, references, place, frequency_hz, has_skipped_recordings=bool(faults))
+    return _References(
+        known, references, place, frequency_hz, has_skipped_recordings=bool(faults), overridden_m=overridden_m
+    )
 
 
 def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:

@@ -11,6 +11,7 @@ import typer
 from rich import progress as bars
 from rich.console import Console
 
+from heimdall.assumptions import clock_sigma_m
 from heimdall.files.notes import LeftOut, log_notes
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
@@ -72,6 +73,7 @@ class Progress:
         self._expected += todo
         self._bar.update(self._task, total=self._expected)
         log_notes(logger, source.notes, self.report)
+        self._warn_of_assumptions(source)
         if is_growing(source):
             return
         self._before += self._windows.count(source.duration_s) - todo
@@ -79,6 +81,16 @@ class Progress:
         if left_s > _NEGLIGIBLE_S:
             note = f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped"
             log_notes(logger, [LeftOut(note, "partial windows")], self.report)
+
+    def _warn_of_assumptions(self, source: Source) -> None:
+        """Report what may spoil the fixes. They cannot say so themselves, because only the workers see them."""
+        warnings = dict(source.assumed.about_positions(clock_sigma_m(source.receivers)))
+        if self._windows.window_s is None:
+            warnings.update(source.assumed.about_span((0.0, source.duration_s), "give --window-ms"))
+        for code, message in warnings.items():
+            if code not in self.report.warnings:  # Said at once, because watching has no end.
+                logger.warning("%s: %s", printable(source.name), printable(message))
+            self.report.warn(code, f"{source.name}: {message}")
 
     def confirmed(self, confirmation: Confirmed) -> None:
         """Count a job (one time window or emission of a recording) that the broker has confirmed."""

@@ -6,6 +6,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
@@ -25,6 +26,7 @@ from heimdall.files.spans import (
 from heimdall.files.windows import Stretch
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
+from heimdall.receivers.listed import clock_of
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -34,6 +36,14 @@ from heimdall.wire.transmitter import Transmitter
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
 """Threshold above which a receiver's known clock error is removed from its start time before alignment."""
 _ABSENT: Final = "it has no recording of this time and band"
+_BY_ORDER: Final = (
+    "the files were matched with the receivers by their order, which may be why these disagree: put each receiver's "
+    "name into that of its file"
+)
+_ROUNDED: Final = (
+    "the start time of {} is a whole millisecond, and was taken as exact: give it to the nanosecond, or measure the "
+    "clocks with `heimdall calibrate`"
+)
 _LISTED: Final = 12
 _ZONE_S: Final = 900
 """Granularity of time-zone offsets from UTC: a quarter of an hour."""
@@ -58,6 +68,7 @@ class Aligned:
         transmitter: information about the transmitter, from the files or the user.
         ignored: the receivers that were excluded.
         is_further: whether this is an additional span, with fewer receivers than the best spans have.
+        is_by_order: whether the files were matched with the user's receivers by their order, not by their names.
         notes: messages for the user about how the files were read.
     """
 
@@ -73,6 +84,7 @@ class Aligned:
     ignored: tuple[IgnoredReceiver, ...] = ()
     index: int = 0
     is_further: bool = False
+    is_by_order: bool = False
     notes: tuple[str, ...] = ()
 
     @property
@@ -89,6 +101,26 @@ class Aligned:
     def duration_s(self) -> float:
         """Length in seconds."""
         return (self.end_ns - self.start_ns) / NANOSECONDS
+
+    @property
+    def assumed(self) -> Assumptions:
+        """What is assumed in locating this span."""
+        overridden_m: dict[str, float] = {}
+        free_running_s, marked_s, rounded = {}, set(), []
+        for stream in self.streams:
+            overridden_m |= stream.assumed.overridden_m
+            lead_s = (self.start_ns - start_of(stream)) / NANOSECONDS
+            marked_s |= {(max(start - lead_s, 0), min(end - lead_s, self.duration_s)) for start, end in stream.marked_s}
+            if stream.time_sigma_ns is None and clock_of(stream.receivers[0]) is None:
+                free_running_s[_id(stream)] = lead_s
+                if not has_exact_time(stream):
+                    rounded.append(_id(stream))
+        suspects = {"order_assumed": _BY_ORDER} if self.is_by_order else {}
+        # Receivers that start at one and the same whole millisecond were triggered, and not rounded.
+        if rounded and len({start_of(stream) for stream in self.streams}) > 1:
+            suspects["start_rounded"] = _ROUNDED.format(", ".join(rounded))
+        inside_s = tuple(sorted((start_s, end_s) for start_s, end_s in marked_s if start_s < end_s))
+        return Assumptions(overridden_m, free_running_s, inside_s, suspects)
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same time range from every stream.

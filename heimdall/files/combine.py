@@ -278,7 +278,10 @@ def _aligned(
         *(note for captures in files for capture in captures for note in capture.notes),
     ]
     spans = align(firsts[0].files[0].stem, _title(files), (), [_timeline(stream) for stream in streams.values()], notes)
-    spans = [replace(span, files=tuple(file for stream in span.streams for file in stream.files)) for span in spans]
+    spans = [
+        replace(span, files=tuple(file for stream in span.streams for file in stream.files), is_by_order=bool(why))
+        for span in spans
+    ]
     return all_with_options(spans, options)
 
 

@@ -7,6 +7,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Final
 
+from heimdall.assumptions import clock_sigma_m
 from heimdall.capture import with_time_sigma
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
@@ -175,6 +176,9 @@ def _load_for_a_job(
             )
         elif warn and isinstance(note, LeftOut):
             logger.warning("%s", printable(for_caller(note)))
+    if warn and loaded.assumed:  # The caller may pass on only the capture.
+        for _, message in loaded.assumed.about_positions(clock_sigma_m(loaded.capture.receivers)):
+            logger.warning("%s: %s", printable(loaded.name), printable(message))
     return replace(loaded, notes=tuple(map(for_caller, loaded.notes)))
 
 
@@ -204,7 +208,10 @@ def _load(
         notes = [choice, *sources[0].notes, *notes]
     if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
-    return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)))
+    assumed = source.assumed
+    if options.window != Window() or options.band_hz or capture.windows:  # The user has chosen what to locate.
+        assumed = replace(assumed, marked_s=())
+    return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)), assumed=assumed or None)
 
 
 def _streamed(source: Source, options: ReadOptions) -> Loaded | None:

@@ -4,6 +4,7 @@ import math
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture, normalise_receivers_and_time
 from heimdall.errors import CaptureError
 from heimdall.iq import normal_datatype
@@ -151,6 +152,7 @@ class Loaded:
         notes: messages for the user about how the files were read.
         ignored: receivers that were left out.
         start_s: seconds of the recording before the capture's first sample.
+        assumed: what was assumed while reading. Locate this object, not only its capture, to be warned if it matters.
     """
 
     name: str
@@ -158,6 +160,7 @@ class Loaded:
     notes: tuple[str, ...] = ()
     ignored: tuple[IgnoredReceiver, ...] = ()
     start_s: float = 0.0
+    assumed: Assumptions | None = None
 
 
 Value = TypeVar("Value", str, int, float)

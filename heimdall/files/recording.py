@@ -3,12 +3,14 @@
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
 import numpy as np
 from pydantic import JsonValue
 
+from heimdall.assumptions import Assumptions, SpanS, overridden_m
 from heimdall.capture import Capture, CaptureSamples, scaled, with_time_sigma
 from heimdall.dsp.streamed import Stream, StreamedSamples
 from heimdall.files.notes import Routine
@@ -44,6 +46,8 @@ class StoredCapture:
         time_sigma_ns: the standard deviation of the receiver's clock, if known.
         clock_fault: the reason why the receiver's time is unreliable, if it is.
         receivers: one receiver per channel, or empty if they are unknown.
+        own_receivers: the receivers that the file itself names, even if the user's have replaced them.
+        marked_s: the parts that annotations mark as signals.
         transmitter: information about the transmitter, from the file or the user.
         ignored: always empty, because receivers are excluded only when several files are combined.
         windows: the sample ranges to locate, from the recording's metadata.
@@ -63,6 +67,8 @@ class StoredCapture:
     time_sigma_ns: float | None = None
     clock_fault: str | None = None
     receivers: tuple[Receiver, ...] = ()
+    own_receivers: tuple[Receiver, ...] = ()
+    marked_s: tuple[SpanS, ...] = ()
     transmitter: Transmitter | None = None
     ignored: tuple[IgnoredReceiver, ...] = ()
     windows: Sequence[SampleRange] = ()
@@ -85,6 +91,12 @@ class StoredCapture:
     def duration_s(self) -> float:
         """Length in seconds."""
         return self.length / self.sample_rate
+
+    @property
+    def assumed(self) -> Assumptions:
+        """What is assumed in locating this capture."""
+        reported = (receiver.geolocation for receiver in self.own_receivers)
+        return Assumptions(overridden_m(zip(self.receivers, reported, strict=False)), marked_s=self.marked_s)
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read a time range of the recording. Without resampling, the samples are exactly those in the file.
@@ -217,8 +229,14 @@ def _continues(earlier: StoredCapture, later: StoredCapture) -> bool:
 
 def _as_one(run: Sequence[StoredCapture]) -> StoredCapture:
     first = run[0]
+    starts_s = accumulate((part.duration_s for part in run), initial=0.0)
     whole = replace(
         first,
+        marked_s=tuple(
+            (at_s + start_s, at_s + end_s)
+            for part, at_s in zip(run, starts_s, strict=False)
+            for start_s, end_s in part.marked_s
+        ),
         samples=JoinedSamples(tuple(part.samples for part in run)),
         files=tuple(file for part in run for file in part.files),
     )

@@ -20,6 +20,11 @@ from heimdall.geo.wgs84 import degree_lengths_m, enu_to_wgs84, geodesic_distance
 Floats = NDArray[np.float64]
 Pairs = Sequence[Sequence[float]] | Floats
 
+HARMFUL_SIGMAS: Final = 1.5
+"""Size of a systematic error, in sigmas, above which an ellipse no longer allows for it.
+
+With a bias of this size, a 95 % ellipse contains the true position in 77 % of cases.
+"""
 _UNKNOWNS: Final = 3
 """Number of unknowns in a fix: east, north and the time of transmission."""
 _SINGULAR: Final = 1e-9
@@ -61,6 +66,29 @@ def _on_unit_sphere(latitude_deg: float, longitude_deg: float) -> tuple[float, f
     return math.cos(latitude) * math.cos(longitude), math.cos(latitude) * math.sin(longitude), math.sin(latitude)
 
 
+def range_sigma_m(units: Pairs, covariance_m2: Covariance) -> float:
+    """Return the sigma of one receiver's range that would explain a fix's covariance.
+
+    It is taken from the ellipse's minor axis, because priors shorten the major axis where the geometry is poor.
+    """
+    (ee, en), (_, nn) = covariance_m2
+    minor_m2 = max((ee + nn) / 2 - math.hypot((ee - nn) / 2, en), 0.0)
+    if len(units) < _UNKNOWNS:
+        return math.sqrt(minor_m2)
+    ee, en, nn = _information(units)
+    return math.sqrt(minor_m2 * ((ee + nn) / 2 + math.hypot((ee - nn) / 2, en)))
+
+
+def _information(units: Pairs) -> tuple[float, float, float]:
+    """Return the elements ee, en and nn of UᵀU, where U holds the unit vectors less their mean."""
+    mean_east, mean_north = [sum(axis) / len(units) for axis in zip(*units, strict=True)]
+    ee = en = nn = 0.0
+    for unit_east, unit_north in units:
+        east, north = unit_east - mean_east, unit_north - mean_north
+        ee, en, nn = ee + east * east, en + east * north, nn + north * north
+    return ee, en, nn
+
+
 def dilution(units: Pairs) -> float | None:
     """Return the TDOA dilution of precision, or None if the receivers cannot determine a position.
 
@@ -69,11 +97,7 @@ def dilution(units: Pairs) -> float | None:
     """
     if len(units) < _UNKNOWNS:
         return None
-    mean_east, mean_north = [sum(axis) / len(units) for axis in zip(*units, strict=True)]
-    ee = en = nn = 0.0
-    for unit_east, unit_north in units:
-        east, north = unit_east - mean_east, unit_north - mean_north
-        ee, en, nn = ee + east * east, en + east * north, nn + north * north
+    ee, en, nn = _information(units)
     # For a 2 x 2 matrix, the trace of the inverse is trace / determinant.
     trace, determinant = ee + nn, ee * nn - en * en
     return math.sqrt(trace / determinant) if determinant > _SINGULAR * trace * trace else None

@@ -3,16 +3,19 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, range_sigma_m, unit_vectors
 from heimdall.jobs.recording import JobDataset
+from heimdall.model.altitudes import missing_altitude_error_m
 from heimdall.model.hops import hop_counts
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
-from heimdall.model.propagation import PathPrior, is_short_wave, stated_propagation
+from heimdall.model.propagation import PathPrior, has_altitude, is_short_wave, stated_propagation
 from heimdall.wire.geo import Receiver
 
 PATH_WARNING_FLAGS: Final = {
     "sky_wave": "poor_geometry",
     "several_hops": "poor_geometry",
+    "altitudes_assumed": "poor_geometry",
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
@@ -34,6 +37,8 @@ def path_warnings(
     """Yield (code, message) warnings about the propagation assumed for a fix. This runs for every fix."""
     frequency_hz = recording.center_frequency_hz
     uses_path = model.plan.uses_path
+    if uses_path and prior.height_m and prior.propagation != "sky":
+        yield from _missing_altitudes(prior, fix, used)
     if prior.stated and prior.propagation != "sky":
         return
     apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
@@ -71,6 +76,24 @@ def path_warnings(
             (
                 f"assumed a ground wave, with {apart}; state the centre frequency or the propagation, "
                 "because a short wave would come by the sky"
+            ),
+        )
+
+
+def _missing_altitudes(prior: PathPrior, fix: Estimate, used: Sequence[Receiver]) -> Iterator[tuple[str, str]]:
+    """Yield a warning if receivers without an altitude, which are put at 0 m, can spoil the fix."""
+    error_m = missing_altitude_error_m(used, (fix.latitude_deg, fix.longitude_deg, prior.height_m))
+    if not error_m:
+        return
+    places = [receiver.geolocation.coordinates[1::-1] for receiver in used]
+    sigma_m = range_sigma_m(unit_vectors(fix.latitude_deg, fix.longitude_deg, places), fix.covariance_m2)
+    if error_m > HARMFUL_SIGMAS * sigma_m:
+        names = ", ".join(receiver.id for receiver in used if not has_altitude(receiver))
+        yield (
+            "altitudes_assumed",
+            (
+                f"no altitude is given for {names}, so 0 m was assumed, with the transmitter at "
+                f"{prior.height_m:,.0f} m. The ellipse does not allow for that: give every receiver's altitude"
             ),
         )
 

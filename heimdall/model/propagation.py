@@ -155,7 +155,7 @@ def _steep_heights_m(receivers: Sequence[Receiver], baseline_m: float) -> tuple[
     """Return the expected range of the transmitter's height, or None if the receiver network is flat."""
     altitudes_m = [receiver.geolocation.altitude_m for receiver in receivers]
     # An unknown altitude passes for 0 only beside others that could be in the same hall.
-    are_known = all(map(_has_altitude, receivers))
+    are_known = all(map(has_altitude, receivers))
     if not any(altitudes_m) or (not are_known and max(map(abs, altitudes_m)) > _CEILING_M[1]):
         return None
     high_m = max(altitudes_m)
@@ -173,10 +173,10 @@ def _likely(frequency_hz: float | None, baseline_m: float) -> Propagation:
 
 def _lowest_m(receivers: Sequence[Receiver]) -> float:
     """Return the lowest known receiver altitude, or 0 if none is known."""
-    return min((receiver.geolocation.altitude_m for receiver in filter(_has_altitude, receivers)), default=0.0)
+    return min((receiver.geolocation.altitude_m for receiver in filter(has_altitude, receivers)), default=0.0)
 
 
-def _has_altitude(receiver: Receiver) -> bool:
+def has_altitude(receiver: Receiver) -> bool:
     """Return whether a receiver's altitude is known.
 
     With geographic coordinates, an altitude of 0 means "unknown". With local coordinates, 0 is a valid height: floor

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 from pydantic import ValidationError
 
+from heimdall.assumptions import Assumptions, overridden_m
 from heimdall.errors import CaptureError
 from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
@@ -157,7 +158,21 @@ class JsonReader:
             "center_frequency": self._given.center_frequency,
         }
         job = self._network.prepared(job_of(receptions, ignored, where, fields), ignored)
-        return Transmission(name, job, ignored=tuple(ignored), source=uplink.device)
+        assumed = self._overrides(uplink.gateways, job) if self._given.receivers else None
+        return Transmission(name, job, ignored=tuple(ignored), source=uplink.device, assumed=assumed)
+
+    def _overrides(self, gateways: Sequence[_Gateway], job: Arrivals) -> Assumptions | None:
+        """Return how far the receivers' table has moved gateways from the locations that they report, if at all."""
+        used = {arrival.id: arrival for arrival in job.receivers}
+        pairs = [
+            (used[listed["id"]], place)
+            for gateway in gateways
+            if (listed := self._listed(gateway)) and listed["id"] in used and (place := _place(gateway.location))
+        ]
+        return Assumptions(overridden_m(pairs)) or None
+
+    def _listed(self, gateway: _Gateway) -> Reception | None:
+        return next(filter(None, map(self._network.find, gateway.names)), None)
 
     def _receptions(self, gateways: Sequence[_Gateway]) -> tuple[list[Reception], dict[str, str]]:
         """Return the usable receptions, and the reason why each other gateway is unusable.
@@ -167,7 +182,7 @@ class JsonReader:
         receptions, lacking = [], {}
         self._find_coarse([(gateway.names[0], gateway.fine_ns) for gateway in gateways if gateway.fine_ns is not None])
         for gateway in gateways:
-            listed = next(filter(None, map(self._network.find, gateway.names)), None)
+            listed = self._listed(gateway)
             name = listed["id"] if listed else gateway.names[0]
             if gateway.fine_ns is None:
                 lacking[name] = _ENCRYPTED if gateway.encrypted else _NO_STAMP

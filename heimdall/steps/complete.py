@@ -1,6 +1,6 @@
 """Add client-side information to results: excluded receivers, local position, date, source and warnings."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from typing import Any, Final
 
@@ -8,6 +8,7 @@ from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.locating.members import Members, encode_members, parse_members
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
+from heimdall.steps.assumptions import ASSUMPTION_CODES, assumption_warnings
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -68,6 +69,15 @@ class Outcome:
         by_client = {(entry.id, entry.reason) for entry in self.transmission.ignored}
         return [entry for entry in ignored if entry not in by_client]
 
+    def warnings(self) -> dict[str, str]:
+        """Return the warnings of the fix, or of all fixes of a batch, as {code: message}."""
+        answer = self._answer
+        if isinstance(answer, dict):
+            fixes = answer.get("predictions", [answer])
+            return {entry["code"]: entry["detail"] for fix in fixes for entry in fix.get("warnings", ())}
+        fixes = getattr(answer, "predictions", [answer])
+        return {entry.code: entry.detail for fix in fixes for entry in getattr(fix, "warnings", ())}
+
     def json(self, more: Mapping[str, Any]) -> bytes:
         """Serialise the result as JSON, with the extra fields in `more`."""
         members = self.members
@@ -78,9 +88,7 @@ class Outcome:
     def doubt(self, doubts: Mapping[str, str]) -> None:
         """Add warnings, given as {code: message}, to a single fix, and flag it as `inconsistent`."""
         fix = self.members
-        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
-        warnings = [{"code": code, "detail": detail} for code, detail in doubts.items()]
-        fix["warnings"] = [*fix.get("warnings", ()), *warnings]
+        _add_warnings(fix, doubts)
         self._keep(fix)
 
     def complete(self) -> "Outcome":
@@ -91,7 +99,8 @@ class Outcome:
         transmission, job = self.transmission, self.transmission.job
         frame = transmission.frame or frame_of_job(job)
         date = date_of(job) if isinstance(job, Arrivals) else None
-        if self.error or not (frame or date or transmission.ignored or transmission.source or transmission.doubts):
+        context = transmission.ignored or transmission.source or transmission.doubts or transmission.assumed
+        if self.error or not (frame or date or context):
             return self
         members = self.members
         members["capture_time"] = members["capture_time"] or date
@@ -103,6 +112,9 @@ class Outcome:
                 fix["receivers_ignored"] = [*fix["receivers_ignored"], *ignored]
             if "position" in fix and frame:
                 fix["local_position"] = frame.position_of(fix)
+            if "position" in fix and transmission.assumed:
+                frequency_hz = members["center_frequency_hz"]
+                _explain(fix, assumption_warnings(fix, transmission.assumed, transmission.start_s, frequency_hz))
         self._keep(members)
         if transmission.doubts:
             self.doubt(transmission.doubts)
@@ -114,12 +126,34 @@ class Outcome:
             self._answer = self._answer.model_validate_json(encode_members(members))
 
 
-def report_outcomes(report: InputReport, outcomes: Iterable[Outcome]) -> None:
-    """Add the receptions that these fixes did not use, and the client's warnings about them, to a report."""
+def _add_warnings(fix: Members, warnings: Mapping[str, str]) -> None:
+    fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
+    fix["warnings"] = [*fix.get("warnings", ()), *({"code": code, "detail": text} for code, text in warnings.items())]
+
+
+def _explain(fix: Members, warnings: Mapping[str, str]) -> None:
+    """Add any warnings to a fix, and to its quality notes, which give the reasons for its flags."""
+    if warnings:
+        _add_warnings(fix, warnings)
+        if quality := fix.get("quality"):
+            fix["quality"] = {**quality, "notes": [*quality["notes"], *warnings.values()]}
+
+
+def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:
+    """Add the warnings that concern the input of these fixes to a report."""
+    for outcome in outcomes:
+        for code, message in (outcome.transmission.doubts or {}).items():
+            report.warn(code, message)
+        for code, message in outcome.warnings().items():
+            if code in ASSUMPTION_CODES:
+                report.warn(code, message)
+
+
+def report_outcomes(report: InputReport, outcomes: Sequence[Outcome]) -> None:
+    """Add the receptions that these fixes did not use, and the warnings about their input, to a report."""
+    report_warnings(report, outcomes)
     for outcome in outcomes:
         transmission = outcome.transmission
-        for code, message in (transmission.doubts or {}).items():
-            report.warn(code, message)
         if transmission.ignored and isinstance(transmission.job, Arrivals):
             first = transmission.ignored[0]
             report.add("receptions", f"{first.id} in {transmission.name} ({first.reason})", len(transmission.ignored))

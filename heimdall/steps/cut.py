@@ -42,6 +42,11 @@ def count_windows(recording: Transmission, window_s: float) -> int:
     return count
 
 
+def as_a_whole(recording: Transmission) -> Transmission:
+    """Return the recording without the time spans of its annotations, because the user asks for all its signals."""
+    return replace(recording, assumed=recording.assumed and replace(recording.assumed, marked_s=()))
+
+
 def windows_of(recording: Transmission, window_s: float, *, named: bool) -> Iterator[Transmission]:
     """Yield each window of a recording as a transmission, named after its start time.
 
@@ -55,6 +60,7 @@ def windows_of(recording: Transmission, window_s: float, *, named: bool) -> Iter
     count = count_windows(recording, window_s)
     if recording.receipt:
         recording.receipt.replace_one(count)
+    recording = as_a_whole(recording)
     for index, window in enumerate(cut(recording.job, window_s=window_s)):
         start_s = recording.start_s + index * window_s
         name = f"at {round(start_s, 4):.10g} s"

@@ -30,7 +30,9 @@ def transmission_of(given: Locatable) -> Transmission:
     if isinstance(given, Transmission):
         return given
     if isinstance(given, Loaded):
-        return Transmission(given.name, given.capture, ignored=given.ignored, start_s=given.start_s)
+        return Transmission(
+            given.name, given.capture, ignored=given.ignored, start_s=given.start_s, assumed=given.assumed
+        )
     if not isinstance(given, Capture | Arrivals):
         raise TypeError(f"the job must be a Capture or Arrivals, not {type(given).__name__}")
     return Transmission("", given)

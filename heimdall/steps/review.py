@@ -8,6 +8,7 @@ from heimdall.job_errors import FaultyRow
 from heimdall.omissions import InputReport
 from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
+from heimdall.steps.assumptions import ASSUMPTION_CODES
 from heimdall.steps.complete import Outcome
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
@@ -58,7 +59,8 @@ class Review:
         for outcome in fixes:
             job = outcome.transmission.job
             assert isinstance(job, Arrivals)
-            if self._scatter.wants(job):
+            # The residuals of a wrong assumption say nothing about the sigma.
+            if ASSUMPTION_CODES.isdisjoint(outcome.warnings()) and self._scatter.wants(job):
                 assert isinstance(outcome.result, LocalizationResult)
                 self._scatter.add(job, outcome.result)
                 sampled = True

@@ -14,8 +14,8 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.options import JobOptions, with_priority
-from heimdall.steps.complete import Outcome
-from heimdall.steps.cut import batches_of
+from heimdall.steps.complete import Outcome, report_warnings
+from heimdall.steps.cut import as_a_whole, batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
 from heimdall.steps.prepare import job_of, named_error, prepared
 from heimdall.transmission import Transmission
@@ -68,7 +68,9 @@ class Search:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
             raise named_error(recording, error) from None
-        self._recording = replace(recording, job=self._search.steadied, ignored=(*recording.ignored, *lapsed))
+        self._recording = replace(
+            as_a_whole(recording), job=self._search.steadied, ignored=(*recording.ignored, *lapsed)
+        )
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = with_priority(options, "normal") | {"compact": True, "expire": False, "resample": True}
         # It is normal that a receiver misses an emission, so only the merged fixes are reported.
@@ -91,6 +93,8 @@ class Search:
         transmitters, recording = self._search.transmitters(), prepared(self._recording, self._report)
         named = ((prefix + fix.transmitter, fix) for fix in recognise(transmitters))
         outcomes = [Outcome(replace(recording, name=name, source=name), fix).complete() for name, fix in named]
+        if self._report is not None:
+            report_warnings(self._report, outcomes)
         transmitters[:] = [outcome.result for outcome in outcomes]  # type: ignore[misc]  # Completing keeps their class.
         return Searched(outcomes, transmitters, error)
 

@@ -47,7 +47,8 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
         [replace(capture, receivers=(receiver,)) for capture in captures]
         for captures, receiver in zip(opened, receivers, strict=True)
     ]
-    return align(path.stem, path.stem, files, placed, [*notes, note])
+    spans = align(path.stem, path.stem, files, placed, [*notes, note])
+    return [replace(span, is_by_order=not isinstance(note, Routine)) for span in spans]
 
 
 def stream_path(collection: Path, stream: Stream) -> Path:

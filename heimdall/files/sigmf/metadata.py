@@ -99,10 +99,8 @@ class MetadataOnDisk(_OnDisk):
 
     def bands_hz(self) -> list[tuple[float, float, float, float]]:
         """Return (first sample, end sample, lower edge, upper edge) for each annotation that has frequency edges."""
-        annotations = (self.model_extra or {}).get("annotations")
         bands = []
-        for annotation in annotations if isinstance(annotations, list) else ():
-            fields = annotation if isinstance(annotation, dict) else {}
+        for fields in self._annotations():
             start, count = fields.get("core:sample_start", 0), fields.get("core:sample_count") or math.inf
             low, high = fields.get("core:freq_lower_edge"), fields.get("core:freq_upper_edge")
             numbers = [float(number) for number in (start, count, low, high) if isinstance(number, int | float)]
@@ -110,6 +108,19 @@ class MetadataOnDisk(_OnDisk):
                 case [start, count, low, high] if low < high:
                     bands.append((start, start + count, low, high))
         return bands
+
+    def signal_spans(self) -> list[tuple[float, float]]:
+        """Return (first sample, end sample) for each annotation that marks a signal, by frequency edges or a label."""
+        spans = [(start, end) for start, end, _, _ in self.bands_hz()]
+        for fields in self._annotations():
+            match fields.get("core:label"), fields.get("core:sample_start", 0), fields.get("core:sample_count"):
+                case str(), int(start), int(count) if count > 1:  # Recorders label single samples as events.
+                    spans.append((start, start + count))
+        return sorted(set(spans))
+
+    def _annotations(self) -> list[dict[str, Any]]:
+        annotations = (self.model_extra or {}).get("annotations")
+        return [entry for entry in annotations if isinstance(entry, dict)] if isinstance(annotations, list) else []
 
 
 class Stream(_OnDisk):

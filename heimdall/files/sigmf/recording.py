@@ -117,6 +117,8 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
     runs = _runs(_timed(parts, options, rate, where), rate, options.capture)
     bands = found.document.bands_hz()
     recordings = [_with_band(_capture(found, options, whole, rate, run), bands, run) for run in runs]
+    spans = found.document.signal_spans()
+    recordings = [_with_marks(recording, spans, run) for recording, run in zip(recordings, runs, strict=True)]
     return with_notes(recordings, [*notes, *filter(None, [assumed, checked, unused_bits(whole, found.name, options)])])
 
 
@@ -253,6 +255,7 @@ def _capture(
         center_frequency=file_or_option(where, "core:frequency", capture.frequency, "--freq", options.center_frequency),
         start_ns=part.start_ns,
         receivers=options.receivers or receivers,
+        own_receivers=receivers,
         transmitter=info.transmitter,
         windows=(info.samples or ()) if len(run) == stored else (),
         description=info.description,
@@ -287,6 +290,13 @@ def _with_band(
         note = f"{recording.title}: its annotations mark several bands; choose one with --band"
         return replace(recording, notes=(*recording.notes, note))
     return replace(recording, transmitter=stated.model_copy(update={"band_hz": (min(lows), max(highs))}))
+
+
+def _with_marks(recording: StoredCapture, spans: Sequence[tuple[float, float]], run: Sequence[_Part]) -> StoredCapture:
+    """Keep the parts of the capture that annotations mark, in seconds from its start."""
+    first, rate = run[0].capture.sample_start, recording.sample_rate
+    clipped = ((max(start - first, 0), min(end - first, recording.length)) for start, end in spans)
+    return replace(recording, marked_s=tuple((start / rate, end / rate) for start, end in clipped if start < end))
 
 
 def _start_ns(where: str, capture: CaptureOnDisk, options: ReadOptions, after_s: float) -> int | None:

@@ -1,0 +1,202 @@
+"""Tests that an assumption which can move a fix beyond its ellipse is named, and that a harmless one stays quiet."""
+
+import asyncio
+import json
+import math
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import heimdall
+from heimdall.geo.local_frame import LocalFrame
+from heimdall.geo.paths import travel_time_s
+from tests.support import rooftops, stamps
+from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
+from tests.support.room import error_m
+
+NAMES = list(SITES_M)
+DEGREES = {name: LocalFrame().degrees(*site) for name, site in SITES_M.items()}
+CRYSTALS_PPM = dict(zip(NAMES, (0.5, -0.4, 0.1, 0.3, -0.5), strict=True))
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_tables(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+    Path("gateways.csv").write_text(stamps.RECEIVERS)
+
+
+def warnings(fix):
+    """Return a fix's warnings by their codes."""
+    return {warning["code"]: warning["detail"] for warning in fix["warnings"]}
+
+
+def amend(file, change):
+    """Let `change` modify the metadata of a SigMF recording."""
+    meta = json.loads(Path(file).read_text())
+    change(meta)
+    Path(file).write_text(json.dumps(meta))
+
+
+def crystals(leads_s, *, drift):
+    """Write recordings that start `leads_s` before the signal. Crystals detune them, and may drive the sampling."""
+    files = []
+    for name, lead_s in zip(NAMES, leads_s, strict=False):
+        error = CRYSTALS_PPM[name] * 1e-6
+        iq = rooftops.samples(0, name, paths=[(1, drift * error * lead_s)])
+        iq *= np.exp(-2j * np.pi * 145e6 * error * np.arange(len(iq)) / RATE)
+        files.append(rooftops.write(name, 10 - lead_s, np.r_[np.zeros(round(lead_s * RATE)), iq]))
+    return files
+
+
+@pytest.mark.parametrize(
+    ("leads_s", "options"),
+    [((3, 1, 0), []), ((3, 1, 0, 2), []), ((3, 1, 0, 2, 1), []), ((3, 3, 3), ["--start=3"]), ((3, 1, 0), ["--all"])],
+)
+def test_drift_since_the_timestamps_is_named(leads_s, options):
+    """Free-running sample clocks drift apart before the located part, whether by staggered starts or by `--start`."""
+    (fix,), ran = locate("--capture=0", *options, *crystals(leads_s, drift=True))
+    assert "heimdall calibrate" in warnings(fix)["clock_drift"]
+    assert ("inconsistent" in fix["flags"], "ppm" in ran.stderr) == (True, True)
+
+
+@pytest.mark.parametrize(("leads_s", "drift"), [((0, 0, 0), True), ((3, 1, 0, 2, 1), False)])
+def test_drift_that_is_harmless_or_evidently_absent_stays_quiet(leads_s, drift):
+    """Frequency offsets alone give no warning if the recordings start together, or if spare receivers agree."""
+    (fix,), _ = locate("--capture=0", *crystals(leads_s, drift=drift))
+    assert (error_m(fix, PLACE_M) < 100, "clock_drift" in warnings(fix)) == (True, False)
+
+
+def test_staggered_starts_of_disciplined_receivers_stay_quiet():
+    """Without frequency offsets, nothing suggests drift."""
+    leads = zip(NAMES, (2, 1, 0), strict=False)
+    files = [rooftops.write(n, 10 - s, np.r_[np.zeros(s * RATE), rooftops.samples(0, n)]) for n, s in leads]
+    (fix,), _ = locate(*files)
+    assert warnings(fix) == {}
+
+
+def with_positions(moved_m):
+    """Write recordings that state their positions, and a table that has ash `moved_m` further north."""
+    files = record(0)
+    for file, (latitude, longitude) in zip(files, DEGREES.values(), strict=True):
+        point = {"type": "Point", "coordinates": [longitude + 10, latitude]}
+        amend(file, lambda meta, point=point: meta["global"].update({"core:geolocation": point}))
+    places = DEGREES | {"ash": LocalFrame().degrees(0, moved_m)}
+    Path("old.csv").write_text("name,lat,lon\n" + "".join(f"{n},{a},{b + 10}\n" for n, (a, b) in places.items()))
+    return files
+
+
+@pytest.mark.parametrize("options", [[], ["--window-ms=30"], ["--all"]])
+def test_table_that_overrides_a_recorded_position_is_named(options):
+    """The table wins, and every fix says so."""
+    fixes, _ = locate(*options, *with_positions(600), table="old.csv")
+    assert {"ash 600 m from" in warnings(fix)["position_overridden"] for fix in fixes} == {True}
+
+
+def test_overridden_position_is_named_by_calibrate_and_in_python(caplog):
+    """Calibration warns, and so do `load_together` and the result of a client."""
+    files = with_positions(600)
+    ran = run("calibrate", "--at", "0.0226,10.0404", "--receivers", "old.csv", "--out", "clocks.csv", *files)
+    assert "ash 600 m from" in ran.stderr
+    loaded = heimdall.load_together(files, heimdall.ReadOptions(receivers="old.csv", time_sigma_ns=50))
+    assert "ash 600 m from" in caplog.text
+    report = heimdall.InputReport()
+    fix = asyncio.run(heimdall.testing.LocalClient().locate(loaded, report=report))
+    assert {warning.code for warning in fix.warnings} >= report.warnings.keys() == {"position_overridden"}
+
+
+@pytest.mark.parametrize(("moved_m", "sigma"), [(10, "50ns"), (600, "10us")])
+def test_overridden_position_within_the_noise_stays_quiet(moved_m, sigma):
+    """Neither the scatter of GNSS nor a distance far below the range's sigma gives a warning."""
+    (fix,), ran = locate("--time-sigma", sigma, *with_positions(moved_m), table="old.csv")
+    assert (warnings(fix), ran.stderr) == ({}, "")
+
+
+def test_table_that_overrides_a_gateways_location_is_named():
+    """An uplink's own locations are compared with the table too."""
+    Path("up.json").write_text(stamps.lines(stamps.chirpstack(stamps.stamps())))
+    Path("old.csv").write_text(stamps.RECEIVERS.replace("52.15", "52.152"))
+    (fix,), _ = locate("--arrivals", "up.json", table="old.csv")
+    assert "g1 223 m from" in warnings(fix)["position_overridden"]
+
+
+def annotated(count):
+    """Write a weak burst that an annotation of `count` samples marks, followed by a strong one from elsewhere."""
+    files = []
+    for name in NAMES:
+        iq = np.r_[0.1 * rooftops.samples(0, name), rooftops.samples(1, name, (2000, 6000))]
+        box = {"core:sample_start": 0, "core:sample_count": count}
+        box |= {"core:freq_lower_edge": 144.985e6, "core:freq_upper_edge": 145.015e6}
+        files.append(rooftops.write(name, 0, iq))
+        amend(files[-1], lambda meta, box=box: meta.update(annotations=[box]))
+    return files
+
+
+def test_signal_outside_the_annotation_is_named_with_advice_that_works():
+    """The warning gives the options that select the marked burst, and `calibrate` gives its own."""
+    files = annotated(6000)
+    (fix,), _ = locate(*files)
+    advice = warnings(fix)["outside_annotation"].partition(": give ")[2]
+    (fix,), ran = locate(*advice.split(), *files)
+    assert (error_m(fix, PLACE_M) < 100, warnings(fix), ran.stderr) == (True, {}, "")
+    ran = run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *files)
+    assert "give --part 0:0.06" in ran.stderr
+
+
+@pytest.mark.parametrize(("count", "options"), [(12000, []), (6000, ["--window-ms=60"])])
+def test_annotation_stays_quiet_if_it_covers_the_signal_or_all_windows_are_wanted(count, options):
+    """No warning is given if the marked signal was located, or if the user asks for every part."""
+    fixes, _ = locate(*options, *annotated(count))
+    assert {"outside_annotation" in warnings(fix) for fix in fixes} == {False}
+
+
+def test_order_of_the_files_is_named_only_if_the_receivers_disagree():
+    """Files without the receivers' names are matched by order, which a consistent fix confirms."""
+    files = [rooftops.write(f"file{index}", 0, rooftops.samples(0, name)) for index, name in enumerate(NAMES)]
+    assert warnings(locate(*files)[0][0]) == {}
+    assert "order_assumed" in warnings(locate(files[1], files[0], *files[2:])[0][0])
+
+
+def test_rounded_start_time_is_named_if_the_receivers_disagree():
+    """One recorder starts 20 µs after the whole millisecond that it writes down."""
+    files = record(0, paths={"elm": [(1, -20e-6)]})
+    amend(files[3], lambda meta: meta["captures"][0].update({"core:datetime": "2026-01-01T12:00:00.000Z"}))
+    (fix,), _ = locate(*files)
+    assert "elm" in warnings(fix)["start_rounded"]
+
+
+def write_hill_town(altitudes, ground_m, height):
+    """Write a table of stamps from a transmitter 2 m above the ground, and receivers 10 m above it."""
+    rng = np.random.default_rng(0)
+    sites = [(47 + 0.008 * math.cos(angle), 9 + 0.012 * math.sin(angle)) for angle in (0, 1.4, 3.2, 4.6)]
+    rows = [f"r{index},{a},{b},{altitudes[index]}" for index, (a, b) in enumerate(sites)]
+    Path("town.csv").write_text("\n".join(["name,latitude,longitude,altitude", *rows]))
+    rows = ["transmission,receiver,arrival_ns" + ",height_m" * height]
+    for number in range(12):
+        for index, site in enumerate(sites):
+            flight_s = travel_time_s((47.006, 9.001, ground_m + 2), (*site, ground_m + 10), "line_of_sight")
+            stamp_ns = 1e9 * (number + flight_s) + rng.normal(0, 50)
+            rows.append(f"{number},r{index},{stamp_ns:.1f}" + f",{ground_m + 2}" * height)
+    Path("log.csv").write_text("\n".join(rows))
+
+
+@pytest.mark.parametrize(("altitudes", "height"), [([""] * 4, True), (["", 510, 510, 510], False)])
+def test_missing_altitudes_are_named_instead_of_the_sigma(altitudes, height):
+    """Receivers at 0 m spoil the fix if the transmitter's height, or the other receivers' altitude, is 500 m."""
+    write_hill_town(altitudes, 500, height)
+    fixes, ran = locate("--arrivals", "log.csv", table="town.csv")
+    assert {"no altitude is given for r0" in warnings(fix)["altitudes_assumed"] for fix in fixes} == {True}
+    assert ("altitude" in ran.stderr, "--time-sigma" in ran.stderr) == (True, False)
+    ran = run("calibrate", "--at=47.006,9.001,502", "--receivers=town.csv", "--out=c.csv", "--arrivals=log.csv")
+    assert "no altitude is given for r0" in ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("altitudes", "ground_m", "height"), [([""] * 4, 0, True), ([""] * 4, 500, False), ([510] * 4, 500, True)]
+)
+def test_harmless_or_complete_altitudes_stay_quiet(altitudes, ground_m, height):
+    """Altitudes may be missing at sea level, or if no height at all is given."""
+    write_hill_town(altitudes, ground_m, height)
+    fixes, ran = locate("--arrivals", "log.csv", table="town.csv")
+    assert ({"altitudes_assumed" in warnings(fix) for fix in fixes}, ran.stderr) == ({False}, "")

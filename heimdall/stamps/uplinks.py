@@ -42,6 +42,7 @@ _OTHER_LINES: Final = "lines without an uplink"
 _REPEATED: Final = "another event has reported them already"
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
 _RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
+_OF_RELAY: Final = "only the retransmission of a mesh relay, whose stamp tells where the relay is"
 _NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
 _ENCRYPTED: Final = "an encrypted fine time stamp"
 _COARSE: Final = "a time stamp in whole milliseconds, in which no position is left"
@@ -58,6 +59,7 @@ class _Gateway(NamedTuple):
     fine_ns: int | None
     location: Any
     encrypted: bool = False
+    is_relayed: bool = False
 
 
 class _Uplink(NamedTuple):
@@ -180,11 +182,14 @@ class JsonReader:
         A position in the receiver table overrides the location that a gateway reports.
         """
         receptions, lacking = [], {}
-        self._find_coarse([(gateway.names[0], gateway.fine_ns) for gateway in gateways if gateway.fine_ns is not None])
+        direct = [gateway for gateway in gateways if not gateway.is_relayed]
+        self._find_coarse([(gateway.names[0], gateway.fine_ns) for gateway in direct if gateway.fine_ns is not None])
         for gateway in gateways:
             listed = self._listed(gateway)
             name = listed["id"] if listed else gateway.names[0]
-            if gateway.fine_ns is None:
+            if gateway.is_relayed:
+                lacking.setdefault(name, _OF_RELAY)
+            elif gateway.fine_ns is None:
                 lacking[name] = _ENCRYPTED if gateway.encrypted else _NO_STAMP
             elif gateway.names[0] in self._coarse and not gateway.fine_ns % _MILLISECOND_NS:
                 lacking[name] = _COARSE
@@ -217,7 +222,7 @@ class JsonReader:
 
     def _skip(self, uplink: _Uplink, lacking: Sequence[str], where: str) -> None:
         why = _FEW_GATEWAYS
-        if uplink.is_relayed:
+        if uplink.is_relayed or (lacking and set(lacking) == {_OF_RELAY}):
             why = _RELAYED
         elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
@@ -244,7 +249,10 @@ def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
     for reception in receptions:
         stamp = _DURATION.fullmatch(str(_member(reception, "fineTimeSinceGpsEpoch")))
         fine_ns = int((stamp[1] or "").ljust(9, "0")) if stamp else None
-        gateways.append(_Gateway(_names(_member(reception, "gatewayId")), fine_ns, _member(reception, "location")))
+        names, location = _names(_member(reception, "gatewayId")), _member(reception, "location")
+        # Gateway Mesh marks only the receptions that it has relayed. One uplink can have both kinds.
+        by_mesh = bool(_member(reception, "metadata", "relay_id"))
+        gateways.append(_Gateway(names, fine_ns, location, is_relayed=by_mesh))
     device = _names(_member(event, "deviceInfo", "devEui"))
     named = [gateway for gateway in gateways if gateway.names]
     is_relayed = event.get("relayRxInfo") is not None

@@ -1,0 +1,34 @@
+"""Tests that one bad part of the input costs only itself, and is counted."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support import rooftops, stamps
+from tests.support.rooftops import SITES_M, locate
+
+NAMES = list(SITES_M)
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_tables(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+    Path("gateways.csv").write_text(stamps.RECEIVERS)
+
+
+def through_mesh(direct, relayed):
+    """Write an uplink that the gateways `direct` hear from the device, and the gateways `relayed` from a relay."""
+    event = stamps.chirpstack({name: stamps.stamps()[name] for name in direct})
+    again = stamps.stamps(stamps.NOON_NS - 1000, (52.1, 5.1))
+    for reception in stamps.chirpstack({name: again[name] for name in relayed})["rxInfo"]:
+        event["rxInfo"].append(reception | {"metadata": {"relay_id": "0a0b0c0d", "hop_count": "1"}})
+    Path("up.json").write_text(stamps.lines(event))
+
+
+def test_only_the_receptions_of_a_mesh_relay_are_dropped():
+    """The direct receptions locate the device, also at a gateway that has heard both."""
+    through_mesh(["g1", "g2", "g3", "g4"], ["g2", "g5"])
+    (fix,), _ = locate("--arrivals", "up.json", table="gateways.csv")
+    assert tuple(fix["position"].values()) == pytest.approx(stamps.DEVICE, abs=1e-4)
+    assert [(entry["id"], "relay" in entry["reason"]) for entry in fix["receivers_ignored"]] == [("g5", True)]

@@ -66,13 +66,19 @@ class InputReport:
 
     def summary(self) -> list[str]:
         """Return one line for each kind of skipped input, and one for each warning."""
-        lines = [
-            self._wordings[kind](number)
-            if kind in self._wordings
-            else f"{kind} left out: {number:,}; the first was {example}"
-            for kind, example, number in self.left_out.values()
-        ]
+        lines = list(map(self._line, self.left_out.values()))
         return list(map(printable, [*lines, *self.warnings.values()]))
+
+    def warn_of_no_fix(self) -> None:
+        """Record that nothing was left to locate, with the most frequent cause."""
+        most = max(self.left_out.values(), key=lambda omission: omission.number, default=None)
+        why = f"all input was left out ({self._line(most)})" if most else "the input has no transmission"
+        self.warn("no_fix", f"there is no fix, because {why}")
+
+    def _line(self, omission: Omission) -> str:
+        kind, example, number = omission
+        wording = self._wordings.get(kind)
+        return wording(number) if wording else f"{kind} left out: {number:,}; the first was {example}"
 
     def add(self, kind: str, example: str, number: int = 1, wording: Callable[[int], str] | None = None) -> bool:
         """Count skipped input, and return whether it is the first of its kind.

@@ -207,10 +207,13 @@ class _Run:
 
     def stamps(self, stamps: Stamps, review: Review) -> ExitCode:
         try:
-            return self._locate(stamps.batches(), stamps.count, review).exit_code
+            report = self._locate(stamps.batches(), stamps.count, review)
         finally:
             if len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local:
                 self.input_report.warn("one_session", _ONE_SESSION)
+        if not report.causes:
+            self.input_report.warn_of_no_fix()
+        return report.exit_code
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
         found = recordings.read()

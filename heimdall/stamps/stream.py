@@ -77,6 +77,8 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         for transmission in transmissions:
             for code, message in (transmission.doubts or {}).items():
                 report.warn(code, message)
+        if not transmissions:
+            report.warn_of_no_fix()
     return transmissions
 
 

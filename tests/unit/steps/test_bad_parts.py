@@ -32,3 +32,12 @@ def test_only_the_receptions_of_a_mesh_relay_are_dropped():
     (fix,), _ = locate("--arrivals", "up.json", table="gateways.csv")
     assert tuple(fix["position"].values()) == pytest.approx(stamps.DEVICE, abs=1e-4)
     assert [(entry["id"], "relay" in entry["reason"]) for entry in fix["receivers_ignored"]] == [("g5", True)]
+
+
+def test_log_without_any_usable_line_ends_by_saying_so():
+    """The exit code stays 0, but the last line says that there is no fix, and why."""
+    through_mesh([], list(stamps.PLACES))
+    fixes, ran = locate("--arrivals", "up.json", table="gateways.csv")
+    assert (fixes, ran.exit_code) == ([], 0)
+    assert ran.stderr.splitlines()[-1].startswith("warning: there is no fix, because all input was left out")
+    assert "a relay forwarded them" in ran.stderr.splitlines()[-1]

@@ -179,7 +179,8 @@ class _Run:
         window_s = track_window_s(found) if self._window_s is None and self.output.tracks else self._window_s
         if window_s is not None:
             kept, counts = usable(found, partial(count_windows, window_s=window_s), self.input_report)
-            windows = (window for recording in kept for window in windows_of(recording, window_s, named=len(found) > 1))
+            cut = partial(windows_of, window_s=window_s, named=len(found) > 1, report=self.input_report)
+            windows = (window for recording in kept for window in cut(recording))
             return _exit_code(self._locate(batches_of(windows), sum(counts)), unusable=len(found) - len(kept))
         found = [self._sendable(recording) for recording in found]  # All are checked before the first is sent.
         if not any(isinstance(recording.job, Capture) for recording in found):
@@ -254,7 +255,9 @@ class _Run:
         for recording in watched:
             try:
                 yield from batches_of(
-                    [recording] if self._window_s is None else windows_of(recording, self._window_s, named=True)
+                    [recording]
+                    if self._window_s is None
+                    else windows_of(recording, self._window_s, named=True, report=self.input_report)
                 )
             except CaptureError as error:
                 self.input_report.skip("recordings", error)

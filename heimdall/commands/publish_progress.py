@@ -12,7 +12,7 @@ from rich import progress as bars
 from rich.console import Console
 
 from heimdall.assumptions import clock_sigma_m
-from heimdall.files.notes import LeftOut, log_notes
+from heimdall.files.notes import log_notes
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
 from heimdall.omissions import InputReport
@@ -21,8 +21,6 @@ from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
-
-_NEGLIGIBLE_S = 0.001
 
 
 class Progress:
@@ -77,10 +75,7 @@ class Progress:
         if is_growing(source):
             return
         self._before += self._windows.count(source.duration_s) - todo
-        left_s = self._windows.left_s(source.duration_s)
-        if left_s > _NEGLIGIBLE_S:
-            note = f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped"
-            log_notes(logger, [LeftOut(note, "partial windows")], self.report)
+        log_notes(logger, self._windows.rest_notes(source.name, source.duration_s), self.report)
 
     def _warn_of_assumptions(self, source: Source) -> None:
         """Report what may spoil the fixes. They cannot say so themselves, because only the workers see them."""

@@ -8,10 +8,14 @@ from typing import Final
 from heimdall.capture import Capture
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
+from heimdall.files.notes import LeftOut, count_notes
+from heimdall.omissions import InputReport
 from heimdall.wire.time import NANOSECONDS
 
 _ROUNDING_S: Final = 1e-6
 """Tolerance for the last window: rounding of the sample rate may make a recording a microsecond too short."""
+_NEGLIGIBLE_S: Final = 0.001
+"""Longest rest of a recording that is not worth a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +90,12 @@ class Windows:
         covered = 0.0 if count == 0 else (count - 1) * self._hop_s + self.window_s
         return max(0.0, duration_s - covered)
 
+    def rest_notes(self, name: str, duration_s: float) -> list[LeftOut]:
+        """Return a note about the end of a recording that no window covers, unless that is negligible."""
+        left_s = self.left_s(duration_s)
+        note = f"{name}: the last {left_s:.3g} s do not fill a window: skipped"
+        return [LeftOut(note, "partial windows")] if left_s > _NEGLIGIBLE_S else []
+
     @property
     def _hop_s(self) -> float:
         return self.hop_s or self.window_s or 0.0
@@ -96,13 +106,16 @@ def covered_s(capture: Capture) -> float:
     return (capture.length + 0.5) / capture.sample_rate
 
 
-def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Iterator[Capture]:
+def cut(
+    capture: Capture, *, window_s: float, hop_s: float | None = None, report: InputReport | None = None
+) -> Iterator[Capture]:
     """Cut a capture into windows, each with its own capture time.
 
     Args:
         capture: the capture to cut, of any length. Arrays are not copied, and streamed samples are not read.
         window_s: length of a window, seconds.
         hop_s: seconds from the start of one window to the next; default: `window_s`.
+        report: counts the end of the capture, if it does not fill a window.
 
     Raises:
         CaptureError: a length is not positive and finite, or the samples are real-valued.
@@ -110,6 +123,8 @@ def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Ite
     if not isinstance(capture.samples, StreamedSamples):
         datatype = "cf32_le" if isinstance(capture.samples, bytes) else capture.datatype
         capture = replace(capture, samples=capture.array(), datatype=datatype, channels=None)
+    if report:
+        count_notes(report, Windows(window_s, hop_s).rest_notes("the capture", covered_s(capture)))
     # If the capture is slightly too short for its last window, that window begins earlier or is shortened.
     count = min(max(1, round(window_s * capture.sample_rate)), capture.length)
     for stretch in Windows(window_s, hop_s).stretches(covered_s(capture)):

@@ -7,7 +7,9 @@ from typing import Final
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
+from heimdall.files.notes import count_notes
 from heimdall.files.windows import Windows, covered_s, cut
+from heimdall.omissions import InputReport
 from heimdall.stamps.table import BATCH
 from heimdall.transmission import Transmission
 
@@ -47,17 +49,22 @@ def as_a_whole(recording: Transmission) -> Transmission:
     return replace(recording, assumed=recording.assumed and replace(recording.assumed, marked_s=()))
 
 
-def windows_of(recording: Transmission, window_s: float, *, named: bool) -> Iterator[Transmission]:
+def windows_of(
+    recording: Transmission, window_s: float, *, named: bool, report: InputReport | None = None
+) -> Iterator[Transmission]:
     """Yield each window of a recording as a transmission, named after its start time.
 
     Args:
         named: whether to prefix each window's name with the recording's name.
+        report: counts the end of the recording, if it does not fill a window.
 
     Raises:
         CaptureError: the recording is shorter than one window.
     """
     assert isinstance(recording.job, Capture)
     count = count_windows(recording, window_s)
+    if report:
+        count_notes(report, Windows(window_s).rest_notes(recording.name, covered_s(recording.job)))
     if recording.receipt:
         recording.receipt.replace_one(count)
     recording = as_a_whole(recording)

@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
+import heimdall
 from tests.support import rooftops, stamps
-from tests.support.rooftops import SITES_M, locate
+from tests.support.rooftops import SITES_M, locate, record
 
 NAMES = list(SITES_M)
 
@@ -41,3 +42,16 @@ def test_log_without_any_usable_line_ends_by_saying_so():
     assert (fixes, ran.exit_code) == ([], 0)
     assert ran.stderr.splitlines()[-1].startswith("warning: there is no fix, because all input was left out")
     assert "a relay forwarded them" in ran.stderr.splitlines()[-1]
+
+
+@pytest.mark.parametrize(("window_ms", "expected"), [(40, "the last 0.02 s do not fill a window"), (30, None)])
+def test_end_of_a_recording_that_fills_no_window_is_counted(window_ms, expected):
+    """The command and `heimdall.cut` count the rest of a recording, if there is one."""
+    files, report = record(0), heimdall.InputReport()
+    _, ran = locate(f"--window-ms={window_ms}", *files)
+    list(heimdall.cut(heimdall.load(files[0]).capture, window_s=window_ms / 1000, report=report))
+    if expected:
+        assert f"warning: partial windows left out: 1; the first was at0-ash and 4 more: {expected}" in ran.stderr
+        assert expected in report.left_out["partial windows"].example
+    else:
+        assert (ran.stderr, report.left_out) == ("", {})

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import combinations, compress, pairwise
+from itertools import compress, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -126,9 +126,11 @@ def _refuse_repeats(paths: Sequence[Path], files: Sequence[_Captures]) -> None:
 
     A path that is merely listed twice is accepted if there are enough distinct files.
     """
-    for first, other in combinations(files, 2):
-        if first[0].files[-1].samefile(other[0].files[-1]):
-            raise CaptureError(f"{first[0].files[0]} and {other[0].files[0]} are the same file; {_OWN_FILE}")
+    seen: dict[tuple[int, int], StoredCapture] = {}
+    for capture, *_ in files:
+        status = capture.files[-1].stat()
+        if (first := seen.setdefault((status.st_dev, status.st_ino), capture)) is not capture:
+            raise CaptureError(f"{first.files[0]} and {capture.files[0]} are the same file; {_OWN_FILE}")
     repeated = [str(path) for path, count in Counter(paths).items() if count > 1]
     if repeated and len(files) < UNAMBIGUOUS_RECEIVERS:
         raise CaptureError(f"{', '.join(repeated)}: the same file is given twice; {_OWN_FILE}")

@@ -1,10 +1,12 @@
 """Tests that one bad part of the input costs only itself, and is counted."""
 
+import os
 from pathlib import Path
 
 import pytest
 
 import heimdall
+from heimdall.files.combine import open_as_scene
 from tests.support import rooftops, stamps
 from tests.support.rooftops import SITES_M, locate, record
 
@@ -55,3 +57,19 @@ def test_end_of_a_recording_that_fills_no_window_is_counted(window_ms, expected)
         assert expected in report.left_out["partial windows"].example
     else:
         assert (ran.stderr, report.left_out) == ("", {})
+
+
+def test_check_for_duplicate_files_looks_at_each_file_once(monkeypatch):
+    """Twice the files take twice the calls of stat, not four times as many, and a link is still found."""
+    files = [Path(file) for second in range(16) for file in record(100 * second, length=8)]
+    reading, calls, stat = heimdall.ReadOptions(receivers="rx.csv"), [], os.stat
+    monkeypatch.setattr(os, "stat", lambda *args, **options: calls.append(1) or stat(*args, **options))
+    open_as_scene(files[:40], reading)
+    of_half = len(calls)
+    open_as_scene(files, reading)
+    assert len(calls) - of_half < 2.2 * of_half
+
+    Path("at0-fir.sigmf-data").unlink()
+    os.link("at0-ash.sigmf-data", "at0-fir.sigmf-data")
+    with pytest.raises(heimdall.CaptureError, match="are the same file"):
+        open_as_scene(files, reading)

@@ -29,7 +29,7 @@ from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
 from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load_scenes
-from heimdall.files.notes import log_notes
+from heimdall.files.notes import UNREADABLE, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sidecars import expanded
@@ -165,7 +165,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
     messages.print(f"written: {out}")
-    if heard.has_skipped_recordings:
+    if heard.has_skipped_recordings or UNREADABLE in report.left_out:
         raise typer.Exit(ExitCode.USAGE)
 
 
@@ -272,7 +272,9 @@ def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:
 
     If so, the calibrated receiver table needs a row for every channel.
     """
-    return STDIN in files or (bool(files) and not is_one_scene([Path(file) for file in expanded(files)], reading))
+    if not files or STDIN in files:
+        return bool(files)
+    return not is_one_scene([Path(file) for file in expanded(files)], reading, may_skip=True)
 
 
 def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], *, are_channels: bool) -> None:

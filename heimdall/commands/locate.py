@@ -27,6 +27,7 @@ from heimdall.commands.common.report import Report
 from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
+from heimdall.files.notes import UNREADABLE
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.journal import Journal
@@ -160,7 +161,8 @@ def locate(  # noqa: PLR0913 - a command's options
         recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
-        raise typer.Exit(run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings))
+        code = run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings)
+        raise typer.Exit(max(code, ExitCode.USAGE) if UNREADABLE in input_report.left_out else code)
 
 
 @dataclass(frozen=True, slots=True)

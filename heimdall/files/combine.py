@@ -16,10 +16,11 @@ from heimdall.files.alignment import (
     other_time_scale,
     overlap,
 )
-from heimdall.files.notes import LeftOut, Routine
+from heimdall.files.notes import LeftOut, Routine, unreadable
 from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, joined
+from heimdall.files.sidecars import is_file
 from heimdall.files.sources import Source, all_with_options, open_sources
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.receivers.listed import clock_of, names_of
@@ -42,17 +43,32 @@ def open_scenes(paths: Sequence[Path], options: ReadOptions) -> list[Source]:
     return [*(open_as_scene(paths, options) or (source for path in paths for source in open_sources(path, options)))]
 
 
-def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
+def open_as_scene(paths: Sequence[Path], options: ReadOptions, *, may_skip: bool = False) -> list[Aligned]:
     """Open files as simultaneous recordings by several receivers (a scene), and return their common time spans.
 
     The list is empty if the files do not form a scene. To form one, each file must have a single channel and no batch
     windows. In addition, either `options` must list several receivers, or the files must specify at least three
     positions and overlap in time.
 
+    Args:
+        may_skip: whether to leave out unreadable files with a note, if the others can do without them.
+
     Raises:
         CaptureError: a file is not valid, or the files of a scene are incompatible.
     """
-    files = _single_channels(paths, options) if len(paths) > 1 and len(options.receivers) != 1 else []
+    if len(paths) <= 1 or len(options.receivers) == 1:
+        return []
+    files, errors = _single_channels(paths, options, may_skip=may_skip)
+    if not (files and errors):
+        return _scene(paths, files, options)
+    # If files are matched with receivers by their order, a gap would shift them.
+    if len(files) < UNAMBIGUOUS_RECEIVERS or (options.receivers and not any(_named(files, options.receivers))):
+        raise errors[0]
+    spans = _scene(paths, files, options)
+    return [replace(spans[0], notes=(*spans[0].notes, *map(unreadable, errors))), *spans[1:]] if spans else []
+
+
+def _scene(paths: Sequence[Path], files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
     if len(files) <= 1:
         return []
     if options.receivers and not _is_one_per_receiver(files, options):
@@ -61,9 +77,9 @@ def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     return _together(files, options) if options.receivers else _by_own_positions(files, options)
 
 
-def is_one_scene(paths: Sequence[Path], options: ReadOptions) -> bool:
-    """Return whether the files are simultaneous recordings by several receivers. Errors are as for `open_as_scene`."""
-    return bool(open_as_scene(paths, options))
+def is_one_scene(paths: Sequence[Path], options: ReadOptions, *, may_skip: bool = False) -> bool:
+    """Return whether the files are simultaneous recordings by several receivers. See `open_as_scene`."""
+    return bool(open_as_scene(paths, options, may_skip=may_skip))
 
 
 def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
@@ -94,23 +110,33 @@ def combined(files: Sequence[_Captures], options: ReadOptions, *, named: bool) -
     )
 
 
-def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captures]:
-    """Open each distinct file as a single-channel recording.
+def _single_channels(
+    paths: Sequence[Path], options: ReadOptions, *, may_skip: bool
+) -> tuple[list[_Captures], list[CaptureError]]:
+    """Open each distinct file as a single-channel recording. Return these, and the errors of any skipped files.
 
-    Return an empty list unless every file is the recording of a single receiver.
+    Return no recordings unless every readable file is the recording of a single receiver.
     """
     alone = as_one_channel(options)
     opened: dict[Path, _Captures] = {}
     undated: dict[Path, UnknownWeek] = {}
+    errors: list[CaptureError] = []
     for path in paths:
         try:
             sources = open_sources(path, alone)
         except UnknownWeek as error:
             undated[path] = error
             continue
+        except CaptureError as error:
+            if not (may_skip and is_file(path)):  # A wrong path is the user's mistake, not a recorder's.
+                raise
+            errors.append(error)
+            continue
         opened[path] = [source for source in sources if isinstance(source, StoredCapture)]
         if len(opened[path]) < len(sources) or not all(_may_be_a_stream(capture, options) for capture in opened[path]):
-            return []
+            return [], []
+    if errors and not (opened or undated):
+        raise errors[0]
     dated = [captures[0] for captures in opened.values() if captures[0].start_ns is not None]
     for path, refusal in undated.items():
         if not dated:
@@ -118,7 +144,7 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
         about = replace(alone, capture_time=write_instant(dated[0].start_ns or 0, dated[0].title))
         opened[path] = [source for source in open_sources(path, about) if isinstance(source, StoredCapture)]
     # A shell's * names both files of a SigMF recording.
-    return list({opened[path][0].files: opened[path] for path in paths}.values())
+    return list({opened[path][0].files: opened[path] for path in paths if path in opened}.values()), errors
 
 
 def _refuse_repeats(paths: Sequence[Path], files: Sequence[_Captures]) -> None:

@@ -13,13 +13,13 @@ from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
-from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced, count_notes
+from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced, count_notes, unreadable
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import implausible
 from heimdall.files.sessions import recordings_of
-from heimdall.files.sidecars import expanded, is_pattern
+from heimdall.files.sidecars import expanded, is_file, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
@@ -110,17 +110,18 @@ def load_scenes(
         each_capture: whether to read every capture of an interrupted or retuned recording, instead of only the longest.
 
     Raises:
-        CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
+        CaptureError: the files of a scene do not fit together, or a file is needed that cannot be read as IQ. Other
+            unreadable files are left out with a note.
     """
     files = expanded(files)
-    spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
+    spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options, may_skip=True)
     if spans:
         is_divided = options.capture is None and not each_capture
         recordings: Iterable[Sequence[Source]] = (
             recordings_of(spans, options.window, as_one=as_one) if is_divided else [spans]
         )
     else:
-        recordings = (_open(file, options) for file in files)
+        recordings = (_open(file, options) for file in files) if as_one else _readable(files, options)
     for recording in recordings:
         for sources in _each_alone(recording, options.window) if each_capture else [recording]:
             loaded = load_sources(sources, options, limit_bytes)
@@ -134,6 +135,28 @@ def load_scenes(
 def load_sources(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
     """Choose one of the already opened captures, and read it. See `load_scenes` for arguments and errors."""
     return _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
+
+
+def _readable(files: Sequence[str | Path], options: ReadOptions) -> list[list[Source]]:
+    """Open each file as a recording of its own. The first gets a note for each file that cannot be read.
+
+    Raises:
+        CaptureError: no file can be read, or one does not exist.
+    """
+    recordings, errors = [], []
+    for file in files:
+        try:
+            recordings.append(_open(file, options))
+        except CaptureError as error:
+            if not is_file(Path(file)):
+                raise
+            errors.append(error)
+    if errors:
+        if not recordings:
+            raise errors[0]
+        first = recordings[0][0]
+        recordings[0][0] = replace(first, notes=(*first.notes, *map(unreadable, errors)))
+    return recordings
 
 
 def _each_alone(captures: Sequence[Source], window: Window) -> list[Sequence[Source]]:

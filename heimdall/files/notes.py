@@ -5,11 +5,14 @@ A note is a string. A plain `str` describes an assumption that could make the fi
 
 import logging
 from collections.abc import Iterable
-from typing import Self
+from typing import Final, Self
 
 from heimdall.omissions import InputReport, Omission
 from heimdall.option_names import for_caller
 from heimdall.wire.text import printable
+
+UNREADABLE: Final = "unreadable files"
+"""The kind of skipped input that makes a command fail, although it has used the other files."""
 
 
 class Routine(str):
@@ -47,6 +50,11 @@ class NotChosen(LeftOut):
     """A message that tells the user that only one of a recording's usable parts was read."""
 
     __slots__ = ()
+
+
+def unreadable(error: Exception) -> LeftOut:
+    """Return the note for a file that is skipped because of this error."""
+    return LeftOut(f"{error}; the file is left out", UNREADABLE)
 
 
 def count_notes(report: InputReport, notes: Iterable[str]) -> None:

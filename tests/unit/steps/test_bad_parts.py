@@ -8,7 +8,8 @@ import pytest
 import heimdall
 from heimdall.files.combine import open_as_scene
 from tests.support import rooftops, stamps
-from tests.support.rooftops import SITES_M, locate, record
+from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
+from tests.support.room import error_m
 
 NAMES = list(SITES_M)
 
@@ -73,3 +74,39 @@ def test_check_for_duplicate_files_looks_at_each_file_once(monkeypatch):
     os.link("at0-ash.sigmf-data", "at0-fir.sigmf-data")
     with pytest.raises(heimdall.CaptureError, match="are the same file"):
         open_as_scene(files, reading)
+
+
+@pytest.mark.parametrize("damaged", ["at100-elm.sigmf-data", "at100-elm.sigmf-meta"])
+def test_unreadable_file_costs_only_its_receiver_in_its_session(damaged):
+    """All sessions are located, the file is counted, and the exit code is 2."""
+    files = [file for second in (0, 100, 200) for file in record(second)]
+    Path(damaged).write_bytes(b"")
+    fixes, ran = locate(*files)
+    assert [set(NAMES) - ids(fix) for fix in fixes] == [set(), {"elm"}, set()]
+    assert max(error_m(fix, PLACE_M) for fix in fixes) < 100
+    assert ("unreadable files left out: 1; the first was at100-elm" in ran.stderr, ran.exit_code) == (True, 2)
+
+
+def test_unreadable_file_among_separate_recordings_costs_only_itself():
+    """Each file holds all receivers, and is a job of its own."""
+    files = [rooftops.write(second, second, [rooftops.samples(second, name) for name in NAMES]) for second in range(3)]
+    Path("0.sigmf-data").write_bytes(b"")
+    fixes, ran = locate(*files)
+    assert (len(fixes), "unreadable files left out: 1" in ran.stderr, ran.exit_code) == (2, True, 2)
+
+
+def test_unreadable_file_costs_calibrate_only_its_receiver():
+    """The table is written for the other receivers, and the exit code is 2."""
+    files = record(0)
+    Path("at0-elm.sigmf-data").write_bytes(b"")
+    ran = run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *files)
+    assert ("at0-elm" in ran.stderr, "cedar" in Path("clocks.csv").read_text(), ran.exit_code) == (True, True, 2)
+
+
+@pytest.mark.parametrize("stems", [NAMES[:3], [f"file{index}" for index in range(5)]])
+def test_unreadable_file_is_an_error_if_the_others_cannot_do_without_it(stems):
+    """Two receivers give no fix, and without names a gap would shift the files to other receivers."""
+    files = [rooftops.write(stem, 0, rooftops.samples(0, name)) for stem, name in zip(stems, NAMES, strict=False)]
+    Path(f"{stems[1]}.sigmf-data").write_bytes(b"")
+    fixes, ran = locate(*files)
+    assert (fixes, ran.stderr.startswith(f"heimdall: {stems[1]}"), ran.exit_code) == ([], True, 2)

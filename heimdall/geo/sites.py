@@ -81,6 +81,25 @@ def centroid(places: Sequence[Point]) -> tuple[float, float]:
     return north / len(places), (first + east / len(places) + 180.0) % 360.0 - 180.0
 
 
+def well_placed(places: Sequence[Point], arrivals_ns: Sequence[float], count: int) -> list[int]:
+    """Choose `count` receivers that give a good geometry for one transmission, and return their indices in order.
+
+    Half are those with the earliest arrivals, which surround the transmitter. Each further one is the receiver that is
+    farthest from those chosen before (farthest-point sampling), which keeps the long baselines.
+    """
+    if len(places) <= count:
+        return list(range(len(places)))
+    points_m = earth_centred_m(*coordinates_of(places))
+    earliest = sorted(range(len(places)), key=arrivals_ns.__getitem__)[: (count + 1) // 2]
+    chosen: list[int] = []
+    gaps_m = np.full(len(places), np.inf)
+    for turn in range(count):
+        chosen.append(earliest[turn] if turn < len(earliest) else int(gaps_m.argmax()))
+        gaps_m = np.minimum(gaps_m, np.linalg.norm(points_m - points_m[chosen[-1]], axis=1))
+        gaps_m[chosen[-1]] = -1.0
+    return sorted(chosen)
+
+
 def count_sites(count: int, shared: Sequence[Sequence[int]]) -> int:
     """Return the number of distinct sites among `count` receivers, given the co-located groups in `shared`."""
     return count - sum(len(site) - 1 for site in shared)

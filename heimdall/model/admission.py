@@ -63,7 +63,7 @@ class Admission:
             self._check_rate(recording.sample_rate)
             self._check_samples(recording)
         else:
-            self._check_arrivals(recording)
+            self._check_arrivals()
         self._check_frequency(recording)
         self._check_receivers(recording)
 
@@ -90,16 +90,10 @@ class Admission:
         if refused and self._contract.sample_rate is None:
             raise SampleRateMismatch(refused, [ProblemError(detail=refused, pointer="global/core:sample_rate")])
 
-    def _check_arrivals(self, recording: JobDataset) -> None:
+    def _check_arrivals(self) -> None:
         if self._needs_iq_for or self._timing is None:
             why = f"needs IQ for {', '.join(self._needs_iq_for)}" if self._needs_iq_for else "does not use them"
             raise NeedsIq(f"the job has times of arrival, but the model {why}: send IQ, or use the built-in model")
-        capacity = self._contract.capacity
-        if not self._rows and recording.channels > capacity:
-            raise NeedsIq(
-                f"the job has {recording.channels} receivers, but the model takes {capacity}, and needs IQ to choose "
-                f"the strongest: send at most {capacity} arrivals"
-            )
 
     def _required_samples(self, rate: float, *job: Any) -> int:
         timed = required_samples(self._timing, rate, *job) if self._timing else 0

@@ -82,6 +82,8 @@ class FeaturePlan:
 
         A named receiver whose samples are constant is left out if the contract can do without it, unless `keep_dead`.
         """
+        if capture.arrivals is not None:
+            return Item(capture, self.assigner.assign_arrivals(capture.receivers, capture.arrivals.delay_ns))
         spare = len(capture.receivers) - self._contract.receivers.min_present
         dead = dead_channels(capture.samples) if spare > 0 and self._looks_for_dead and not keep_dead else ()
         if 0 < len(dead) <= spare:

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.receiver_features import ReceiverFeatures
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid, well_placed
 from heimdall.jobs.recording import IqCapture, Level
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.receivers import Slots
@@ -91,6 +91,19 @@ class RowAssigner:
         if self._needs_signals or n_channels > self._contract.capacity:
             return self._assign(receivers, n_channels, powers, silent)
         return self._assign_all(receivers, n_channels)
+
+    def assign_arrivals(self, receivers: tuple[Receiver, ...], delays_ns: Sequence[float]) -> ReceiverRows:
+        """Assign rows for a job with times of arrival. If there are too many, keep those with a good geometry."""
+        capacity = self._contract.capacity
+        if self._rows or len(receivers) <= capacity:
+            return self._assign_all(receivers, len(receivers))
+        true_ns = [
+            delay - (receiver.time_error_ns or 0.0) for receiver, delay in zip(receivers, delays_ns, strict=True)
+        ]
+        kept = well_placed([receiver.geolocation for receiver in receivers], true_ns, capacity)
+        reason = f"the model takes {capacity} receivers: those with a good geometry were kept"
+        ignored = tuple((receiver.id, reason) for channel, receiver in enumerate(receivers) if channel not in kept)
+        return ReceiverRows(tuple(kept), ignored, self._origin(receivers, kept, ()))
 
     def assign_without(
         self, receivers: tuple[Receiver, ...], dead: tuple[int, ...], powers: Callable[[], NDArray[np.float64]]

@@ -7,8 +7,10 @@ from typing import Any, Final
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
+from heimdall.geo.sites import well_placed
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.validation import explain
 
 Reception = dict[str, Any]
@@ -42,12 +44,23 @@ def job_of(receptions: list[Reception], ignored: list[IgnoredReceiver], where: s
     """
     if len({reception["id"] for reception in receptions}) < len(receptions):
         receptions = _best_of_each(receptions, ignored, where)
+    if len(receptions) > MAX_CHANNELS:
+        receptions = _well_placed(receptions, ignored)
     if ignored and len(receptions) < FEWEST_STAMPS:
         raise CaptureError(ignored[0].reason)
     try:
         return Arrivals.model_validate({"receivers": receptions, **fields})
     except ValidationError as error:
         raise CaptureError(f"{where}: {explain(error)}") from None
+
+
+def _well_placed(receptions: Sequence[Reception], ignored: list[IgnoredReceiver]) -> list[Reception]:
+    """Keep as many receptions as a job can hold, with a good geometry."""
+    true_ns = [reception["arrival_ns"] - int(reception.get("time_error_ns") or 0) for reception in receptions]
+    kept = well_placed([reception["geolocation"] for reception in receptions], true_ns, MAX_CHANNELS)
+    reason = f"a job takes {MAX_CHANNELS} receivers: those with a good geometry were kept"
+    ignored += [IgnoredReceiver(id=entry["id"], reason=reason) for at, entry in enumerate(receptions) if at not in kept]
+    return [receptions[index] for index in kept]
 
 
 def _best_of_each(receptions: Sequence[Reception], ignored: list[IgnoredReceiver], where: str) -> list[Reception]:

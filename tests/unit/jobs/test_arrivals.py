@@ -80,15 +80,11 @@ def test_clock_error_is_subtracted_from_each_timestamp_and_clock_variance_is_add
     assert noisy.ellipse.semi_major_m == pytest.approx(fix.ellipse.semi_major_m * np.sqrt(2), rel=0.01)
 
 
-@pytest.mark.parametrize(
-    ("model", "count", "cause"),
-    [("powder.onnx", 4, "needs IQ for the feature log_mel"), (None, 33, "takes 32, and needs IQ to choose")],
-)
-def test_model_that_needs_iq_rejects_arrival_times_with_a_reason(model, count, cause):
+def test_model_that_needs_iq_rejects_arrival_times_with_a_reason():
     """The error uses the existing code `receiver_mismatch`, with the reason `needs_iq`."""
-    layout = Layout.random(np.random.default_rng(1), count, 20e3)
-    with pytest.raises(LocalizationError, match=cause) as refusal:
-        (Locator(MODELS / model) if model else builtin()).request(layout.arrivals(layout.ground_m()))
+    layout = Layout.random(np.random.default_rng(1), 4, 20e3)
+    with pytest.raises(LocalizationError, match="needs IQ for the feature log_mel") as refusal:
+        Locator(MODELS / "powder.onnx").request(layout.arrivals(layout.ground_m()))
     assert (refusal.value.code, refusal.value.reason) == ("receiver_mismatch", "needs_iq")
 
 

@@ -1,8 +1,10 @@
 """Tests that one bad part of the input costs only itself, and is counted."""
 
+import math
 import os
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import heimdall
@@ -110,3 +112,16 @@ def test_unreadable_file_is_an_error_if_the_others_cannot_do_without_it(stems):
     Path(f"{stems[1]}.sigmf-data").write_bytes(b"")
     fixes, ran = locate(*files)
     assert (fixes, ran.stderr.startswith(f"heimdall: {stems[1]}"), ran.exit_code) == ([], True, 2)
+
+
+@pytest.mark.parametrize("count", [33, 100])
+def test_packet_with_too_many_receivers_is_located_from_a_good_choice(count):
+    """All receivers but four stand in one distant cluster. The four are kept, and the surplus is counted."""
+    sites = [*np.random.default_rng(0).normal((60e3, 0), 500, (count - 4, 2)).tolist(), *list(SITES_M.values())[:4]]
+    Path("many.csv").write_text("name,x_m,y_m\n" + "".join(f"r{n},{x},{y}\n" for n, (x, y) in enumerate(sites)))
+    heard = {f"r{number}": round(math.dist(site, PLACE_M) / 0.2997) for number, site in enumerate(sites)}
+    Path("log.csv").write_text(stamps.table([heard]))
+    (fix,), ran = locate("--arrivals", "log.csv", table="many.csv")
+    assert (len(ids(fix)), len(ids(fix, "receivers_ignored")), error_m(fix, PLACE_M) < 10) == (32, count - 32, True)
+    assert ids(fix) >= {f"r{number}" for number in range(count - 4, count)}
+    assert f"rejected receptions left out: {min(count, 64) - 32}" in ran.stderr

@@ -94,7 +94,12 @@ class Executor:
                 row = rows.get(entry.row_key) if entry else None
                 self._metrics.cache.labels("front", "hit" if row else "miss").inc()
                 if entry is not None and row is not None:
-                    assigned = assigner.restore(recording.receivers, recording.channels, entry.channels, entry.silent)
+                    if recording.arrivals is None:
+                        assigned = assigner.restore(
+                            recording.receivers, recording.channels, entry.channels, entry.silent
+                        )
+                    else:
+                        assigned = assigner.assign_arrivals(recording.receivers, recording.arrivals.delay_ns)
                     outputs.samples[sample] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
                     outputs.row_keys[sample] = entry.row_key
 

@@ -1,7 +1,7 @@
 """Align recordings in time using their known clock errors, and read them in parts of bounded size."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import numpy as np
@@ -20,6 +20,8 @@ PART_SAMPLES: Final = 1 << 21
 
 These samples take 16 MiB, and a few copies of them exist at once.
 """
+_DC_SAMPLES: Final = 1 << 16
+"""Number of samples from which a DC offset is measured. Its error is then 48 dB below the signal."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -36,6 +38,7 @@ class AlignedRecordings:
         time_error_s: each receiver's clock error that remains after alignment.
         tuning_hz: optional frequency offset to remove from each row as it is read.
         stretch: optional relative sample-clock offset to remove from each row. The first sample stays in place.
+        dc_offset: optional constant to subtract from each row as it is read.
     """
 
     iq: Samples | StreamedSamples
@@ -45,6 +48,7 @@ class AlignedRecordings:
     time_error_s: Floats
     tuning_hz: Floats | None = None
     stretch: Floats | None = None
+    dc_offset: Samples | None = None
 
     @classmethod
     def aligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
@@ -68,7 +72,7 @@ class AlignedRecordings:
 
     def cut(self, start: int, stop: int) -> Samples:
         """Return the samples from `start` to `stop`, with one row per receiver. The result may be a view."""
-        if self.tuning_hz is not None or self.stretch is not None:
+        if self.tuning_hz is not None or self.stretch is not None or self.dc_offset is not None:
             return np.array([self.row(row, start, stop) for row in range(len(self))])
         if isinstance(self.iq, StreamedSamples):
             return self.iq.shifted(self.skipped).read(start, stop)
@@ -96,8 +100,18 @@ class AlignedRecordings:
 
     def _stored(self, row: int, start: int, stop: int) -> Samples:
         if isinstance(self.iq, StreamedSamples):
-            return np.asarray(self.iq.rows([row]).read(start, stop)[0])
-        return self.iq[row, start:stop]
+            samples = np.asarray(self.iq.rows([row]).read(start, stop)[0])
+        else:
+            samples = self.iq[row, start:stop]
+        return samples if self.dc_offset is None else samples - self.dc_offset[row]
+
+    def without_dc(self, span: Span) -> Self | None:
+        """Return the recordings less their DC offsets, as measured in `span`, or None if no offset is dominant."""
+        middle = around(sum(span) // 2, _DC_SAMPLES, span)
+        samples = replace(self, tuning_hz=None, stretch=None).cut(*middle)
+        mean = samples.mean(axis=1, dtype=np.complex128).astype(np.complex64)
+        is_dominant = np.square(np.abs(mean)) > (samples - mean[:, None]).var(axis=1)
+        return replace(self, dc_offset=mean) if is_dominant.any() else None
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
         """Divide a range of samples into equal parts that fit into memory.

@@ -200,3 +200,18 @@ def test_harmless_or_complete_altitudes_stay_quiet(altitudes, ground_m, height):
     write_hill_town(altitudes, ground_m, height)
     fixes, ran = locate("--arrivals", "log.csv", table="town.csv")
     assert ({"altitudes_assumed" in warnings(fix) for fix in fixes}, ran.stderr) == ({False}, "")
+
+
+@pytest.mark.parametrize("offset_db", [24, 35])
+@pytest.mark.parametrize("second", [0, 1])
+def test_dc_offset_is_not_taken_for_a_second_transmitter(offset_db, second):
+    """A strong DC offset gives no warning, and does not hide a real second transmitter."""
+    files = []
+    for index, name in enumerate(NAMES):
+        iq = 0.1 * rooftops.samples(0, name, length=24000)
+        other = 0.03 * (1 + index) * rooftops.samples(1, name, (-3000, 9000), length=24000)
+        offset = iq.std() * 10 ** (offset_db / 20) * np.exp(1j * index)
+        files.append(rooftops.write(name, 0, iq + second * other + offset))
+    (fix,), _ = locate(*files)
+    assert ("two_transmitters" in warnings(fix)) == bool(second)
+    assert second or error_m(fix, PLACE_M) < 50

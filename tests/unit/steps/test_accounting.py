@@ -140,7 +140,7 @@ def test_receiver_with_an_expired_calibration_is_excluded_from_the_fix(given, tm
     assert (len(ids(fix)), sum(left_out(ran).values()), ran.exit_code) == (5, 1, 0)
 
 
-@pytest.mark.parametrize("option", ["--window-ms=50", "--all"])
+@pytest.mark.parametrize("option", ["--window-ms=60", "--all"])
 def test_too_short_recording_is_skipped_without_affecting_the_rest(option):
     """The remaining recordings are located, but exit code 2 still signals the failure to scripts."""
     short = record(3600, NAMES[:3], length=100)

@@ -144,8 +144,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
         sigma_m = clock_sigma_m(heard.receivers, sigma_ns)
         for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
             _warn(doubt)
-        if doubt := missing_altitudes(heard.place, heard.receivers, sigma_m):
-            _warn(doubt)
+        if assumed := missing_altitudes(heard.place, heard.receivers, sigma_m):
+            _warn(assumed)
         on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,

@@ -181,7 +181,7 @@ class JsonReader:
 
         A position in the receiver table overrides the location that a gateway reports.
         """
-        receptions, lacking = [], {}
+        receptions, lacking = [], dict[str, str]()
         direct = [gateway for gateway in gateways if not gateway.is_relayed]
         self._find_coarse([(gateway.names[0], gateway.fine_ns) for gateway in direct if gateway.fine_ns is not None])
         for gateway in gateways:

@@ -67,14 +67,14 @@ def windows_of(
         count_notes(report, Windows(window_s).rest_notes(recording.name, covered_s(recording.job)))
     if recording.receipt:
         recording.receipt.replace_one(count)
-    recording = as_a_whole(recording)
+    whole = as_a_whole(recording)
     for index, window in enumerate(cut(recording.job, window_s=window_s)):
         start_s = recording.start_s + index * window_s
         name = f"at {round(start_s, 4):.10g} s"
         if named:
             name = f"{recording.name} {name}"
         job_id = recording.job_id and f"{recording.job_id}-{index}"
-        yield replace(recording, name=name, job=window, job_id=job_id, start_s=start_s, reread=None)
+        yield replace(whole, name=name, job=window, job_id=job_id, start_s=start_s, reread=None)
 
 
 def batches_of(transmissions: Iterable[Transmission], *, ahead: bool = True) -> Iterator[list[Transmission]]:

@@ -21,7 +21,7 @@ import heimdall
 from heimdall.wire.problems import ERROR_TABLE, ErrorCode
 
 SECTIONS: Final = {
-    "Locate in this process": "locate locate_all Locator",
+    "Locate in this process": "locate locate_all Locator Pool",
     "Locate through workers": "BlockingClient HeimdallClient follow JobOptions PublishOptions ClaimStore",
     "Results": "LocalizationResult BatchResult Transmitters LocatedTransmitter Track TrackPoint InputReport",
     "Make a job": "Capture receiver Receiver Point Arrivals Arrival Transmission Transmitter Within SampleRange cut",

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from heimdall.local import Locator, locate, locate_all
     from heimdall.omissions import InputReport
     from heimdall.options import JobOptions, PublishOptions
+    from heimdall.pooling.sources import Pool
     from heimdall.preprocessor import Preprocessor
     from heimdall.receivers.table import read_receivers
     from heimdall.stamps.stream import read_arrivals
@@ -85,6 +86,7 @@ __all__ = [
     "Locator",
     "ModelRejected",
     "Point",
+    "Pool",
     "PortUnavailable",
     "Preprocessor",
     "Problem",
@@ -155,6 +157,7 @@ _MODULES: Final = {
     "omissions": ("InputReport",),
     "options": ("JobOptions", "PublishOptions"),
     "preprocessor": ("Preprocessor",),
+    "pooling.sources": ("Pool",),
     "stamps.stream": ("read_arrivals",),
     "transmission": ("Transmission",),
     "tracking.track": ("Track", "TrackPoint"),

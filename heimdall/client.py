@@ -32,6 +32,7 @@ from heimdall.receivers.listed import clock_of
 from heimdall.steps.cut import batches_of
 from heimdall.steps.job_ids import DistinctJobIds
 from heimdall.steps.pipeline import SHARED_JOB_ID, Request, after_transport, before_transport, with_job_id
+from heimdall.steps.pool import with_pool
 from heimdall.steps.prepare import Locatable, job_of, transmission_of
 from heimdall.steps.queue import QueueTransport, is_batch
 from heimdall.steps.review import Review
@@ -272,7 +273,7 @@ class ConcurrentJobs:
         self._client = client
         self._is_own_report = options.get("report") is None
         self._report = options.get("report") or InputReport()
-        self._options: JobOptions = options | {"report": self._report}
+        self._options: JobOptions = with_pool(options) | {"report": self._report}
         self._slots = places(concurrency)
         self._review = Review(self._report)
         self._distinct = DistinctJobIds()
@@ -316,7 +317,9 @@ class ConcurrentJobs:
         """Locate one request, and return its result or error. This calls `locate`, which a subclass may override."""
         _PRIORITY.set("normal")  # For this task alone.
         options = self._options.copy()
-        del options["report"]  # The steps for the whole batch have it.
+        # The steps for the whole batch have applied these.
+        options.pop("report", None)
+        options.pop("stationary", None)
         if request.transmission.job_id is not None:
             options["job_id"] = request.transmission.job_id
         if request.within is not None:

@@ -18,6 +18,7 @@ from heimdall.solver import BUILTIN
 from heimdall.steps.cut import batches_of
 from heimdall.steps.locate import Here, Progress, locate_batch
 from heimdall.steps.pipeline import refuse_shared_job_id
+from heimdall.steps.pool import with_pool
 from heimdall.steps.prepare import Locatable, transmission_of
 from heimdall.steps.queue import is_batch
 from heimdall.steps.read import Files, GivenReceivers, read_recording
@@ -130,7 +131,7 @@ class Locator:
         refuse_shared_job_id(options)
         with reporting(options.get("report")) as report:
             review = Review(report)
-            options["report"] = report
+            options = with_pool(options) | {"report": report}
             for batch in batches_of(map(_single, jobs), ahead=isinstance(jobs, Sequence)):
                 for outcome in locate_batch(self._here, batch, options, review=review):
                     yield outcome.error or cast(LocalizationResult, outcome.result)
@@ -144,7 +145,7 @@ class Locator:
     ) -> list[Members | LocalizationError]:
         """Locate (job, job id) pairs as one batch, and return each result as a plain dict, or its error."""
         batch = [replace(transmission_of(job), job_id=job_id) for job, job_id in jobs]
-        outcomes = locate_batch(self._here, batch, options, progress)
+        outcomes = locate_batch(self._here, batch, with_pool(options), progress)
         return [
             outcome.error if isinstance(outcome.error, LocalizationError) else outcome.members for outcome in outcomes
         ]

@@ -7,6 +7,7 @@ from typing import Final, Protocol, TypedDict, Unpack
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
 from heimdall.omissions import InputReport
+from heimdall.pooling.sources import Pool
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals, Priority
 from heimdall.wire.result import JobResult
@@ -65,6 +66,8 @@ class JobOptions(CommonOptions, total=False):
         resample: whether to resample to the model's rate and send a new job if the worker replies
             `sample_rate_mismatch`. Default: false.
         report: collects what is left out of the input, and what is assumed about it. Without one, that is logged.
+        stationary: whether the transmitters stand still, so that each source's latest times of arrival are pooled.
+            `True` pools within one call of `locate_many`. A `Pool` pools across calls, also of `locate`. Not for IQ.
     """
 
     job_id: str | None
@@ -72,6 +75,7 @@ class JobOptions(CommonOptions, total=False):
     attempt_timeout: float | None
     expire: bool
     resample: bool
+    stationary: bool | Pool
     report: InputReport | None
 
 

@@ -64,6 +64,8 @@ class Transmission:
         receipt: tracks when an input from a watched folder has been fully processed.
         begins_track: whether to start a new track, because the source's earlier fixes may be another transmitter's.
         assumed: what was assumed while reading. It becomes a warning in the result if it matters to the fix.
+        pooled: the number of transmissions whose times of arrival `job` combines, once `stationary` has been applied.
+        has_moved: whether pooling began anew with this transmission, because its source has moved.
     """
 
     name: str
@@ -82,3 +84,5 @@ class Transmission:
     receipt: Receipt | None = None
     begins_track: bool = False
     assumed: Assumptions | None = None
+    pooled: int | None = None
+    has_moved: bool = False

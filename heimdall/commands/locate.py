@@ -24,7 +24,7 @@ from heimdall.commands.common.messages import progress_bar, showing_log, stderr
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.outputs import OutputOptions
 from heimdall.commands.common.report import Report
-from heimdall.commands.common.stamp_options import StampOptions
+from heimdall.commands.common.stamp_options import StampOptions, Stationary
 from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.notes import UNREADABLE
@@ -37,6 +37,7 @@ from heimdall.quantities import parse_rate
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
+from heimdall.steps.pool import with_pool
 from heimdall.steps.prepare import check_within, job_of, prepared
 from heimdall.steps.read import Recordings, Stamps, usable
 from heimdall.steps.review import Review
@@ -117,6 +118,7 @@ def locate(  # noqa: PLR0913 - a command's options
     output: OutputOptions,
     part: PartOptions,
     stamps: StampOptions,
+    stationary: Stationary = False,
     band: BandOptions,
     watching: WatchOptions,
     backend: BackendOptions,
@@ -137,7 +139,8 @@ def locate(  # noqa: PLR0913 - a command's options
     """
     messages = stderr()
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
-    options |= {"truth": truth, "within": within, "priority": priority}
+    options |= {"truth": truth, "within": within, "priority": priority, "stationary": stationary}
+    options = with_pool(options)
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose) as input_report:
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")

@@ -57,6 +57,8 @@ def entry_line(found: Entry, name_width: int = 0) -> Text:
         facts.insert(1, f"height {format_length(fix.path.height_m)}")
     if fix.receivers_ignored:
         facts.append(f"without {', '.join(receiver.id for receiver in fix.receivers_ignored)}")
+    if pooled := getattr(fix, "pooled", None):
+        facts.append(f"pooled {pooled}")
     if found.track:
         facts.append(f"track {format_track(fix, found.track)}")
     line = Text.assemble((printable(found.label).ljust(name_width), "bold"), "  ", _answer(found))
@@ -79,6 +81,8 @@ def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
     yield from ellipse_rows(fix)
     yield "track", format_track(fix, found.track) if found.track else None
     yield from details(fix, found.start_s)
+    if pooled := getattr(fix, "pooled", None):
+        yield "pooled", f"{pooled} transmission(s)"
     yield "input", found.name
     yield "source", None if found.source == fix.session_id else found.source
     yield "captured", format_capture(fix) if verbose else fix.capture_time

@@ -18,7 +18,11 @@ from heimdall.wire.result import JobResult, LocalizationResult
 Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
 
-_IF_STATED: Final = ("source", "within")
+_IF_STATED: Final = ("source", "within", "pooled")
+_MOVED: Final = (
+    "{} has moved: its times of arrival no longer fit the earlier ones, so pooling has begun anew. Its last one or two "
+    "fixes may still show the old position"
+)
 _OMITTED: Final = {
     name: field.default for name, field in LocalizationResult.model_fields.items() if name not in _IF_STATED
 }
@@ -100,12 +104,17 @@ class Outcome:
         frame = transmission.frame or frame_of_job(job)
         date = date_of(job) if isinstance(job, Arrivals) else None
         context = transmission.ignored or transmission.source or transmission.doubts or transmission.assumed
-        if self.error or not (frame or date or context):
+        if self.error or not (frame or date or context or transmission.pooled):
             return self
         members = self.members
         members["capture_time"] = members["capture_time"] or date
         if transmission.source is not None:
             members["source"] = transmission.source
+        if transmission.pooled:
+            members["pooled"] = transmission.pooled
+        if transmission.has_moved:
+            name = transmission.source or members["session_id"] or "the transmitter"
+            _explain(members, {"source_moved": _MOVED.format(name)})
         for fix in members.get("predictions", [members]):
             if "position" in fix and transmission.ignored:
                 ignored = [receiver.model_dump() for receiver in transmission.ignored]
@@ -145,7 +154,7 @@ def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:
         for code, message in (outcome.transmission.doubts or {}).items():
             report.warn(code, message)
         for code, message in outcome.warnings().items():
-            if code in ASSUMPTION_CODES:
+            if code in ASSUMPTION_CODES or code == "source_moved":
                 report.warn(code, message)
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.omissions import InputReport
 from heimdall.steps.complete import Answer, Outcome, report_outcomes
+from heimdall.steps.pool import pooled
 from heimdall.steps.prepare import Locatable, prepared, transmission_of, within_of
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
@@ -54,8 +55,8 @@ def before_transport(
 ) -> list[Request]:
     """Prepare a batch of inputs for sending to a model.
 
-    This applies the receivers' clock calibration, and increases the uncertainty of rounded timestamps. It also resolves
-    the options that depend on the receivers, such as the search area.
+    This applies the receivers' clock calibration, increases the uncertainty of rounded timestamps, and pools those of
+    stationary sources. It also resolves the options that depend on the receivers, such as the search area.
 
     Args:
         batch: the inputs to locate.
@@ -70,7 +71,7 @@ def before_transport(
     if review is not None:
         transmissions = review.before(transmissions)
     requests = []
-    for transmission in transmissions:
+    for transmission in pooled(transmissions, options):
         is_faulty = isinstance(transmission.job, HeimdallError)
         requests.append(Request(transmission, None if is_faulty else within_of(options.get("within"), transmission)))
     return requests

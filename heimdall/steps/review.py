@@ -59,14 +59,16 @@ class Review:
         for outcome in fixes:
             job = outcome.transmission.job
             assert isinstance(job, Arrivals)
-            # The residuals of a wrong assumption say nothing about the sigma.
-            if ASSUMPTION_CODES.isdisjoint(outcome.warnings()) and self._scatter.wants(job):
+            # Pooled stamps have another sigma, and the residuals of a wrong assumption say nothing about it.
+            is_single = (outcome.transmission.pooled or 1) == 1
+            if is_single and ASSUMPTION_CODES.isdisjoint(outcome.warnings()) and self._scatter.wants(job):
                 assert isinstance(outcome.result, LocalizationResult)
                 self._scatter.add(job, outcome.result)
                 sampled = True
         if sampled:
             self._contradiction = self._scatter.contradiction()
-            self._report.warn("sigma_mismatch", self._contradiction and self._sigma_warning(self._contradiction))
+            advice = self._sigma_warning(self._contradiction) if self._contradiction else None
+            self._report.warn("sigma_mismatch", advice)
         if self._contradiction and self._contradiction.ratio > _MISLEADING:
             warnings = {"sigma_too_small": self._sigma_warning(self._contradiction)}
             for outcome in fixes:

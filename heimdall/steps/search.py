@@ -17,6 +17,7 @@ from heimdall.options import JobOptions, with_priority
 from heimdall.steps.complete import Outcome, report_warnings
 from heimdall.steps.cut import as_a_whole, batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
+from heimdall.steps.pool import NOT_FOR_IQ
 from heimdall.steps.prepare import job_of, named_error, prepared
 from heimdall.transmission import Transmission
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
@@ -63,6 +64,8 @@ class Search:
         capture = job_of(recording)
         if not isinstance(capture, Capture):
             raise TypeError("all transmitters are searched in a recording; times of arrival have no band")
+        if options.get("stationary"):
+            raise CaptureError(NOT_FOR_IQ)
         capture, lapsed = calibrated_channels(capture, options.get("report"))
         try:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)

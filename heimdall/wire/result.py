@@ -340,10 +340,19 @@ class LocalizationResult(PresentableFix, JobFields, Fix):
         exclude_if=lambda source: source is None,
         description="The transmitter's name. The client adds it if its input states one.",
     )
+    pooled: int | None = Field(
+        None,
+        exclude_if=lambda pooled: pooled is None,
+        description="The number of transmissions behind this fix. The client adds it if the source is stationary.",
+    )
     inference_time_ms: NonNegative = Field(
         description="Duration of the ONNX runs that the job was part of, milliseconds."
     )
     timings_ms: Timings = Field(description="Where the job's time went, stage by stage.")
+
+    def further_columns(self) -> dict[str, Cell]:
+        """Return the column `pooled` if the source is stationary."""
+        return {} if self.pooled is None else {"pooled": self.pooled}
 
 
 class Prediction(Fix):

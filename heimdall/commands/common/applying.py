@@ -29,6 +29,8 @@ RULES: Final = (
     Rule("locate calibrate", _OF_RECORDINGS, "it is for recordings", not_with="--arrivals", is_harmless=True),
     Rule("locate", "--window-ms", "it is for recordings", not_with="--arrivals"),
     Rule("locate", "--all", "a table of times of arrival has no band", not_with="--arrivals"),
+    Rule("locate", "--stationary", "it pools time stamps, and gains nothing on IQ", needs="--arrivals"),
+    Rule("locate", "--stationary", "tracks are for transmitters that move", not_with="--tracks"),
     Rule("locate", "--watch", "for a stream of time stamps, give --arrivals -", not_with="--arrivals"),
     Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", "--arrivals", is_harmless=True),
     Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),

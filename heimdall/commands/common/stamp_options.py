@@ -10,6 +10,9 @@ from heimdall.quantities import parse_quantity
 from heimdall.stamps.rows import Given
 
 _option: Final = panel("Timestamps instead of IQ")
+Stationary = Annotated[
+    bool, _option("--stationary", "The transmitters stand still: pool each source's last eight transmissions.")
+]
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,8 @@ from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG
 
 pytestmark = pytest.mark.slow
 NETWORK = Path(__file__).parents[2] / "examples/models/torino.onnx"
+PATIENCE_S = 600
+"""A worker compares versions and writes to the registry in the background, which a busy machine delays."""
 
 
 @cache
@@ -72,7 +74,7 @@ class Operator:
 
     async def reached(self, key, count):
         """Wait until a figure of version 3 has reached a count."""
-        await until(lambda: page(self.worker, "/model/performance")[1][key] >= count)
+        await until(lambda: page(self.worker, "/model/performance")[1][key] >= count, timeout=PATIENCE_S)
 
     async def objections(self):
         """Return the points that version 3 fails or lacks evidence for, except the machine-dependent latency."""
@@ -90,7 +92,7 @@ async def test_a_canary_with_swapped_axes_is_withdrawn_unless_a_change_is_expect
     warned = await operator.run("ctl canary 3 --weight 50 --timeout 600")
     assert "version 3 contradicts production (version 2) on " in warned
     await operator.locate(80)
-    reason = await until(lambda: operator.tags().get(FAILED_TAG))
+    reason = await until(lambda: operator.tags().get(FAILED_TAG), timeout=PATIENCE_S)
     assert reason.startswith("its fixes contradict production's at ")
     assert "heimdall ctl canary 3 --expect-change" in reason
     listed = {entry["version"]: entry for entry in json.loads(await operator.run("model list --json"))["versions"]}

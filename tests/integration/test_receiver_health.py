@@ -16,7 +16,7 @@ from tests.support.receiver_faults import jobs, with_fault
 from tests.support.station import publisher
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 FAULTS = {"Venaria": "weak", "Superga": "dead", "Mirafiori": "late", "Settimo": "absent"}
 ALERTS = {
     ("HeimdallReceiverFaulty", "Venaria", "level"),

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 from worker.rollout.checklist import SAMPLES
 from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 NETWORK = Path(__file__).parents[2] / "examples/models/torino.onnx"
 PATIENCE_S = 600
 """A worker compares versions and writes to the registry in the background, which a busy machine delays."""

@@ -107,6 +107,7 @@ class EmptyStore(RedisClient):
 
     def __init__(self) -> None:
         self.commands = self
+        self._is_sharded = False
 
     async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Run the operation once, without retrying."""

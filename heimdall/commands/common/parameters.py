@@ -1,11 +1,9 @@
 """Options shared by the commands."""
 
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import typer
-
-from heimdall.wire.job import Priority
 
 
 def panel(title: str | None) -> Callable[..., Any]:
@@ -74,7 +72,7 @@ Within = Annotated[
     ),
 ]
 JobPriority = Annotated[
-    Priority | None,
+    Literal["urgent", "normal"] | None,  # Importing the alias from `heimdall.wire` would slow down `--help`.
     broker(
         "--priority urgent|normal",
         "Urgent jobs overtake normal ones. Default: urgent for a lone job of `locate`, otherwise normal.",

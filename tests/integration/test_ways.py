@@ -440,7 +440,11 @@ def test_option_without_effect_is_reported(rule, tmp_path, monkeypatch):
         needed = {"calibrate": ["--out", "x.csv"], "publish": ["missing"], "evaluate": ["missing"], "result": ["?"]}
 
         def typed(option, options=options):
-            return [option] if options[option].is_flag else [option, "2" if option == "--bits" else "1"]
+            return (
+                [option]
+                if options[option].is_flag
+                else [option, {"--bits": "2", "--priority": "normal"}.get(option, "1")]
+            )
 
         for option in set(rule.options.split()) & options.keys():
             beside = [word for conflicting in rule.not_with.split()[:1] for word in typed(conflicting)]
@@ -460,6 +464,6 @@ def test_every_locate_option_supports_arrival_times_or_has_a_compatibility_rule(
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
     effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id --within"
-    effective += " --routing-key"
+    effective += " --routing-key --priority --stationary"
     rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
     assert rest == {"files", "--install-completion", "--show-completion"}

@@ -8,7 +8,7 @@ channel.
 
 import asyncio
 import struct
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Container, Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
@@ -105,7 +105,7 @@ class Publisher:
         self._tag = 0
         self._open: dict[int, tuple[_Confirms, int, str]] = {}
         """Maps each unconfirmed message's tag to (batch, index in the batch, destination), in ascending order."""
-        self._unconfirmed: Counter[str] = Counter()
+        self._unconfirmed: dict[str, int] = {}
         """Number of unconfirmed messages, by destination."""
         self._waiting: dict[str, deque[tuple[_Confirms, int, Publication]]] = {}
         """Messages that wait for room in their destination's window."""
@@ -136,10 +136,11 @@ class Publisher:
         if self._channel.is_closed:
             raise AMQPChannelError("the channel is closed")
         frames: list[bytes] = []
+        fits_anyway = len(self._open) + len(unsent) <= WINDOW
         for index in unsent:
             if (publication := publications[index]) is None:
                 confirms.settle(index, Confirm.DROPPED)
-            elif not self.is_full(publication.destination):
+            elif fits_anyway or not self.is_full(publication.destination):
                 frames += self._begin(confirms, index, publication)
             else:
                 self._waiting.setdefault(publication.destination, deque()).append((confirms, index, publication))
@@ -166,7 +167,7 @@ class Publisher:
         self._tag += 1  # Count only messages that are sent: a skipped number would shift all later confirms.
         destination = publication.destination
         self._open[self._tag] = (confirms, index, destination)
-        self._unconfirmed[destination] += 1
+        self._unconfirmed[destination] = self._unconfirmed.get(destination, 0) + 1
         return frames
 
     def _send_waiting(self) -> None:
@@ -206,9 +207,8 @@ class Publisher:
     def _confirm(self, tag: int, bits: int, *, acked: bool) -> None:
         for settled in self._until(tag) if bits & MULTIPLE else [tag]:
             confirms, index, destination = self._open.pop(settled)
-            self._unconfirmed[destination] -= 1
-            if not self._unconfirmed[destination]:
-                del self._unconfirmed[destination]
+            if remaining := self._unconfirmed.pop(destination) - 1:
+                self._unconfirmed[destination] = remaining
             returned = settled in self._returned
             confirms.settle(index, Confirm.DROPPED if returned else Confirm.ACCEPTED if acked else Confirm.REFUSED)
             self._returned.discard(settled)

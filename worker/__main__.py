@@ -33,6 +33,9 @@ try:
 
     if not sys.modules["rich"]:
         del sys.modules["rich"]
+    from worker.memory import postpone_unused_imports
+
+    postpone_unused_imports()
     import uvloop
     from pydantic import ValidationError
 

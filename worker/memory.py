@@ -8,7 +8,9 @@ import asyncio
 import ctypes
 import gc
 import os
+import sys
 from contextlib import suppress
+from importlib.util import LazyLoader, find_spec, module_from_spec
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +34,8 @@ _MALLOC_THRESHOLDS: Final = {_M_MMAP_THRESHOLD: 32 << 20, _M_TRIM_THRESHOLD: 64 
 
 With lower thresholds, each batch's arrays are returned to the system, and the next batch has a page fault every 4 KiB.
 """
+_UNUSED_MODULES: Final = ("numpy.f2py", "numpy.testing")
+"""Modules that SciPy imports only because it copies all of numpy's names. They take 8 MiB."""
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUP: Final = Path("/proc/self/cgroup")
 
@@ -53,6 +57,18 @@ def memory_limit() -> int:
     limits = [*read_cgroups("memory.max"), *read_cgroups("memory/memory.limit_in_bytes")]
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
+
+
+def postpone_unused_imports() -> None:
+    """Load `_UNUSED_MODULES` only if something uses them. Call it before SciPy is imported."""
+    for name in _UNUSED_MODULES:
+        spec = None if name in sys.modules else find_spec(name)
+        if spec is not None and spec.loader is not None:
+            spec.loader = LazyLoader(spec.loader)
+            module = sys.modules[name] = module_from_spec(spec)
+            spec.loader.exec_module(module)
+            package, _, attribute = name.rpartition(".")
+            setattr(sys.modules[package], attribute, module)
 
 
 def tune_memory() -> None:

@@ -76,6 +76,7 @@ def tune_memory() -> None:
     # Imported modules and the model are never freed, but a full collection would traverse them for 70 ms each time.
     gc.collect()
     gc.freeze()
+    _trim()  # Importing and loading have left freed memory behind.
     gc.set_threshold(_COLLECT_AFTER)
     with suppress(AttributeError, OSError):  # Only glibc has mallopt.
         for parameter, size in _MALLOC_THRESHOLDS.items():

@@ -11,6 +11,8 @@ from heimdall.wire.geo import Receiver
 
 _HIGH_GROUND_M: Final = 500.0
 """Altitude that is plausible for receivers about which nothing is known. Many inland towns lie this high."""
+_ROOM_HEIGHT_M: Final = 10.0
+"""Beside receivers that are no higher than this, a stated altitude of 0 m is the floor, and not a placeholder."""
 
 
 def missing_altitude_error_m(receivers: Sequence[Receiver], transmitter: tuple[float, float, float]) -> float:
@@ -26,6 +28,9 @@ def missing_altitude_error_m(receivers: Sequence[Receiver], transmitter: tuple[f
     known_m = [receiver.geolocation.altitude_m for receiver in receivers if has_altitude(receiver)]
     likely_m = median(known_m) if known_m else min(height_m, _HIGH_GROUND_M)
     if len(known_m) == len(receivers) or not likely_m:
+        return 0.0
+    are_all_stated = all(receiver.geolocation.coordinates[2:] for receiver in receivers)
+    if known_m and are_all_stated and abs(likely_m) <= _ROOM_HEIGHT_M:
         return 0.0
     north_m, east_m = degree_lengths_m(latitude)
     errors_m = []

@@ -97,9 +97,13 @@ class Fleet:
         self._channel = channel
         self._pending: WeakValueDictionary[str, SentCommand] = WeakValueDictionary()
 
-    async def roll_call(self, key: str = ALL_WORKERS) -> Replies:
-        """Ping the workers and return their replies. Each says whether that worker accepts this user's commands."""
-        sent = await self.ask("ping", key)
+    async def roll_call(self, key: str = ALL_WORKERS, command: str = "ping") -> Replies:
+        """Ping the workers and return their replies. Each says whether that worker accepts this user's commands.
+
+        Args:
+            command: another command that workers answer at once, such as `info`.
+        """
+        sent = await self.ask(command, key)
         if sent is None:
             return {}
         if key != ALL_WORKERS:

@@ -14,7 +14,7 @@ from yarl import URL
 
 from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
-from heimdall.amqp.control import REQUEST_S, ROLL_CALL_S, Fleet, is_duplicate
+from heimdall.amqp.control import REQUEST_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback
 from heimdall.wire.job import EXCHANGE
@@ -198,8 +198,7 @@ class Sources:
         async with self._connection.channel(publisher_confirms=True, on_return_raises=True) as channel:
             fleet = Fleet(channel, self._user)
             await fleet.listen()
-            question = await fleet.ask("info")
-            answers = {} if question is None else await question.until(lambda _: False, ROLL_CALL_S)
+            answers = await fleet.roll_call(command="info")
         refused = sorted(name for name, answer in answers.items() if not answer.ok)
         problems += [f"{name} refuses: {answers[name].detail}" for name in refused]
         problems += [f"{name}: {SHARED_NAME}" for name in sorted(filter(is_duplicate, answers))]

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 import socket
 import subprocess
@@ -221,7 +222,10 @@ async def test_single_beacon_is_enough_to_fail_an_inaccurate_canary(own_station,
         fix = (await jobs.locate(tone(0), headers={"session_id": "a"})).json["position"]
         truth = fix["latitude"] - 0.5 * (fix["latitude"] > LATITUDE + 0.25), fix["longitude"]
         await asyncio.gather(*(jobs.locate(tone(seed), **stating(*truth)) for seed in range(20)))
-        assert "clearly exceeded production's" in await until(reason)
+        # Which of the sequential tests decides first depends on the order of the answers.
+        errors = re.search(r"its mean error is ([\d.]+) m \(production: ([\d.]+) m\)", await until(reason))
+        assert float(errors[1]) == pytest.approx(55_600, rel=0.01)
+        assert float(errors[2]) < 100
         assert [version["version"] for version in await worker.get("/model/versions")] == ["1"]
 
 

@@ -34,7 +34,7 @@ from heimdall.model.stated_arrivals import STATED_DELAY
 
 Tensors = dict[str, NDArray[np.generic]]
 
-FEATURES_VERSION: Final = 5
+FEATURES_VERSION: Final = 6
 """Version of the feature computation, on which cached outputs and golden vectors depend.
 
 Increment it whenever the same contract and input start to give different features.

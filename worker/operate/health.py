@@ -87,19 +87,21 @@ class Readiness:
         """Whether a model and Redis are both available, so that jobs already received can finish."""
         return not {"model", "store"} & set(self.flow.reasons)
 
-    def obstacles(self, *, connected: bool, consuming: bool) -> list[str]:
+    def obstacles(self, *, connected: bool, consuming: bool, listening: bool = True) -> list[str]:
         """Return the reasons why the worker is not consuming jobs, or an empty list if it is ready.
 
         Args:
             connected: whether there is a session with RabbitMQ.
             consuming: whether the session consumes.
+            listening: whether commands are received. Until they are, the worker has not started.
         """
         blockers = [OBSTACLES[reason] for reason in self.flow.reasons]
         if not connected:
             blockers.append(DISCONNECTED)
         elif not blockers and not consuming:
             blockers.append("about to consume")
-        self.started = self.started or set(blockers) <= {OBSTACLES["paused"], OBSTACLES["fleet_paused"]}
+        if listening and set(blockers) <= {OBSTACLES["paused"], OBSTACLES["fleet_paused"]}:
+            self.started = True
         return blockers
 
     def _set_blocker(self, reason: str, *, active: bool) -> None:

@@ -57,9 +57,14 @@ class Operations:
 
     def obstacles(self) -> list[str]:
         """Return the reasons why the worker is not ready, or an empty list if it is."""
-        blockers = self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
-        if self._broker.session is not None:  # In these cases, jobs that are queued are still taken.
-            housekeeper = self._broker.session.housekeeper
+        session = self._broker.session
+        blockers = self._readiness.obstacles(
+            connected=self._broker.connected,
+            consuming=self.consuming,
+            listening=session is not None and not session.housekeeper.trouble,
+        )
+        if session is not None:  # In these cases, jobs that are queued are still taken.
+            housekeeper = session.housekeeper
             if housekeeper.missing:
                 blockers.append(f"missing in RabbitMQ: {', '.join(housekeeper.missing)}")
             elif housekeeper.trouble:

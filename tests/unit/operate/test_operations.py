@@ -112,6 +112,16 @@ async def test_worker_is_not_ready_until_its_consumer_has_started(parts, session
     assert parts.operations.state() == "about to consume"
 
 
+async def test_worker_has_not_started_until_it_receives_commands(parts):
+    """A script that waits for the startup probe can send a command at once."""
+    parts.session.housekeeper = SimpleNamespace(missing=(), trouble="about to listen")
+    assert parts.operations.state() == "receives no commands: about to listen"
+    assert not parts.readiness.started
+    parts.session.housekeeper.trouble = ""
+    assert parts.operations.state() == "serving"
+    assert parts.readiness.started
+
+
 async def test_reload_forwards_the_expected_version_and_its_result(parts):
     """The expected version is passed on, and the result or error returned."""
     assert await parts.operations.reload("7") == "production 7"

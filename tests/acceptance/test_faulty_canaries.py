@@ -235,4 +235,4 @@ async def test_invalid_jobs_are_counted_but_do_not_roll_back_a_healthy_canary(op
     assert (expected | {"processes": 2, "truth_coverage95": 0}).items() <= listed["figures"].items()
     assert listed["verdict"] == "serving"
     assert all(page(worker, "/model/performance")[-1]["job_count"] < 36 for worker in operator.fleet.workers)
-    assert re.search(r"^jobs +\d+ +36$", await operator.run("model", "list"), re.MULTILINE)
+    assert re.search(r"^jobs( +\d+){1,2} +36$", await operator.run("model", "list"), re.MULTILINE)

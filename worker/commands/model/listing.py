@@ -101,13 +101,14 @@ def _verdict(record: VersionRecord, rollback: Rollback | None, *, serves: bool) 
 
 
 def show(listing: Listing, console: Console) -> None:
-    """Print a table of all versions, followed by a side-by-side comparison of those that have a role or failed."""
+    """Print a table of all versions, and compare those that serve with the latest one that was rolled back."""
     columns = ("version", "role", "registered (UTC)", "training run", "verdict")
     print_table(console, columns, [_version_row(listed) for listed in listing.versions])
+    withdrawn = next((listed for listed in listing.versions if listed.rollback and listed.figures), None)
     compared = {
         f"{'rolled back' if listed.rollback else listed.role or 'version'} {listed.version}": listed.figures
         for listed in reversed(listing.versions)
-        if listed.figures is not None and (listed.role or listed.verdict in {"serving", "rolled back"})
+        if listed.figures is not None and (listed.role or listed.verdict == "serving" or listed is withdrawn)
     }
     if compared:
         rows = [

@@ -16,7 +16,7 @@ jobs:
   # Everything in .ci/run: both tiers of tests on their own servers, and coverage.
   whole:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5

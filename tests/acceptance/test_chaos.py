@@ -35,6 +35,7 @@ def shared() -> Iterator[Site]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
     """The chaos suite loses no job when run with `--quick`, and its summary line reports this."""
     argv = [sys.executable, "-m", "tests.chaos", "--quick", "--out", str(tmp_path)]

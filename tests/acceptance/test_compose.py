@@ -22,7 +22,7 @@ JOBS = 3
 OPERATOR = ["--url", "amqp://operator:operator@rabbitmq:5672/"]
 REPLAYER = ["--url", "amqp://replay:replay@rabbitmq:5672/"]
 CLIENT = ["--url", "amqp://client:client@rabbitmq:5672/"]
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
 
 
 @pytest.fixture(scope="module")

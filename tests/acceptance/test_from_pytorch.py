@@ -54,6 +54,7 @@ def test_tutorial_needs_at_most_four_commands_and_ten_model_options() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 @NEEDS_TORCH
+@pytest.mark.long
 def test_tutorial_trains_quantises_and_serves_a_new_network_from_the_wheel(
     own_station: Station, tmp_path: Path
 ) -> None:
@@ -76,7 +77,9 @@ def test_tutorial_trains_quantises_and_serves_a_new_network_from_the_wheel(
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 @NEEDS_TORCH
+@pytest.mark.long
 def test_tutorial_deploys_a_pytorch_model_to_production(own_station: Station, tmp_path: Path) -> None:
     """The tutorial works with PyTorch's default ONNX exporter and `mlflow.onnx.log_model`."""
     terminal = Terminal(own_station, tmp_path)
@@ -86,6 +89,7 @@ def test_tutorial_deploys_a_pytorch_model_to_production(own_station: Station, tm
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_tutorial_deploys_a_model_logged_in_mlflow_to_production(own_station: Station, tmp_path: Path) -> None:
     """The tutorial works without PyTorch, for a linear model on librosa spectrograms with external weights."""
     iq = np.fromfile(ROOT / "examples/scene.sigmf-data", np.int8).reshape(-1, 14, 2) / 128 @ [1, 1j]

@@ -52,6 +52,7 @@ def parts(seed: int) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_responses_to_generated_requests_match_the_openapi_document(
     shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:

@@ -89,6 +89,7 @@ def runtime_library(name):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_kernel_tests_and_job_fuzzer_pass_under_sanitizers(sdist):
     """AddressSanitizer and UBSan find no error in the kernels. Any finding would abort the process."""
     library_of("portable")

@@ -78,6 +78,7 @@ def test_every_code_block_has_an_expected_output() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_the_examples_run_with_the_demo_model(amqp_url: str, redis_url: str, folder: Path, tmp_path: Path) -> None:
     """The documented commands work with the model that `make run` serves."""
     with station(amqp_url, redis_url, f"sqlite:///{tmp_path}/mlflow.db") as deployment:

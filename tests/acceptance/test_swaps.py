@@ -10,7 +10,7 @@ from bench.swaps.measure import measure
 RATE = 40.0
 """Jobs per second. The rate is low enough to leave CPU time for low-priority model validation."""
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 async def test_swapping_models_under_load_loses_no_jobs() -> None:

@@ -15,7 +15,7 @@ from heimdall.wire.labels import TRUTH, Annotation
 from tests.support.pages import ROOT, blocks
 from worker.feedback.kept import KeptJob
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
 
 SHORTENED = {
     # `--old-file` keeps make from installing into the environment that runs the tests.

@@ -102,6 +102,7 @@ def child_named(up, *names):
     return next(child for child in alive(psutil.Process(up.pid).children()) if child.name() in names)
 
 
+@pytest.mark.long
 def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(tmp_path):
     """`heimdall up` recovers from paused workers, a damaged Redis log and killed servers.
 

@@ -40,6 +40,8 @@ class Housekeeper:
     def __init__(self, connect: Callable[[], Awaitable[AbstractConnection]], topology: Topology) -> None:
         self._connect = connect
         self._topology = topology
+        self._channel: AbstractChannel | None = None
+        """The channel for the checks. It is kept, because each closed channel leaves reference cycles behind."""
         self.missing: list[str] = []
         """Exchanges and bindings that were missing at the last check and could not be declared."""
         self.trouble = _STARTING
@@ -64,7 +66,7 @@ class Housekeeper:
 
         The topology is polled, because the broker does not notify clients when an exchange is deleted.
         """
-        steps = self._topology.recurring_steps()
+        steps, self._channel = self._topology.recurring_steps(), None
         if self.trouble != _STARTING:  # The last connection may have failed for lack of the exchange for commands.
             await self._check(connection, steps)
         ended: asyncio.Future[object] = asyncio.get_running_loop().create_future()
@@ -88,21 +90,17 @@ class Housekeeper:
         """Run the steps, and declare what is missing if that is allowed. A step that is forbidden is removed."""
         open_channel = partial(connection.channel, publisher_confirms=False)
         missing = []
-        async with asyncio.timeout(STEP_TIMEOUT_S):
-            channel = await open_channel()
         for step in list(steps):
             try:
                 async with asyncio.timeout(STEP_TIMEOUT_S):
-                    if channel.is_closed:  # A refusal closes it.
-                        channel = await open_channel()
-                    await step.act(channel)
+                    if self._channel is None or self._channel.is_closed:  # A refusal closes it.
+                        self._channel = await open_channel()
+                    await step.act(self._channel)
             except aiormq.exceptions.ChannelNotFoundEntity:
                 missing.append(step.what)
                 await _undo(step, open_channel)
             except aiormq.exceptions.ChannelAccessRefused:  # The broker would log every further attempt.
                 steps.remove(step)
-        async with asyncio.timeout(STEP_TIMEOUT_S):
-            await channel.close()
         if missing and missing != self.missing:
             log.warning("topology.missing", what=missing, declares=self._topology.declare)
         self.missing = missing

@@ -19,6 +19,8 @@ _closed = socket.socket()
 _closed.bind(("127.0.0.1", 0))
 NOBODY = f"127.0.0.1:{_closed.getsockname()[1]}"
 """An address that refuses connections: its port is reserved, but nothing listens."""
+_LOADING_S = 300.0
+"""Limit on the wait for a health check. Loading a model starts child processes, which coverage slows severalfold."""
 
 
 def without_servers():
@@ -57,7 +59,7 @@ class RunningService:
             return text in problems if text else not problems
 
         try:
-            await until(reported, f"/health/{check} to report {text!r}")
+            await until(reported, f"/health/{check} to report {text!r}", timeout=_LOADING_S)
         except TimeoutError as error:
             error.add_note(f"it reports {await self.problems(check)!r}; the log ends with {self.log[-5:]}")
             raise

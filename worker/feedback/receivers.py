@@ -34,6 +34,8 @@ _SAVED_S: Final = 0.3
 
 The share of the jobs that are measured is the share of the savings that is left, so a burst is sampled to its end.
 """
+_BACKLOG_BATCH: Final = 24
+"""A batch of this many jobs shows that others wait. At most one of them is measured, whatever time is saved up."""
 _RECENT: Final = 2 * BLOCK_JOBS
 """Number of readings behind the figures that are shown."""
 _FORGOTTEN_S: Final = 24 * 3600.0
@@ -135,7 +137,8 @@ class ReceiverHealth:
         """Measure the receivers in as many of these jobs as the time allows."""
         now = self._clock()
         self._saved_s, self._saved_at = min(_SAVED_S, self._saved_s + TIME_SHARE * (now - self._saved_at)), now
-        count, self._due = divmod(self._due + len(answers) * max(0.0, self._saved_s) / _SAVED_S, 1)
+        eligible = 1 if len(answers) >= _BACKLOG_BATCH else len(answers)
+        count, self._due = divmod(self._due + eligible * max(0.0, self._saved_s) / _SAVED_S, 1)
         if not count:
             return
         started = time.thread_time()

@@ -165,6 +165,17 @@ def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
     assert count(10, 1000) == pytest.approx(100, rel=0.1)
 
 
+def test_a_backlog_does_not_spend_the_saved_time(monkeypatch):
+    """Of each full batch, one job is measured, even if a rest has saved up time for more."""
+    desk, (answer,) = Desk(), answers("network", jobs(1, 0))
+    measured = []
+    monkeypatch.setattr(desk.health, "_measure", measured.append)
+    monkeypatch.setattr(receivers, "time", SimpleNamespace(thread_time=lambda: 0.0))
+    for _ in range(10):
+        desk.health.offer([answer] * 32)
+    assert len(measured) == 10
+
+
 def test_the_warning_names_the_receiver_that_makes_a_job_unfamiliar():
     """No receiver is named if all of them send noise."""
     (job,) = jobs(1, 0, transmitters=1)

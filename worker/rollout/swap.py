@@ -181,9 +181,13 @@ class Swapper:
     def named(self) -> dict[str, str] | None:
         """The model version for each role (production, canary, shadow), as last read from the registry.
 
-        None until the registry has been read.
+        None until the registry has been read. A canary or shadow that was rolled back since then is left out, because
+        the registry learns of a rollback only after the workers have dropped the version.
         """
-        return self._named
+        if self._named is None:
+            return None
+        failed = {rollback.version for rollback in self.rollbacks}
+        return {role: version for role, version in self._named.items() if role == PRODUCTION or version not in failed}
 
     @property
     def rollbacks(self) -> list[Rollback]:

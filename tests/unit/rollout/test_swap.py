@@ -15,6 +15,7 @@ from tests.support.waiting import until
 from worker import child
 from worker.errors import Unavailable
 from worker.rollout import swap, version_source
+from worker.rollout.failures import rollback_now
 from worker.rollout.loading import LoadOptions
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG, RegistryView, Rollout
 from worker.rollout.proof import load_proven
@@ -476,6 +477,21 @@ async def test_failed_canary_is_unloaded_during_a_registry_outage():
     assert world.serving == ("1", None, None)
     assert world.registry.marks == [("2", "5 of 5")]
     assert world.cache.fetched == ["1", "2"]
+
+
+@pytest.mark.parametrize("failed_here", [True, False])
+async def test_canary_is_no_longer_expected_while_its_rollback_is_on_the_way_to_the_registry(failed_here):
+    """Otherwise `ctl info` would report every worker that has dropped the canary as differing from the registry."""
+    world = World(production=V1, canary=CANARY, shadow=SHADOW)
+    await world.swapper.sync()
+    world.registry.takes_marks = False
+    if failed_here:
+        await world.swapper.fail(world.models.current.canary, "5 of 5")
+    else:
+        world.swapper.failures.reported["2"] = rollback_now("2", "5 of 5")
+        await world.swapper.sync(again=False)
+    assert world.serving == ("1", None, "3")
+    assert world.swapper.named == {"production": "1", "shadow": "3"}
 
 
 async def test_failed_production_version_is_replaced_by_the_previous_version():

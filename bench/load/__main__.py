@@ -11,6 +11,7 @@ import tempfile
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +24,9 @@ from bench.load.jobs import Jobs, capture_of
 from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
 from heimdall.commands.common.messages import silence_amqp
+from worker.amqp.release import priority_note
 from worker.stack.installation import running
+from worker.stack.source import Source
 
 PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
 SCENE: Final = Path("examples/scene.sigmf-meta")
@@ -40,6 +43,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         choices=[name for name, workload in WORKLOADS.items() if workload.plan.n_samples],
         help="the model and recording of a benchmark workload",
     )
+    parser.add_argument(
+        "--servers", type=Source, choices=list(Source), help="where `heimdall up` gets RabbitMQ and Redis from"
+    )
     parser.add_argument("--amqp-url", help="test this deployment instead of starting `heimdall up`")
     parser.add_argument("--gateway-url", help=f"that deployment's gateway; a token is read from {TOKEN_VARIABLE}")
     parser.add_argument("--rounds", type=int, default=3, help="bursts per case; default 3")
@@ -48,6 +54,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--workload has its own model and recording: omit --model and --recording")
     if options.amqp_url and options.model:
         parser.error("--model is for `heimdall up`: the deployment of --amqp-url serves its own")
+    if options.amqp_url and options.servers:
+        parser.error("--servers is for `heimdall up`: the deployment of --amqp-url has its own")
     if options.gateway_url and not options.amqp_url:
         parser.error("--gateway-url needs the same deployment's --amqp-url")
     if options.rounds < 1:
@@ -77,7 +85,10 @@ def _run(options: argparse.Namespace) -> int:
 @contextmanager
 def _deployment(options: argparse.Namespace) -> Iterator[tuple[str, str | None]]:
     """Yield the URLs of the broker and the gateway."""
+    say = partial(print, file=sys.stderr)
     if options.amqp_url:
+        if note := asyncio.run(priority_note(options.amqp_url)):
+            say(f"note: {note}")
         yield options.amqp_url, options.gateway_url and options.gateway_url.rstrip("/")
         return
     model = WORKLOADS[options.workload].model().absolute() if options.workload else options.model
@@ -85,7 +96,7 @@ def _deployment(options: argparse.Namespace) -> Iterator[tuple[str, str | None]]
         heimdall.Locator(model)  # A model that cannot serve is named now, and not after the servers have started.
     with (
         tempfile.TemporaryDirectory(prefix="heimdall-load-") as folder,
-        running(Path(folder), model, temporary=True, source=None, say=lambda text: print(text, file=sys.stderr)) as up,
+        running(Path(folder), model, temporary=True, source=options.servers, say=say) as up,
     ):
         yield up.variables["HEIMDALL_AMQP_URL"], up.services["gateway"].http_url
 

@@ -16,6 +16,7 @@ from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, Station, command, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker
+from worker.amqp.release import priority_note
 from worker.batch.executor import Executor
 from worker.commands.doctor.host import older
 
@@ -64,12 +65,27 @@ async def _counts(worker, line):
     return line in await worker.get("/metrics")
 
 
+async def has_priorities(amqp_url):
+    """Return whether the broker is RabbitMQ 4 or later."""
+    async with await aio_pika.connect(amqp_url) as connection:
+        return not older(connection.transport.connection.server_properties["version"], "4")
+
+
+async def test_users_are_told_if_the_broker_has_no_priorities(own_station):
+    """`up`, `make load` and `doctor` say so on RabbitMQ 3, and only there."""
+    is_missing = not await has_priorities(own_station.amqp_url)
+    assert ("only from RabbitMQ 4" in (await priority_note(own_station.amqp_url) or "")) == is_missing
+    environment = {"HEIMDALL_AMQP_URL": own_station.amqp_url}
+    ran = await asyncio.to_thread(CliRunner().invoke, app, ["doctor", "--only", "rabbitmq", "--json"], env=environment)
+    assert ran.exit_code == 0, ran.output
+    assert ("only from RabbitMQ 4" in ran.stdout) == is_missing
+
+
 @pytest.mark.usefixtures("slow_model")
 async def test_urgent_job_overtakes_the_backlog_in_the_queue(own_station):
     """The backlog is ten times as long as the worker's prefetch."""
-    async with await aio_pika.connect(own_station.amqp_url) as connection:
-        if older(connection.transport.connection.server_properties["version"], "4"):
-            pytest.skip("quorum queues have priorities from RabbitMQ 4.0")
+    if not await has_priorities(own_station.amqp_url):
+        pytest.skip("quorum queues have priorities from RabbitMQ 4.0")
     async with (
         running_service(own_station, max_batch_size=2, prefetch_count=8),
         publisher(own_station.amqp_url) as jobs,

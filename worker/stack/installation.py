@@ -1,5 +1,6 @@
 """Run the local installation behind `heimdall up`: RabbitMQ, Redis, the registry, a worker, the gateway and map."""
 
+import asyncio
 import fcntl
 import json
 import math
@@ -18,6 +19,7 @@ from heimdall.commands.common.up_state import LOCK, STATE
 from heimdall.errors import ModelRejected
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
+from worker.amqp.release import priority_note
 from worker.config import Settings
 from worker.processes.count import processes_beside_servers
 from worker.rollout.plan import PRODUCTION, VersionRecord, plan_rollout
@@ -134,6 +136,8 @@ def running(
         say("starting Redis and RabbitMQ …")
         store = exits.enter_context(redis(home=home("redis"), source=source, password=password))
         broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source, password=password))
+        if note := asyncio.run(priority_note(broker.url)):
+            say(f"note: {note}; `--servers conda-forge` downloads that version")
         stack = Stack(broker, store, data)
         say("opening the model registry …")
         with _opened_registry(stack, say) as registry:

@@ -14,14 +14,13 @@ from aiormq.exceptions import (
 )
 
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
-from heimdall.amqp.nodes import Rotation
 from heimdall.doctor import passwords
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from heimdall.wire.job import EXCHANGE
-from heimdall.wire.urls import split_urls
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, on_next_node, unavailable
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S
+from worker.amqp.release import connect_to_any, missing_priorities, version_of
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import (
     BINDING,
@@ -70,15 +69,8 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
         The result of each check.
     """
     url = settings.amqp_url.get_secret_value()
-
-    async def connected(node: str) -> StreamConnection:
-        try:
-            return await connect(node, f"heimdall doctor {settings.instance}")
-        except LOST as error:
-            raise unavailable(node, error) from error
-
     try:
-        connection = await on_next_node(Rotation(split_urls(url)), connected)
+        connection = await connect_to_any(url, f"heimdall doctor {settings.instance}")
     except Unavailable as error:
         yield BROKER.wrong("connection", str(error), _connection_remedy(str(error)))
         yield BROKER.skipped("exchanges, queues and rights", "no connection")
@@ -179,9 +171,8 @@ async def _tried(
 
 def _release(connection: StreamConnection, settings: Settings) -> Finding:
     transport: Any = connection.transport
-    underlay = transport.connection
-    version = str(underlay.server_properties.get("version", "0"))
-    found = f"RabbitMQ {version}, frames of {underlay.connection_tune.frame_max} bytes"
+    version = version_of(connection)
+    found = f"RabbitMQ {version}, frames of {transport.connection.connection_tune.frame_max} bytes"
     if older(version, _RELEASE):
         return BROKER.wrong("connection", found, f"RabbitMQ {_RELEASE} or later is needed")
     if not older(version, _SMALLER_MESSAGES) and settings.max_body_bytes > _MESSAGE_BYTES:
@@ -190,7 +181,8 @@ def _release(connection: StreamConnection, settings: Settings) -> Finding:
             f"{found}; its messages are limited to {_MESSAGE_BYTES} bytes by default",
             f"raise max_message_size to HEIMDALL_MAX_BODY_BYTES {settings.max_body_bytes}, or lower that",
         )
-    return BROKER.well("connection", found)
+    missing = missing_priorities(version)
+    return BROKER.well("connection", f"{found}; {missing}" if missing else found)
 
 
 def _named(route: Route) -> str:

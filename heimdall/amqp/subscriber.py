@@ -70,6 +70,7 @@ class Feed:
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         channel.close_callbacks.add(self._on_close)
         self._bare: BareChannel
+        self._taken = self._acknowledged = 0
         self._watching = asyncio.create_task(self._watch_binding(sentinel))
 
     async def start(self) -> None:
@@ -83,10 +84,17 @@ class Feed:
         if message is None:
             return None
         assert message.delivery_tag is not None
-        if self.arrived.empty() or message.delivery_tag % (_HELD // 2) == 0:  # Under load, many at once.
+        self._taken = message.delivery_tag
+        if self._taken - self._acknowledged >= _HELD // 2:
             with self.lost_on_error():
-                await self._bare.basic_ack(message.delivery_tag, multiple=True)
+                await self._acknowledge()
         return RawEvent(message.routing_key or "", message.body)
+
+    async def _acknowledge(self) -> None:
+        """Acknowledge all events taken so far. One acknowledgement per event would wake up the broker each time."""
+        if self._taken > self._acknowledged:
+            self._acknowledged = self._taken
+            await self._bare.basic_ack(self._taken, multiple=True)
 
     @contextmanager
     def lost_on_error(self) -> Iterator[None]:
@@ -119,6 +127,7 @@ class Feed:
         with self.lost_on_error():
             while True:
                 await asyncio.sleep(BINDING_CHECK_S)
+                await self._acknowledge()  # The broker closes a channel that holds an event for too long.
                 published = probe is not None and await _purge(probe)
                 if await _purge(sentinel):
                     if probe is not None:

@@ -11,6 +11,7 @@ from typing import Any, cast
 from xml.etree import ElementTree as ET
 
 import aio_pika
+import aiormq
 import orjson
 import pytest
 import redis as redis_client
@@ -130,6 +131,25 @@ async def test_event_of_a_batch_job_includes_the_batch_item_index(amqp_url: str,
         await teller.tell(COMPLETE, sample | batch["predictions"][0])
         heard.append(await first)
     assert heard[0].data.sample == 0
+
+
+async def test_subscriber_acknowledges_in_bulk_and_leaves_nothing_unacknowledged(amqp_url, teller, monkeypatch) -> None:
+    """More events than the prefetch arrive, and the last ones are acknowledged although no others follow."""
+    tags, basic_ack = [], aiormq.Channel.basic_ack
+
+    async def noted(channel, tag, **options):
+        tags.append(tag)
+        await basic_ack(channel, tag, **options)
+
+    monkeypatch.setattr(aiormq.Channel, "basic_ack", noted)
+    ready = asyncio.Event()
+    async with aclosing(follow(amqp_url, on_ready=ready.set)) as events:
+        first = asyncio.create_task(anext(events))
+        await ready.wait()
+        await teller.locate("job", times=450)
+        heard = [await first] + [await anext(events) for _ in range(449)]
+        await until(lambda: tags[-1] == len(heard))
+    assert len(tags) < len(heard) / 4
 
 
 async def test_event_subscriber_reconnects_after_a_lost_connection(amqp_url: str, teller: Teller) -> None:

@@ -1,7 +1,5 @@
 """`heimdall gateway`: offer jobs, results and events over HTTP."""
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -11,6 +9,7 @@ from yarl import URL
 from heimdall.amqp.channel import check_routing_key, check_url
 from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.commands.common import parameters as p
+from heimdall.commands.common.event_loop import run_server
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.commands.common.parameters import option
@@ -144,8 +143,7 @@ def gateway(  # noqa: PLR0913 - a command's options
         def ready(address: str) -> None:
             typer.echo(f"gateway: {address}")
 
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            runner.run(serve(options, host, port, ready))
+        run_server(serve(options, host, port, ready))
     raise typer.Exit(ExitCode.DONE)
 
 
@@ -169,11 +167,3 @@ def _tokens(file: Path | None, text: str | None) -> str | None:
         return text or None
     where = f"--tokens {file}"
     return decode_text(read_bytes(file, where), where)
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop  # noqa: PLC0415 - optional, for speed
-    except ImportError:
-        return None
-    return uvloop.new_event_loop

@@ -1,6 +1,5 @@
 """`heimdall map`: show live results on a map in the browser."""
 
-import asyncio
 import re
 from importlib.util import find_spec
 from typing import Annotated, Final
@@ -10,6 +9,7 @@ from yarl import URL
 
 from heimdall.amqp.channel import check_url
 from heimdall.commands.common import parameters as p
+from heimdall.commands.common.event_loop import run_server
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.commands.common.parameters import URL_HELP, option
@@ -74,7 +74,7 @@ def map_command(  # noqa: PLR0913 - a command's options
             typer.echo(f"map: {page}")
             messages.print(f"showing results at {feeds.broker}; Ctrl-C ends", style="dim", soft_wrap=True)
 
-        asyncio.run(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
+        run_server(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)
 
 

@@ -14,8 +14,8 @@ _USAGE_EXIT_CODE: Final = 2
 
 def main() -> int:
     """Run the worker, and return its exit code."""
-    if find_spec("heimdall.shadowing") is not None:  # Releases up to 0.6.0 lack it.
-        from heimdall.shadowing import why_hidden  # noqa: PLC0415
+    if find_spec("heimdall.support") is not None:  # Releases up to 0.6.0 lack it.
+        from heimdall.support.shadowing import why_hidden  # noqa: PLC0415
 
         if reason := why_hidden(_SERVICE):
             sys.stderr.write(f"heimdall-worker: {reason}\n")

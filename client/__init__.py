@@ -4,7 +4,7 @@ from pkgutil import extend_path
 
 import heimdall
 from heimdall import *  # noqa: F403 - re-exports the names in `__all__`
-from heimdall.aliases import alias_modules
+from heimdall.support.aliases import alias_modules
 
 # A project's own folder of this name, without `__init__.py`, stays importable.
 __path__ = extend_path(__path__, __name__)  # noqa: F405 - every package has it

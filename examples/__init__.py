@@ -4,7 +4,7 @@ import runpy
 import sys
 from importlib import import_module
 
-from heimdall.aliases import alias_modules
+from heimdall.support.aliases import alias_modules
 
 alias_modules(
     {f"examples.band.{name}": f"bench.accuracy.band.{name}" for name in ("scenes", "scoring", "stations")}

@@ -8,10 +8,10 @@ from heimdall.amqp.reconnecting import DEFAULT_CONNECT_TIMEOUT_S
 from heimdall.capture import Capture
 from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.loop_thread import LoopThread
 from heimdall.options import JobOptions, PublishOptions
 from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable
+from heimdall.support.loop_thread import LoopThread
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import BatchResult, LocalizationResult
 

@@ -11,12 +11,12 @@ from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError, LocalizationError
-from heimdall.job_errors import JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.local import require_extra
 from heimdall.options import Circle
 from heimdall.steps.pipeline import before_transport
 from heimdall.steps.prepare import Locatable, job_of
+from heimdall.support.job_errors import JobError
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import Coordinates
 from heimdall.wire.validation import explain

@@ -5,10 +5,10 @@ from dataclasses import KW_ONLY, dataclass
 
 from pydantic import Field
 
-from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError
 from heimdall.geo.local_frame import LocalFrame
+from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import frame_of
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals

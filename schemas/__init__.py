@@ -5,7 +5,7 @@
 
 from pkgutil import extend_path
 
-from heimdall.aliases import alias_modules
+from heimdall.support.aliases import alias_modules
 
 # A project's own folder of this name, without `__init__.py`, stays importable.
 __path__ = extend_path(__path__, __name__)

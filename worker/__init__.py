@@ -2,7 +2,7 @@
 
 from pkgutil import extend_path
 
-from heimdall.aliases import alias_modules
+from heimdall.support.aliases import alias_modules
 
 # A project's own folder of this name, without `__init__.py`, stays importable.
 __path__ = extend_path(__path__, __name__)
@@ -30,7 +30,7 @@ alias_modules(
         "worker.model.contract": "heimdall.model.contract.document",
         "worker.model.contract_inputs": "heimdall.model.contract.inputs",
         "worker.model.items": "heimdall.model.receiver_rows",
-        "worker.tasks": "heimdall.tasks",
+        "worker.tasks": "heimdall.support.tasks",
         "worker.rollout.files": "heimdall.model.files",
     },
     renamed={

@@ -1,4 +1,4 @@
-"""Service-level exceptions. Errors of individual jobs are in `heimdall.job_errors`."""
+"""Service-level exceptions. Errors of individual jobs are in `heimdall.support.job_errors`."""
 
 from typing import ClassVar
 

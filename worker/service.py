@@ -12,7 +12,7 @@ import structlog
 
 from heimdall.amqp.watched import CLOSE_TIMEOUT_S
 from heimdall.errors import HeimdallError
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.session import AmqpSession
 from worker.batch.fault_check import FaultCheck

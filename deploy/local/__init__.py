@@ -6,7 +6,7 @@ The code that runs local servers is in `worker.stack`.
 from importlib import import_module
 from typing import Any
 
-from heimdall.aliases import alias_modules
+from heimdall.support.aliases import alias_modules
 
 alias_modules({"deploy.local.process": "worker.stack.process"})
 

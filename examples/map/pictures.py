@@ -22,7 +22,7 @@ from examples.map.browser import browser, counts, emulate, screenshot, until
 from examples.map.demo import USER, RunningMap, running_map
 from examples.map.sources import publish_sources
 from heimdall.simulation.network import TORINO
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from worker.stack import ServiceProcess, Stack
 
 IMAGES: Final = Path("docs/images")

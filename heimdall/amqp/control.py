@@ -18,7 +18,7 @@ from heimdall.amqp.channel import check_url, nodes_of, user_of
 from heimdall.amqp.connect import broker_errors, open_connection, was_cancelled
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.errors import BrokerUnreachable
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
 
 ROLL_CALL_S: Final = 1.0

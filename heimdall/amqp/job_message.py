@@ -15,7 +15,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.options import Place
-from heimdall.quantities import MAY_BE_METRES, parse_length_m, parse_place
+from heimdall.text.quantities import MAY_BE_METRES, parse_length_m, parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
 from heimdall.wire.geo import Point

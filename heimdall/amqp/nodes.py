@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, TypeVar
 
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 
 Node = TypeVar("Node")
 Opened = TypeVar("Opened")

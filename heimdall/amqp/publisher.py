@@ -20,7 +20,7 @@ from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
 from heimdall.options import places
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ import orjson
 import typer
 from rich.table import Table
 
-from heimdall.assumptions import Assumptions, clock_sigma_m
 from heimdall.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
 from heimdall.calibration.misfit import FittedClock, doubts, missing_altitudes, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
@@ -34,13 +33,14 @@ from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sidecars import expanded
 from heimdall.omissions import InputReport
-from heimdall.quantities import parse_place
+from heimdall.receivers.assumptions import Assumptions, clock_sigma_m
 from heimdall.receivers.clock import UNCALIBRATED
 from heimdall.receivers.listed import frame_of, listed
 from heimdall.receivers.table import receivers_table
 from heimdall.stamps.stream import open_arrivals
+from heimdall.support.whole_files import write_whole
+from heimdall.text.quantities import parse_place
 from heimdall.transmission import Transmission
-from heimdall.whole_files import write_whole
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrivals
 from heimdall.wire.text import printable

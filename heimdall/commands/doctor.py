@@ -16,7 +16,7 @@ from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Finding, Findings
 from heimdall.doctor.view import document, is_wrong, line, summary
 from heimdall.errors import CaptureError
-from heimdall.shadowing import why_hidden
+from heimdall.support.shadowing import why_hidden
 from heimdall.wire.job import ROUTING_KEY
 
 _EXAMINATIONS: Final = "heimdall.doctor"

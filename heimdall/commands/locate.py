@@ -30,10 +30,8 @@ from heimdall.files.load import JOB_BYTES
 from heimdall.files.notes import UNREADABLE
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
-from heimdall.quantities import parse_rate
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
@@ -42,7 +40,9 @@ from heimdall.steps.prepare import check_within, job_of, prepared
 from heimdall.steps.read import Recordings, Stamps, usable
 from heimdall.steps.review import Review
 from heimdall.steps.search import Monitor, Search
+from heimdall.text.quantities import parse_rate
 from heimdall.transmission import Transmission
+from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
 

@@ -26,6 +26,7 @@ from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.spellings import is_window_rate, warn
 from heimdall.commands.publish_progress import Progress
+from heimdall.commands.publish_windows import Publishing, RecordingOptions
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.combine import open_scenes
 from heimdall.files.folders import POLL_S, SETTLED_S, WatchedFolder, files_in
@@ -34,12 +35,11 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.files.sources import Source, check
 from heimdall.files.windows import Windows
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
-from heimdall.publishing import Publishing, RecordingOptions
-from heimdall.quantities import parse_quantity, parse_rate
 from heimdall.steps.prepare import check_within
+from heimdall.text.quantities import parse_quantity, parse_rate
+from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.text import printable

@@ -11,12 +11,12 @@ import typer
 from rich import progress as bars
 from rich.console import Console
 
-from heimdall.assumptions import clock_sigma_m
+from heimdall.commands.publish_windows import Confirmed, Publishing
 from heimdall.files.notes import log_notes
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
 from heimdall.omissions import InputReport
-from heimdall.publishing import Confirmed, Publishing
+from heimdall.receivers.assumptions import clock_sigma_m
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 

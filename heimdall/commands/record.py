@@ -12,10 +12,10 @@ from heimdall.commands.common.messages import stderr
 from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
-from heimdall.quantities import parse_quantity
 from heimdall.recorder.connection import Address
 from heimdall.recorder.folder import Folder
 from heimdall.recorder.recording import Plan, Recorder, TooFewReceivers
+from heimdall.text.quantities import parse_quantity
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _FREQUENCIES_HZ: Final = (5e3, 1e11)

@@ -16,9 +16,9 @@ from heimdall.demo.locating import Located, locate_all, locate_here
 from heimdall.demo.report import summary, table_of, write_outputs
 from heimdall.errors import HeimdallError
 from heimdall.local import Locator
-from heimdall.shadowing import why_hidden
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import Conditions
+from heimdall.support.shadowing import why_hidden
 
 WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
 SERVERS: Final = "heimdall.servers"

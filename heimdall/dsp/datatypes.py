@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from heimdall.dsp.kernels import kernel
-from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.support.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import Datatype
 
 # One complex sample of one channel as a single word, so that de-interleaving moves words instead of components.

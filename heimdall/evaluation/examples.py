@@ -10,10 +10,10 @@ from heimdall.evaluation.labels import Label, Labelled, NoLabel, read_labels, re
 from heimdall.files.load import load, load_scenes
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
-from heimdall.job_errors import JobError, SampleRateMismatch
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.extraction import FeatureExtractor, ItemFeatures
 from heimdall.omissions import InputReport
+from heimdall.support.job_errors import JobError, SampleRateMismatch
 from heimdall.wire.text import printable
 
 _UNLABELLED: Final = "recordings without ground truth"

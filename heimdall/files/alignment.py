@@ -6,7 +6,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
@@ -26,6 +25,7 @@ from heimdall.files.spans import (
 from heimdall.files.windows import Stretch
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
+from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver

@@ -7,7 +7,6 @@ from os import PathLike
 from pathlib import Path
 from typing import Final
 
-from heimdall.assumptions import clock_sigma_m
 from heimdall.capture import with_time_sigma
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
@@ -25,6 +24,7 @@ from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
 from heimdall.omissions import InputReport
 from heimdall.option_names import for_caller
+from heimdall.receivers.assumptions import clock_sigma_m
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 

@@ -4,10 +4,10 @@ import math
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from heimdall.assumptions import Assumptions
 from heimdall.capture import Capture, normalise_receivers_and_time
 from heimdall.errors import CaptureError
 from heimdall.iq import normal_datatype
+from heimdall.receivers.assumptions import Assumptions
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS

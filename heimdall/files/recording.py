@@ -10,7 +10,6 @@ from typing import Final
 import numpy as np
 from pydantic import JsonValue
 
-from heimdall.assumptions import Assumptions, SpanS, overridden_m
 from heimdall.capture import Capture, CaptureSamples, scaled, with_time_sigma
 from heimdall.dsp.streamed import Stream, StreamedSamples
 from heimdall.files.notes import Routine
@@ -18,6 +17,7 @@ from heimdall.files.reading import Loaded, ReadOptions, Window, retuned
 from heimdall.files.samples import JoinedSamples, Samples
 from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes
+from heimdall.receivers.assumptions import Assumptions, SpanS, overridden_m
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver

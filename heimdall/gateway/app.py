@@ -19,7 +19,7 @@ from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
 from heimdall.gateway.submission import TRACE_HEADERS
 from heimdall.gateway.tokens import Role
-from heimdall.http_server import Guard
+from heimdall.support.http_server import Guard
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
 from heimdall.wire.time import format_datetime_ns
 

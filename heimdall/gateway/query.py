@@ -9,7 +9,8 @@ from starlette.datastructures import QueryParams
 from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.gateway.problems import GatewayProblem
-from heimdall.quantities import given_receivers, parse_quantity
+from heimdall.receivers.given import given_receivers
+from heimdall.text.quantities import parse_quantity
 from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, Priority, SessionId
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.time import parse_datetime_ns

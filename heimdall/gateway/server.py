@@ -13,7 +13,7 @@ from heimdall.gateway.app import make_app
 from heimdall.gateway.connections import Connections
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.service import Gateway
-from heimdall.http_server import BACKLOG, UvicornServer, listening, on_end, url_of
+from heimdall.support.http_server import BACKLOG, UvicornServer, listening, on_end, url_of
 
 _COLLECT_AFTER: Final = 50_000
 """Number of allocations between garbage collections.

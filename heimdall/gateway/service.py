@@ -25,9 +25,9 @@ from heimdall.gateway.query import JobQuery
 from heimdall.gateway.submission import Submission
 from heimdall.gateway.tokens import Caller, Role, everybody
 from heimdall.gateway.workers import ReloadOrder, WorkerPages, reload
-from heimdall.job_errors import JobError
 from heimdall.outcomes import Outcomes
-from heimdall.tasks import cancel_all
+from heimdall.support.job_errors import JobError
+from heimdall.support.tasks import cancel_all
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
 

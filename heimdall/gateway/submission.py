@@ -21,9 +21,9 @@ from heimdall.gateway.tokens import Caller
 from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.jobs.reading import read_json
-from heimdall.quantities import parse_within
 from heimdall.steps import pipeline
 from heimdall.steps.prepare import job_of
+from heimdall.text.quantities import parse_within
 from heimdall.transmission import Job, frame_of_job
 from heimdall.wire.job import (
     JSON_CONTENT_TYPE,

@@ -13,9 +13,16 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import ValidationError
 
-from heimdall.job_errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
 from heimdall.jobs.json_iq import read_json_iq
 from heimdall.jobs.recording import JobDataset, StatedArrivals
+from heimdall.support.job_errors import (
+    JobError,
+    MalformedIq,
+    MalformedMetadata,
+    NonFiniteIq,
+    TooLarge,
+    UnsupportedDatatype,
+)
 from heimdall.wire.geo import Receiver, Receivers
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arrivals, JsonJob
 from heimdall.wire.problems import ProblemError

@@ -9,7 +9,7 @@ from pydantic import TypeAdapter
 
 from heimdall.dsp.datatypes import checked, decode
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
-from heimdall.job_errors import TooLarge
+from heimdall.support.job_errors import TooLarge
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.transmitter import Transmitter, Within

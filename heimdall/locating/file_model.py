@@ -9,7 +9,6 @@ from typing import Final
 from heimdall.capture import Capture
 from heimdall.dsp.progress import reporting_progress
 from heimdall.errors import LocalizationError, ModelRejected
-from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.digests import digest_with
 from heimdall.locating.captures import read_job
 from heimdall.locating.cores import using_all_cores
@@ -28,6 +27,7 @@ from heimdall.locating.results import (
 from heimdall.locating.runs import Run, Sample, StepTimes, samples_of, split
 from heimdall.model.files import file_digest
 from heimdall.model.session import SessionOptions
+from heimdall.support.job_errors import InferenceFailed, JobError
 from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.problems import Problem
 

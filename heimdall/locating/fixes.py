@@ -6,7 +6,6 @@ from typing import Self
 
 import numpy as np
 
-from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
 from heimdall.locating.quality import Assessment, assess
@@ -14,6 +13,7 @@ from heimdall.locating.signal_warnings import Row
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import ReceiverRows
+from heimdall.support.job_errors import InferenceFailed, JobError
 from heimdall.wire.job import JobHeaders
 
 

@@ -10,13 +10,13 @@ from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import JobError
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
 from heimdall.model.files import CONTRACT_NAME, contract_beside, is_json_file
 from heimdall.model.golden import fix_deviation
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.support.job_errors import JobError
 from heimdall.wire.validation import explain
 
 _MAX_REPORTED: Final = 3

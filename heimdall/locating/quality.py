@@ -17,7 +17,6 @@ from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, second_position, unit_vectors
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, coordinates_of, count_sites, describe_sites, shared_sites
-from heimdall.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
 from heimdall.locating.members import Members
@@ -38,6 +37,7 @@ from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.model.receiver_rows import ReceiverRows
+from heimdall.support.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 

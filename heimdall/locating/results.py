@@ -9,12 +9,12 @@ from typing import Final
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.geo.local_frame import LocalFrame
-from heimdall.job_errors import JobError
 from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.locating.members import Members, encode_members
 from heimdall.locating.receivers import receiver_json
+from heimdall.support.job_errors import JobError
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns

@@ -8,11 +8,11 @@ from typing import Final, Self
 
 import numpy as np
 
-from heimdall.job_errors import JobError
 from heimdall.locating.fixes import JobSpec, RawOutput
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
 from heimdall.model.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
+from heimdall.support.job_errors import JobError
 
 TIMED_TOGETHER_IQ: Final = 1 << 19
 """Maximum number of IQ samples whose features are computed in one call, if the model uses times of arrival.

@@ -16,7 +16,7 @@ from heimdall.amqp.subscriber import listen
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
 from heimdall.map.workers import Workers, ask_workers
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 
 logger = logging.getLogger(__name__)
 

@@ -12,13 +12,13 @@ from shapely.geometry import box, shape
 from shapely.geometry.base import BaseGeometry
 
 from heimdall.geo.wgs84 import distance_m
-from heimdall.job_errors import MalformedMetadata, NeedsIq, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
 from heimdall.model.receiver_rows import slot_rows
+from heimdall.support.job_errors import MalformedMetadata, NeedsIq, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.problems import ProblemError
 

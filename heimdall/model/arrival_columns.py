@@ -22,9 +22,9 @@ from heimdall.dsp.progress import report_progress
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.geo.receiver_geometry import longest_baseline_m
-from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
 from heimdall.model.propagation import stated_propagation
+from heimdall.support.job_errors import NonFiniteIq
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import Signal
 from heimdall.wire.transmitter import Transmitter

@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 from heimdall.dsp.crop_pad import crop_or_pad
 from heimdall.dsp.receiver_features import ReceiverFeatures, mean_power
 from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.job_errors import NonFiniteIq
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import (
@@ -31,6 +30,7 @@ from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, Measures
 from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
 from heimdall.model.stated_arrivals import STATED_DELAY
+from heimdall.support.job_errors import NonFiniteIq
 
 Tensors = dict[str, NDArray[np.generic]]
 

@@ -15,8 +15,8 @@ from heimdall.receivers.names import named_in
 from heimdall.receivers.table import read_receivers, receivers_table
 from heimdall.recorder.protocol import SAMPLE_BYTES, Block
 from heimdall.recorder.table import with_rows
+from heimdall.support.whole_files import write_whole
 from heimdall.text.documents import read_bytes
-from heimdall.whole_files import write_whole
 from heimdall.wire.geo import Receiver
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9]+")

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 import orjson
 from pydantic import ValidationError
 
-from heimdall.assumptions import Assumptions, overridden_m
 from heimdall.errors import CaptureError
+from heimdall.receivers.assumptions import Assumptions, overridden_m
 from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
 from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of

@@ -10,12 +10,12 @@ from typing import Any, Final
 import numpy as np
 import orjson
 
-from heimdall.assumptions import Assumptions
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, Floats, directions, range_sigma_m
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.locating.members import encode_members
 from heimdall.option_names import for_caller
+from heimdall.receivers.assumptions import Assumptions
 
 Fix = Mapping[str, Any]
 """The JSON fields of a fix."""

@@ -12,7 +12,6 @@ from pydantic import ValidationError
 from heimdall.amqp.job_message import check_job_id, check_priority, new_job_id, truth_headers
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
-from heimdall.loop_thread import LoopThread
 from heimdall.options import JobOptions, check_options, with_priority
 from heimdall.steps.complete import Answer, Outcome
 from heimdall.steps.pipeline import Request, after_transport, before_transport, with_job_id
@@ -20,6 +19,7 @@ from heimdall.steps.prepare import Locatable, job_of
 from heimdall.steps.queue import Messenger, QueueTransport
 from heimdall.steps.resample import resampled, should_resample
 from heimdall.steps.review import Review
+from heimdall.support.loop_thread import LoopThread
 from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.result import JobResult

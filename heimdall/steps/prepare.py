@@ -15,7 +15,7 @@ from heimdall.files.reading import Loaded
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.omissions import InputReport
 from heimdall.options import Circle
-from heimdall.quantities import parse_within
+from heimdall.text.quantities import parse_within
 from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals

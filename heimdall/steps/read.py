@@ -19,7 +19,6 @@ from heimdall.files.notes import LeftOut, NotChosen, Routine, count_notes, log_n
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.option_names import for_caller
 from heimdall.stamps.lines import pieces_of
@@ -28,6 +27,7 @@ from heimdall.stamps.stream import ArrivalsStream, open_arrivals
 from heimdall.steps.prepare import transmission_of
 from heimdall.steps.review import as_faulty_row
 from heimdall.transmission import Receipt, Transmission
+from heimdall.watching.journal import Journal
 from heimdall.watching.pace import Pace
 from heimdall.watching.scenes import SceneWatcher, check_folders
 from heimdall.wire.geo import Receiver

@@ -4,12 +4,12 @@ from dataclasses import replace
 from typing import Final
 
 from heimdall.errors import CaptureError, LocalizationError
-from heimdall.job_errors import FaultyRow
 from heimdall.omissions import InputReport
 from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
 from heimdall.steps.assumptions import ASSUMPTION_CODES
 from heimdall.steps.complete import Outcome
+from heimdall.support.job_errors import FaultyRow
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.options import JobOptions, with_priority
 from heimdall.steps.complete import Outcome, report_warnings
@@ -20,6 +19,7 @@ from heimdall.steps.locate import Backend, Progress, locate_batch
 from heimdall.steps.pool import NOT_FOR_IQ
 from heimdall.steps.prepare import job_of, named_error, prepared
 from heimdall.transmission import Transmission
+from heimdall.watching.journal import Journal
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 if TYPE_CHECKING:

@@ -16,14 +16,14 @@ from heimdall.exports.export import Export, ExportOptions
 from heimdall.exports.geojson import GeojsonCollection, GeojsonSequence, track_members
 from heimdall.exports.kml import Kml
 from heimdall.exports.table import CsvTable
-from heimdall.job_errors import Expired, MalformedMetadata
 from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
 from heimdall.output.page.document import Page
 from heimdall.output.places import swap_hint
 from heimdall.output.wording import frame_of_fix
-from heimdall.quantities import parse_mark
 from heimdall.steps.complete import Outcome
 from heimdall.steps.track import Tracking, place_in_time
+from heimdall.support.job_errors import Expired, MalformedMetadata
+from heimdall.text.quantities import parse_mark
 from heimdall.wire.problems import Problem
 
 logger = logging.getLogger(__name__)

@@ -16,7 +16,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisClusterException, RedisError, ResponseError
 
 from heimdall.store.sentinels import Sentinels
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from heimdall.wire.urls import RedisAddress, redis_address
 
 Word = bytes | str | int | float

@@ -8,7 +8,7 @@ from redis.asyncio import Redis, Sentinel
 from redis.asyncio.sentinel import MasterNotFoundError
 from redis.exceptions import AuthenticationError, RedisError
 
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 
 Address = tuple[str, int]
 

@@ -21,10 +21,10 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
 from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
+from heimdall.watching.journal import Journal
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from blake3 import blake3
 
-from heimdall.job_errors import Expired
+from heimdall.support.job_errors import Expired
 from worker.amqp.message import Message
 from worker.batch.admission import refuse
 from worker.jobs.delivery import read_delivery

@@ -3,8 +3,8 @@ import tracemalloc
 
 import pytest
 
-from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.support.job_errors import JobError
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES
 from tests.fuzz import field_tables
 from worker.amqp.tables import read_table

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.job_errors import JobError, MalformedIq
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import decode_capture
+from heimdall.support.job_errors import JobError, MalformedIq
 from heimdall.wire.sigmf import Datatype
 from tests.fuzz.corpus import seeds
 from tests.fuzz.structured import run_inputs

@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 
 from heimdall import Calibration, CaptureError, load, locate, read_receivers
 from heimdall.cli import app
+from heimdall.commands.publish_windows import Publishing, RecordingOptions
 from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import as_document, evaluate, read_report
 from heimdall.exports.cot import CotEvents
@@ -24,12 +25,11 @@ from heimdall.exports.geojson import GeojsonSequence, track_members
 from heimdall.files.folders import identity
 from heimdall.files.windows import Stretch, Windows
 from heimdall.gateway.workers import WorkerPages
-from heimdall.journal import Journal
 from heimdall.outcomes import read_outcome
 from heimdall.output.entries import Found
-from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.tracking.tracks import Tracks
 from heimdall.watching import scenes
+from heimdall.watching.journal import Journal
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.labels import Annotation
 from heimdall.wire.time import parse_datetime_ns

@@ -20,7 +20,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
 from heimdall.geo.paths import travel_time_s
-from heimdall.loop_thread import LoopThread
+from heimdall.support.loop_thread import LoopThread
 
 DCF77 = (50.0152, 9.0112)
 PLACES = {

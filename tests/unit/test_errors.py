@@ -2,9 +2,9 @@ import pickle
 
 import pytest
 
-from heimdall import job_errors as errors
 from heimdall.errors import HeimdallError, LocalizationError, LocalizationTimeout, ModelRejected
-from heimdall.job_errors import InternalError, JobError
+from heimdall.support import job_errors as errors
+from heimdall.support.job_errors import InternalError, JobError
 from heimdall.wire.problems import ErrorCode, Problem, ProblemError, error_row
 from worker.errors import Unavailable
 

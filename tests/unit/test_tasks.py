@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from heimdall.amqp.watched import CLOSE_TIMEOUT_S
-from heimdall.tasks import cancel_all, shield
+from heimdall.support.tasks import cancel_all, shield
 from worker import service
 
 

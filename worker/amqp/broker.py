@@ -12,7 +12,7 @@ import structlog
 from aio_pika.abc import AbstractChannel
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.errors import Unavailable

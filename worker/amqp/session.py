@@ -16,7 +16,7 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
 from heimdall.amqp.connect import was_cancelled
-from heimdall.tasks import first_of
+from heimdall.support.tasks import first_of
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow

@@ -11,7 +11,7 @@ from aiormq.abc import AbstractChannel
 from aiormq.exceptions import DeliveryError
 from pamqp.commands import Basic
 
-from heimdall.tasks import shield
+from heimdall.support.tasks import shield
 from worker.amqp.publishing import DELIVERY_MODE, WINDOW, Confirm, Publication, fitted, max_payload
 from worker.amqp.stream import StreamConnection
 

@@ -10,13 +10,13 @@ from dataclasses import replace
 import structlog
 from blake3 import blake3
 
-from heimdall.job_errors import InternalError, JobError, TooLarge
 from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.locating.runs import Sample, StepTimes, samples_of
+from heimdall.support.job_errors import InternalError, JobError, TooLarge
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.jobs.delivery import Delivery

@@ -8,7 +8,6 @@ from typing import Final, Self
 import numpy as np
 import orjson
 
-from heimdall.job_errors import InferenceFailed, JobError, JobIdConflict
 from heimdall.jobs.digests import earlier_digests
 from heimdall.jobs.recording import decode_capture
 from heimdall.jobs.records import record
@@ -22,6 +21,7 @@ from heimdall.locating.results import (
     sample_at_fault,
 )
 from heimdall.locating.runs import Sample
+from heimdall.support.job_errors import InferenceFailed, JobError, JobIdConflict
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from worker.batch.admission import AdmittedJob, RefusedJob, job_error
 from worker.jobs.delivery import Delivery

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from worker.batch.plan import BatchPolicy
 
 Item = TypeVar("Item")

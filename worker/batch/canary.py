@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from heimdall.job_errors import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
 from heimdall.locating.fixes import LocatedSample
+from heimdall.support.job_errors import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, hand_over
 from worker.batch.answers import ComputedJob
 from worker.batch.threads import Lane, ResultT, TimeLimitedStage

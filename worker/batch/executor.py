@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from heimdall.job_errors import InferenceFailed
 from heimdall.locating.fixes import LocatedSample, RawOutput
 from heimdall.locating.runs import Run, Sample
 from heimdall.model.features import row_digest
+from heimdall.support.job_errors import InferenceFailed
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import PlannedRun

@@ -9,9 +9,9 @@ from typing import Final
 import structlog
 
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import InferenceFailed
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.loading import check_golden
+from heimdall.support.job_errors import InferenceFailed
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
 from worker.batch.recompute import locate_each

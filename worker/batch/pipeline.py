@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from heimdall.job_errors import CrashesWorker, JobError
-from heimdall.tasks import first_of
+from heimdall.support.job_errors import CrashesWorker, JobError
+from heimdall.support.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, job_error, refuse
 from worker.batch.answers import (

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final, TypeVar
 
-from heimdall.job_errors import TooLarge
 from heimdall.jobs.records import record
 from heimdall.locating.runs import Sample, split
+from heimdall.support.job_errors import TooLarge
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
 

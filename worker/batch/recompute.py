@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.locating.fixes import LocatedSample, RawOutput
 from heimdall.locating.runs import Run, Sample
+from heimdall.support.job_errors import InferenceFailed, JobError
 from worker.batch.admission import AdmissionRules, AdmittedJob, readmit
 from worker.batch.answers import ComputedJob, read_outputs
 from worker.batch.plan import ComputeLimits, PlannedRun, plan

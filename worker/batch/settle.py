@@ -15,9 +15,9 @@ from operator import not_
 import structlog
 
 from heimdall.geo.ellipse import sigma_area_m2
-from heimdall.job_errors import QuotaExceeded, TooLarge
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
+from heimdall.support.job_errors import QuotaExceeded, TooLarge
 from worker.amqp.outbox import Outbox
 from worker.amqp.publishing import Confirm
 from worker.amqp.session import AmqpSession

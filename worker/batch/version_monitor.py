@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
-from heimdall.job_errors import NoCommonSignal
+from heimdall.support.job_errors import NoCommonSignal
 from worker.batch.answers import ComputedJob
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import ProductionWatch

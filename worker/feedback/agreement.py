@@ -15,9 +15,9 @@ import numpy as np
 import orjson
 import structlog
 
-from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.locating.fixes import LocatedSample
 from heimdall.model.outputs import Estimate
+from heimdall.support.job_errors import InferenceFailed, JobError
 from worker.batch.answers import ComputedJob
 from worker.batch.canary import counts_as_failure
 from worker.batch.plan import ComputeLimits

@@ -10,7 +10,7 @@ import orjson
 from numpy.lib import format as npy
 from numpy.typing import NDArray
 
-from heimdall.job_errors import ClaimMismatch, MalformedIq, MalformedMetadata, UnsupportedDatatype
+from heimdall.support.job_errors import ClaimMismatch, MalformedIq, MalformedMetadata, UnsupportedDatatype
 from heimdall.wire.sigmf import Datatype, DatatypeError
 
 _COMPLEX: Final = {4: "cf32", 8: "cf64"}

@@ -14,8 +14,15 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
-from heimdall.job_errors import ClaimRefused, ClaimUnavailable, InternalError, JobError, MalformedEnvelope, TooLarge
-from heimdall.tasks import shield
+from heimdall.support.job_errors import (
+    ClaimRefused,
+    ClaimUnavailable,
+    InternalError,
+    JobError,
+    MalformedEnvelope,
+    TooLarge,
+)
+from heimdall.support.tasks import shield
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError

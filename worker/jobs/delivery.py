@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from pydantic import ValidationError
 
-from heimdall.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.jobs.records import record
+from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import (
     JOB_HEADERS,

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from heimdall.job_errors import MalformedEnvelope
+from heimdall.support.job_errors import MalformedEnvelope
 from worker.amqp.direct_reply import DIRECT, node_of
 from worker.amqp.publishing import Publication
 

@@ -12,7 +12,7 @@ from aio_pika.abc import AbstractChannel, AbstractIncomingMessage, AbstractQueue
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
-from heimdall.tasks import shield
+from heimdall.support.tasks import shield
 from heimdall.wire.control import (
     ALL_WORKERS,
     COMMAND,

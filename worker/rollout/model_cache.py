@@ -20,7 +20,7 @@ import orjson
 import structlog
 
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout, VersionRecord, is_change_expected
 from worker.rollout.registry.process import RegistryProcess

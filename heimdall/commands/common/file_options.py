@@ -11,7 +11,8 @@ from pydantic import ValidationError
 from heimdall.commands.common.parameters import panel
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
-from heimdall.quantities import given_receivers, parse_duration_ns, parse_length_m, parse_quantity, parse_rate
+from heimdall.receivers.given import given_receivers
+from heimdall.text.quantities import parse_duration_ns, parse_length_m, parse_quantity, parse_rate
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain

@@ -23,7 +23,7 @@ from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 from heimdall.option_names import naming_flags
-from heimdall.shadowing import why_hidden
+from heimdall.support.shadowing import why_hidden
 
 _OWN: Final = (
     "calibrate",

@@ -10,9 +10,9 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.messages import begins_a_file
 from heimdall.errors import CaptureError
 from heimdall.exports.export import DEFAULT_STALE_S, ExportOptions
-from heimdall.quantities import MAY_BE_METRES, parse_mark
 from heimdall.receivers.listed import frame_of
 from heimdall.steps.write import EXPORTS, Writing
+from heimdall.text.quantities import MAY_BE_METRES, parse_mark
 from heimdall.wire.geo import Receiver
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")

@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.parameters import panel
-from heimdall.quantities import parse_quantity
 from heimdall.stamps.rows import Given
+from heimdall.text.quantities import parse_quantity
 
 _option: Final = panel("Timestamps instead of IQ")
 Stationary = Annotated[

@@ -19,7 +19,7 @@ from heimdall.output.page.svg_map import text
 from heimdall.output.page.title import Title
 from heimdall.output.places import swap_hint, whereabouts
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival
 from heimdall.wire.time import parse_datetime_ns
 

@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.dsp.datatypes import decode, full_scale_fraction
-from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.support.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import MAX_CHANNELS, Datatype
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target

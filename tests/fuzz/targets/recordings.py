@@ -10,11 +10,11 @@ from unittest.mock import patch
 import numpy as np
 import orjson
 
-from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
+from heimdall.support.job_errors import JobError
 from heimdall.wire.problems import Problem
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from tests.fuzz.documents import recording_contract, slots_contract

@@ -21,12 +21,12 @@ from heimdall.band import roster
 from heimdall.cli import app
 from heimdall.files.folders import WatchedFolder
 from heimdall.geo.wgs84 import distance_m, enu_to_wgs84
-from heimdall.journal import Journal
 from heimdall.output.entries import Found
 from heimdall.output.page import document, maps
 from heimdall.steps import read
 from heimdall.tracking.track import Track
 from heimdall.watching import pace
+from heimdall.watching.journal import Journal
 from heimdall.wire.result import Coordinates
 from heimdall.wire.time import later
 from tests.support import rooftops

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from heimdall.job_errors import InferenceFailed
 from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.support.job_errors import InferenceFailed
 from tests.support.faulty_models import hanging
 from tests.support.waiting import until
 from worker.batch.canary import CanaryLane

@@ -7,7 +7,7 @@ import threading
 import numpy as np
 import pytest
 
-from heimdall.job_errors import InferenceFailed
+from heimdall.support.job_errors import InferenceFailed
 from tests.support.graphs import LINEAR, Shape, load, tone
 from tests.support.runs import admitted, filled_runs
 from tests.unit.jobs.messages import sigmf_message

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 from structlog.testing import capture_logs
 
-from heimdall.job_errors import NoCommonSignal
 from heimdall.locating.loading import load_model
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
+from heimdall.support.job_errors import NoCommonSignal
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 from tests.support.garbage import cyclic_garbage

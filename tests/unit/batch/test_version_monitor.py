@@ -3,7 +3,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from heimdall.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
+from heimdall.support.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
 from worker.batch.admission import Attempt

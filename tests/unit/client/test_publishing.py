@@ -13,12 +13,12 @@ import pytest
 from heimdall import BrokerUnreachable, LocalizationError, LocalizationTimeout, Problem, PublishRefused, ReadOptions
 from heimdall.commands.common.messages import stderr
 from heimdall.commands.publish_progress import Progress
+from heimdall.commands.publish_windows import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
 from heimdall.files.sources import Source, open_sources
 from heimdall.files.windows import Stretch, Windows
-from heimdall.job_errors import NoCommonSignal
-from heimdall.journal import Journal
 from heimdall.omissions import InputReport
-from heimdall.publishing import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
+from heimdall.support.job_errors import NoCommonSignal
+from heimdall.watching.journal import Journal
 from tests.unit.client.fakes import rate_mismatch
 
 RATE = 1000.0

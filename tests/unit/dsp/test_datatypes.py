@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from heimdall.dsp import datatypes
 from heimdall.dsp.datatypes import checked, decode, full_scale_fraction
-from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.support.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import Datatype
 
 NAMES = [

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load
+from heimdall.commands.publish_windows import Publishing, RecordingOptions
 from heimdall.files.folders import WatchedFolder
 from heimdall.files.readers import digital_rf
 from heimdall.files.sources import open_sources
 from heimdall.files.windows import Windows
-from heimdall.journal import Journal
-from heimdall.publishing import Publishing, RecordingOptions
+from heimdall.watching.journal import Journal
 
 h5py = pytest.importorskip("h5py")
 

@@ -9,8 +9,8 @@ import pytest
 from heimdall import ReadOptions
 from heimdall.files import folders
 from heimdall.files.folders import identity
-from heimdall.journal import Journal
 from heimdall.watching import scenes
+from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S, SceneWatcher
 from tests.unit.files.test_scenes import CENTRE, LISTED, NAMES, RATE, STATIONS, kiwi, sigmf
 

@@ -9,9 +9,10 @@ from heimdall import CaptureError, read_receivers
 from heimdall.geo.degrees import parse_degrees
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.maidenhead import cell_of, locator
-from heimdall.quantities import parse_place, parse_receiver
+from heimdall.receivers.given import parse_receiver
 from heimdall.receivers.listed import names_of
 from heimdall.receivers.table import position_cells
+from heimdall.text.quantities import parse_place
 
 
 @pytest.fixture

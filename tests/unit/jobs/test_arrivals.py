@@ -7,9 +7,9 @@ import pytest
 
 from examples.demo import MODELS
 from heimdall.errors import LocalizationError
-from heimdall.job_errors import MalformedMetadata
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.local import Locator
+from heimdall.support.job_errors import MalformedMetadata
 from heimdall.wire.job import Arrivals
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import NS_PER_M, UNIX_NS, Layout, builtin

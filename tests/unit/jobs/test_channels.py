@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from heimdall.job_errors import MalformedIq
+from heimdall.support.job_errors import MalformedIq
 from worker.jobs.channels import joined
 
 

@@ -5,9 +5,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.job_errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
 from heimdall.jobs.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
 from heimdall.jobs.recording import decode_capture
+from heimdall.support.job_errors import (
+    JobError,
+    MalformedIq,
+    MalformedMetadata,
+    NonFiniteIq,
+    TooLarge,
+    UnsupportedDatatype,
+)
 from heimdall.wire.problems import ErrorCode
 from tests.support.graphs import metadata, receivers, tone
 

@@ -10,7 +10,7 @@ import pytest
 from heimdall.amqp.subscriber import RawEvent
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from tests.support.waiting import until
 from tests.unit.map.test_state import fix
 

@@ -5,10 +5,10 @@ import numpy as np
 import pytest
 
 from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
+from heimdall.support.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract
 

@@ -14,10 +14,10 @@ from pyproj import Geod
 
 from heimdall.dsp.receiver_features import MeasurementSpec, receiver_features
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import TooFewSamples
 from heimdall.jobs.reading import read_sigmf
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.files import file_digest
+from heimdall.support.job_errors import TooFewSamples
 from tests.support.families import NETWORK, RATE
 from tests.support.graphs import record
 from tests.support.upstream import (

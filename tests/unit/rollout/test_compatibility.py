@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.locating.loading import load_model
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
+from heimdall.support.job_errors import JobError
 from tests.support.models import contract, metadata, tone
 from worker.rollout.compatibility import newly_refused
 

@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 from tests.support.children import children_in_process, use_real_children  # noqa: F401
 from tests.support.station import STATE
 from tests.support.waiting import until, wait_until

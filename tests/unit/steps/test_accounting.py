@@ -10,9 +10,9 @@ import pytest
 
 import heimdall
 from heimdall.files.combine import open_as_scene
-from heimdall.journal import Journal
 from heimdall.steps.prepare import prepared
 from heimdall.steps.read import Recordings
+from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import SceneWatcher
 from tests.support import rooftops, stamps, wandering
 from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run

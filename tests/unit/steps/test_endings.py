@@ -12,7 +12,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from tests.support import wandering
 from tests.support.stamps import RECEIVERS, stamps, table, uplinks
 from tests.support.waiting import wait_until

@@ -12,7 +12,7 @@ from functools import partial
 
 from heimdall.amqp.control import Fleet, Replies, all_of
 from heimdall.errors import BrokerUnreachable, HeimdallError, reason_of
-from heimdall.tasks import shield
+from heimdall.support.tasks import shield
 from worker.commands.ctl.order import Change, Choice, Order, Promotion
 from worker.commands.ctl.status import OrderStatus, parts_of
 from worker.errors import Unavailable

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from heimdall.job_errors import JobError
 from heimdall.locating.loading import load_model
 from heimdall.model.contract.document import Golden
 from heimdall.model.model import Model, golden_recording
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.session import SessionOptions
+from heimdall.support.job_errors import JobError
 from worker.child import Line, Tell
 from worker.rollout.contradiction import difference
 

@@ -13,7 +13,7 @@ from aio_pika.exceptions import AMQPError
 from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from worker.commands.dead import actions, view
 from worker.commands.dead import explain as dead_explain
 from worker.commands.dead import options as o

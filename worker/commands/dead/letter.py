@@ -15,8 +15,8 @@ from aio_pika.abc import AbstractIncomingMessage
 from blake3 import blake3
 from pydantic import ValidationError
 
-from heimdall.job_errors import JobError
 from heimdall.jobs.digests import digest_with, input_digest
+from heimdall.support.job_errors import JobError
 from heimdall.wire.claim import CLAIM_HEADER, claimed_digest
 from heimdall.wire.job import JOB_HEADERS, JOB_ID, JobHeaders
 from heimdall.wire.problems import DEAD_CODES

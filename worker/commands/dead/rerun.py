@@ -14,13 +14,13 @@ from typing import Final, TypeVar
 from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, LocatedSample, RawOutput, read_fixes
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
 from heimdall.model.receiver_rows import Item
+from heimdall.support.job_errors import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
 from worker.child import Line, Tell

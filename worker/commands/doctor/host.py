@@ -21,8 +21,8 @@ from onnxruntime.datasets import get_example
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.dsp.kernels import KernelsUnavailable, chosen_kernels
 from heimdall.errors import ModelRejected, reason_of
-from heimdall.job_errors import ClaimMissing, JobError
 from heimdall.model.session import OnnxSession
+from heimdall.support.job_errors import ClaimMissing, JobError
 from worker.config import Settings, ignored_variables, unknown_variables
 from worker.config.settings import variable_of
 from worker.factory import load_options

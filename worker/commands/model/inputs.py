@@ -14,13 +14,13 @@ from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
-from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
 from heimdall.model.files import MODEL_NAME, contract_beside, is_json_file
 from heimdall.solver import BUILTIN
+from heimdall.support.job_errors import JobError
 from heimdall.wire.validation import explain
 from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord

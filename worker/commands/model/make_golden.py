@@ -11,12 +11,12 @@ import orjson
 from rich.console import Console
 
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import Golden, ModelContract, Tolerance
 from heimdall.model.golden import in_tolerances, with_features_version
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.support.job_errors import JobError
 from worker.child import ChildLimits, Line, Tell, run_child
 from worker.commands.model.inputs import (
     Candidate,

@@ -11,7 +11,7 @@ import typer
 
 from heimdall.commands.common.parameters import option
 from heimdall.model.addresses import ADDRESS_HELP
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
 

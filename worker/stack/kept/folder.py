@@ -11,7 +11,7 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from worker.stack.errors import LocalStackError
 
 FORMAT_VERSION: Final = 2

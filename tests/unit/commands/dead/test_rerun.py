@@ -6,10 +6,10 @@ from dataclasses import asdict
 
 import pytest
 
-from heimdall.job_errors import NoCommonSignal
 from heimdall.model.contract.document import METADATA_KEY
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
+from heimdall.support.job_errors import NoCommonSignal
 from tests.support.graphs import record
 from worker.commands.dead.rerun import work
 from worker.commands.model.onnx_file import read_onnx

@@ -9,10 +9,10 @@ from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import metres_per_degree, wgs84_to_enu
-from heimdall.job_errors import NoCommonSignal
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import LARGER_THAN_EARTH, NOT_FINITE, Estimate, Estimates
+from heimdall.support.job_errors import NoCommonSignal
 from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, metres, run_batch, synthetic_recordings

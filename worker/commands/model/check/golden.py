@@ -8,12 +8,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.wgs84 import metres_per_degree
-from heimdall.job_errors import JobError
 from heimdall.model.contract.document import Golden
 from heimdall.model.golden import fix_deviation, in_tolerances
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimates
 from heimdall.model.receiver_rows import Item
+from heimdall.support.job_errors import JobError
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, metres, run_batch
 

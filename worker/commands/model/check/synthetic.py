@@ -9,7 +9,6 @@ import numpy as np
 from numpy.typing import NDArray
 from shapely.geometry import box, shape
 
-from heimdall.job_errors import JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract, Origin
@@ -18,6 +17,7 @@ from heimdall.model.contract.receivers import slot_receivers
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimates
+from heimdall.support.job_errors import JobError
 from heimdall.wire.geo import Point, Receiver
 
 KINDS: Final = ("silence", "noise", "tone", "loud noise")

@@ -10,7 +10,7 @@ import orjson
 from heimdall.commands.common.messages import stderr, stdout, write_out
 from heimdall.evaluation.examples import find_recordings
 from heimdall.model.files import MODEL_NAME, contract_beside
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 from worker.child import ChildLimits, Line, run_child
 from worker.commands.model.inputs import Candidate, NoSuchModel, contract_document
 from worker.commands.model.quantize.report import Comparison

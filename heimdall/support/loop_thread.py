@@ -9,7 +9,7 @@ from threading import Lock, Thread
 from typing import Any, TypeVar
 
 from heimdall.errors import HeimdallError
-from heimdall.tasks import cancel_all
+from heimdall.support.tasks import cancel_all
 
 Value = TypeVar("Value")
 

@@ -27,7 +27,7 @@ from typing import IO, Final, Self
 
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.files.sidecars import is_file
-from heimdall.whole_files import write_whole
+from heimdall.support.whole_files import write_whole
 
 _NAME: Final = "heimdall publish journal"
 _FORMATS: Final = (f"{_NAME} 1", f"{_NAME} 2")

@@ -1,16 +1,12 @@
-"""Parse command-line values: numbers with SI prefixes, durations, lengths, positions and receivers."""
+"""Parse values that users type: numbers with SI prefixes, durations, lengths and positions."""
 
 import re
-from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
-from heimdall.capture import receiver
 from heimdall.errors import CaptureError
 from heimdall.geo.degrees import Axis, parse_degrees
 from heimdall.geo.local_frame import LocalFrame
-from heimdall.receivers.table import read_receivers
-from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.geo import Point
 from heimdall.wire.transmitter import Within
 
 _NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
@@ -98,20 +94,6 @@ def parse_within(text: str, what: str, frame: LocalFrame | None) -> Within:
         raise CaptureError(form) from None
 
 
-def parse_receiver(text: str) -> Receiver:
-    """Parse `ID=LAT,LON[,ALT]`, in degrees and metres.
-
-    Raises:
-        CaptureError: the format is wrong, or the position does not exist on Earth.
-    """
-    form = f"--rx {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250"
-    name, equals, place = text.partition("=")
-    if not (equals and name):
-        raise CaptureError(form)
-    latitude, longitude, *altitude = _coordinates(place, form)
-    return receiver(name, latitude=latitude, longitude=longitude, altitude_m=altitude[0] if altitude else None)
-
-
 def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
     """Parse a position given as `LAT,LON[,ALT]` or, in a local frame, as `X,Y[,Z]` in metres.
 
@@ -122,7 +104,7 @@ def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
         form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
     else:
         form = f"{what} {text!r}: it must be X,Y or X,Y,Z in the metres of the receivers' table, such as 2.5,4,1.2"
-    latitude, longitude, *altitude = _coordinates(text, form, frame)
+    latitude, longitude, *altitude = parse_coordinates(text, form, frame)
     try:
         return Point.model_validate({"coordinates": [longitude, latitude, *altitude]})
     except ValueError:
@@ -142,7 +124,7 @@ def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, f
     return name.strip(), (point.latitude, point.longitude)
 
 
-def _coordinates(text: str, form: str, frame: LocalFrame | None = None) -> list[float]:
+def parse_coordinates(text: str, form: str, frame: LocalFrame | None = None) -> list[float]:
     """Parse a position into latitude, longitude and an optional altitude. `form` is the error message."""
     try:
         first, second, *altitude = text.split(",")
@@ -162,14 +144,3 @@ def _degrees(text: str, axis: Axis) -> float:
         return float(text)
     except ValueError:
         return parse_degrees(text, axis)
-
-
-def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...]:
-    """Read the receivers from `--rx` or `--receivers`.
-
-    Raises:
-        CaptureError: both are given, or a receiver is not valid.
-    """
-    if rx and file is not None:
-        raise CaptureError("--rx and --receivers: choose one")
-    return tuple(map(parse_receiver, rx)) if file is None else read_receivers(file)

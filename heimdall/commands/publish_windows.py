@@ -22,11 +22,11 @@ from heimdall.files.reduction import read_best
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Stretch, Windows
 from heimdall.iq import CF32_BYTES
-from heimdall.journal import Journal
 from heimdall.options import JobOptions, PublishOptions
 from heimdall.steps.pipeline import before_transport
 from heimdall.steps.prepare import job_of
 from heimdall.steps.resample import wanted_rate
+from heimdall.watching.journal import Journal
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.time import NANOSECONDS

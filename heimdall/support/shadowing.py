@@ -19,7 +19,7 @@ def why_hidden(entry_point: EntryPoint) -> str | None:
         The message, or None if the entry point may be loaded.
     """
     spec = find_spec(_PACKAGE) if entry_point.module.partition(".")[0] == _PACKAGE else None
-    ours = Path(__file__).parents[1] / _PACKAGE / "__init__.py"
+    ours = Path(__file__).parents[2] / _PACKAGE / "__init__.py"
     if spec is None or spec.origin is None or Path(spec.origin).resolve() == ours.resolve():
         return None
     return f"{spec.origin} hides Heimdall's package `{_PACKAGE}`: rename it, or run this command without PYTHONPATH"

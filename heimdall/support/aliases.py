@@ -30,7 +30,7 @@ class _Aliases(MetaPathFinder, Loader):
 
 def _user_has_module(name: str, package_path: Sequence[str]) -> bool:
     """Return whether a user's own folder has a module of this name, such as `worker.tasks`. It beats the alias."""
-    installed = Path(__file__).parents[1]
+    installed = Path(__file__).parents[2]
     ours = (installed / "heimdall", installed / name.partition(".")[0])
     theirs = [folder for folder in package_path if not any(map(Path(folder).is_relative_to, ours))]
     candidates = [Path(folder, name.rpartition(".")[2]) for folder in theirs]

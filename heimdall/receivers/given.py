@@ -1,0 +1,35 @@
+"""Read the receivers that a command line or an HTTP query gives."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from heimdall.errors import CaptureError
+from heimdall.receivers.listed import receiver
+from heimdall.receivers.table import read_receivers
+from heimdall.text.quantities import parse_coordinates
+from heimdall.wire.geo import Receiver
+
+
+def parse_receiver(text: str) -> Receiver:
+    """Parse `ID=LAT,LON[,ALT]`, in degrees and metres.
+
+    Raises:
+        CaptureError: the format is wrong, or the position does not exist on Earth.
+    """
+    form = f"--rx {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250"
+    name, equals, place = text.partition("=")
+    if not (equals and name):
+        raise CaptureError(form)
+    latitude, longitude, *altitude = parse_coordinates(place, form)
+    return receiver(name, latitude=latitude, longitude=longitude, altitude_m=altitude[0] if altitude else None)
+
+
+def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...]:
+    """Read the receivers from `--rx` or `--receivers`.
+
+    Raises:
+        CaptureError: both are given, or a receiver is not valid.
+    """
+    if rx and file is not None:
+        raise CaptureError("--rx and --receivers: choose one")
+    return tuple(map(parse_receiver, rx)) if file is None else read_receivers(file)

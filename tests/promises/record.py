@@ -1,7 +1,7 @@
 """Record a release for the backward compatibility tests. Run it with `make record-release COMMIT=…`.
 
-The code of that commit runs the test corpus on real servers. Its answers, job digests, stored data, built-in model and
-public API are saved in `released/COMMIT`.
+The code of that commit runs the test corpus on real servers. Its answers, job digests, stored data and built-in model
+are saved in `released/COMMIT`. Its public API is added to `released/surface.txt`, the union of all releases.
 """
 
 import os
@@ -31,14 +31,12 @@ def lay_out_corpus(release, folder):
 
 
 def record(commit):
-    """Record a commit's behaviour and return the output folder. An existing API listing (`surface.txt`) is kept."""
+    """Record a commit's behaviour and return the output folder."""
     release = RELEASED / _git("rev-parse", "--verify", f"{commit}^{{commit}}").decode()[:7]
     (release / "corpus").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as source, TemporaryDirectory() as work, rabbitmq() as broker, redis() as store:
         subprocess.run(["tar", "-x", "-C", source], input=_git("archive", commit), check=True)
-        if not (release / "surface.txt").exists():
-            surface = subprocess.check_output([sys.executable, "-m", "tests.promises.surface"], cwd=source)
-            (release / "surface.txt").write_bytes(surface)
+        _add_to_surface(subprocess.check_output([sys.executable, "-m", "tests.promises.surface"], cwd=source))
         shutil.copy(Path(source, "heimdall/solver/builtin.onnx"), release)
         shutil.rmtree(Path(source, "tests"))  # Run the release's code with the current tests.
         lay_out_corpus(release, Path(work))
@@ -52,6 +50,12 @@ def record(commit):
             command = [sys.executable, "-m", f"tests.promises.{module}", release / "corpus"]
             subprocess.run(command, cwd=work, env=env, check=True)
     return release
+
+
+def _add_to_surface(listing):
+    file = RELEASED / "surface.txt"
+    lines = {*file.read_bytes().splitlines(), *listing.splitlines()}
+    file.write_bytes(b"".join(line + b"\n" for line in sorted(lines)))
 
 
 def _version(source):

@@ -132,8 +132,8 @@ def described(name: str, thing: Any) -> Iterator[str]:
 
 
 def in_releases(line: str) -> set[Any]:
-    """Match the regular expression `line` against all released API listings, and return the captured groups."""
-    released = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("released/*/surface.txt"))
+    """Match the regular expression `line` against the released API listing, and return the captured groups."""
+    released = (Path(__file__).parent / "released/surface.txt").read_text("utf-8")
     return set(re.findall(f"^{line}$", released, re.MULTILINE))
 
 

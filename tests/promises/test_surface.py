@@ -29,8 +29,8 @@ LOWER = {"minimum", "exclusiveMinimum", "minLength", "minItems", "ge", "gt"}
 
 
 def released(name, part=""):
-    """Return the lines that start with `part` in every release's file called `name`."""
-    lines = {line for file in RELEASED.glob(f"*/{name}") for line in file.read_text("utf-8").splitlines()}
+    """Return the lines that start with `part` in the recorded files called `name`."""
+    lines = {line for file in RELEASED.rglob(name) for line in file.read_text("utf-8").splitlines()}
     return {line for line in lines if line.startswith(part)}
 
 

@@ -20,6 +20,8 @@ from heimdall.receivers.listed import clock_of, listed
 from heimdall.receivers.listed import receiver as receiver  # noqa: PLC0414 - its released place
 from heimdall.receivers.steadying import oscillators_of
 from heimdall.receivers.table import read_receivers
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
@@ -229,7 +231,11 @@ def middle_ns(capture: Capture) -> int:
         CaptureError: the capture has no start time.
     """
     if capture.capture_time is None:
-        raise CaptureError("the calibrated clocks need the time of the recording's first sample: give --time")
+        raise CaptureError(
+            Message(
+                "the clock calibration cannot be applied, because the recording has no start time: give ", option.TIME
+            )
+        )
     return parse_datetime_ns(capture.capture_time) + round(capture.duration_s * NANOSECONDS) // 2
 
 

@@ -1,6 +1,5 @@
 """The library's exceptions, all derived from `HeimdallError`."""
 
-from heimdall.option_names import for_caller
 from heimdall.wire.problems import ErrorCode, Problem
 
 
@@ -23,9 +22,6 @@ class HeimdallError(Exception):
 
 class CaptureError(HeimdallError, ValueError):
     """A file, a sample array or an option is not valid. No job was sent to the broker."""
-
-    def __init__(self, *args: object) -> None:
-        super().__init__(*(for_caller(text) if isinstance(text, str) else text for text in args))
 
 
 class InvalidUrl(CaptureError):
@@ -88,7 +84,7 @@ class LocalizationError(HeimdallError):
     """
 
     def __init__(self, problem: Problem) -> None:
-        super().__init__(for_caller(f"{problem.title}: {problem.detail}"))
+        super().__init__(f"{problem.title}: {problem.detail}")
         self.problem = problem
 
     @property

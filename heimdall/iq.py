@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.datatypes import decode_into
 from heimdall.errors import CaptureError
+from heimdall.support.message import Message
 from heimdall.wire.sigmf import Datatype, DatatypeError
 from heimdall.wire.text import printable
 
@@ -61,13 +62,18 @@ def normal_datatype(text: str, where: str) -> tuple[str, str | None]:
     component = None if match is None else _component(match)
     if match is None or component not in _COMPONENTS:
         raise CaptureError(
-            f"{where}: unknown datatype {printable(text[:32])!r}: give a SigMF datatype such as cf32_le, ci16_le or cu8"
+            Message(
+                where,
+                f": unknown datatype {printable(text[:32])!r}: give a SigMF datatype such as cf32_le, ci16_le or cu8",
+            )
         )
     if component.endswith("8"):  # A single byte has no order.
         return component, None
     if match["order"]:
         return f"{component}_{match['order']}", None
-    return f"{component}_le", f"{where}: {printable(text)} is taken for {component}_le: little-endian"
+    return f"{component}_le", Message(
+        where, f": {printable(text)} states no byte order; assuming little-endian ({component}_le)"
+    )
 
 
 def _component(match: re.Match[str]) -> str:

@@ -9,8 +9,7 @@ from contextlib import contextmanager
 from threading import RLock
 from typing import NamedTuple
 
-from heimdall.option_names import for_caller
-from heimdall.wire.text import printable
+from heimdall.support.message import Message
 
 logger = logging.getLogger(__name__)
 
@@ -67,18 +66,18 @@ class InputReport:
     def summary(self) -> list[str]:
         """Return one line for each kind of skipped input, and one for each warning."""
         lines = list(map(self._line, self.left_out.values()))
-        return list(map(printable, [*lines, *self.warnings.values()]))
+        return [Message(line).escaped() for line in (*lines, *self.warnings.values())]
 
     def warn_of_no_fix(self) -> None:
         """Record that nothing was left to locate, with the most frequent cause."""
         most = max(self.left_out.values(), key=lambda omission: omission.number, default=None)
-        why = f"all input was left out ({self._line(most)})" if most else "the input has no transmission"
-        self.warn("no_fix", f"there is no fix, because {why}")
+        why = Message("all input was left out (", self._line(most), ")") if most else "the input has no transmission"
+        self.warn("no_fix", Message("there is no fix, because ", why))
 
     def _line(self, omission: Omission) -> str:
         kind, example, number = omission
         wording = self._wordings.get(kind)
-        return wording(number) if wording else f"{kind} left out: {number:,}; the first was {example}"
+        return wording(number) if wording else Message(f"{kind} left out: {number:,}; the first was ", example)
 
     def add(self, kind: str, example: str, number: int = 1, wording: Callable[[int], str] | None = None) -> bool:
         """Count skipped input, and return whether it is the first of its kind.
@@ -102,12 +101,12 @@ class InputReport:
     def announce(self, kind: str, example: str, number: int = 1) -> None:
         """Count skipped input, and log the first of each kind at once, because a live stream has no end."""
         if self.add(kind, example, number):
-            logger.warning("%s; %s are left out", printable(example), kind)
+            logger.warning("%s; %s are left out", Message(example).escaped(), kind)
 
     def skip(self, kind: str, reason: object, number: int = 1) -> None:
         """Count unusable input, and log a warning with the reason."""
-        self.add(kind, str(reason), number)
-        logger.warning("skipped: %s", printable(for_caller(str(reason))))
+        self.add(kind, Message(reason), number)
+        logger.warning("skipped: %s", Message(reason).escaped())
 
     def hold(self, kind: str, key: Hashable, example: str) -> None:
         """Count an item as skipped until `release` is called with its key, such as a file that may still be used."""
@@ -125,7 +124,7 @@ class InputReport:
             if message is None:
                 self._warnings.pop(code, None)
             else:
-                self._warnings[code] = for_caller(message)
+                self._warnings[code] = message
 
 
 @contextmanager

@@ -12,7 +12,6 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from heimdall.option_names import naming_flags
 from tests.support.real_data import real_data
 
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
@@ -123,13 +122,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Exclude the modules and tests from garbage collection."""
     gc.freeze()
-
-
-@pytest.fixture(autouse=True)
-def command_wording() -> Iterator[None]:
-    """Make error messages name command-line flags rather than Python arguments. Python API tests override this."""
-    with naming_flags():
-        yield
 
 
 @pytest.fixture

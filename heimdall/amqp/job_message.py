@@ -15,6 +15,9 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.options import Place
+from heimdall.support import option
+from heimdall.support.message import Message
+from heimdall.support.option import Option
 from heimdall.text.quantities import MAY_BE_METRES, parse_length_m, parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
@@ -212,11 +215,11 @@ def check_job_options(job_id: str | None, session_id: str | None, confidence: fl
 
 def check_truth(text: str | None) -> None:
     """Raise CaptureError unless the text of `--truth` is a valid position, in either degrees or metres."""
-    if text is not None and not MAY_BE_METRES.fullmatch(_split_sigma(text, "--truth")[0]):
+    if text is not None and not MAY_BE_METRES.fullmatch(_split_sigma(text, option.TRUTH)[0]):
         truth_headers(text, None)
 
 
-def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> dict[str, str]:
+def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str | Option = option.TRUTH) -> dict[str, str]:
     """Return the message headers for a ground-truth position and its uncertainty.
 
     A position given as text may end with its standard deviation, as in `,sigma=50m`.
@@ -229,7 +232,7 @@ def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--
     if isinstance(truth, Point):
         return {"truth": truth.model_dump_json()}
     if not isinstance(truth, str):
-        truth, what = ",".join(map(str, truth)) if isinstance(truth, Iterable) else str(truth), "truth"
+        truth = ",".join(map(str, truth)) if isinstance(truth, Iterable) else str(truth)
     place, sigma_m = _split_sigma(truth, what)
     headers = {"truth": parse_place(place, what, frame).model_dump_json()}
     if sigma_m:
@@ -237,12 +240,12 @@ def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--
     return headers
 
 
-def _split_sigma(text: str, what: str) -> tuple[str, float]:
+def _split_sigma(text: str, what: str | Option) -> tuple[str, float]:
     """Split `POSITION,sigma=50m` into the position text and the sigma in metres (0 if absent)."""
     place, *stated = re.split(r",\s*sigma\s*=", text, maxsplit=1)
-    sigma_m = parse_length_m(stated[0], f"{what}: sigma") if stated else 0.0
+    sigma_m = parse_length_m(stated[0], Message(what, ": sigma")) if stated else 0.0
     if not 0 <= sigma_m <= MAX_TRUTH_SIGMA_M:
-        raise CaptureError(f"{what} {text!r}: sigma must be from 0 to {MAX_TRUTH_SIGMA_M / 1000:.0f}km")
+        raise CaptureError(Message(what, f" {text!r}: sigma must be from 0 to {MAX_TRUTH_SIGMA_M / 1000:.0f}km"))
     return place, sigma_m
 
 
@@ -280,8 +283,12 @@ def _body(capture: Capture, limit: int) -> bytes:
     body = capture.body()
     if len(body) > limit:
         raise CaptureError(
-            f"the IQ has {len(body)} bytes; RabbitMQ takes {limit} in one message: send a shorter part, or publish "
-            "it through a store for large bodies (heimdall publish --claims)"
+            Message(
+                f"the IQ has {len(body)} bytes, but a message may have at most {limit}: send a shorter part, or "
+                "publish it through a claim-check store (",
+                option.CLAIMS,
+                ")",
+            )
         )
     return body
 

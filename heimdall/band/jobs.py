@@ -28,6 +28,8 @@ from heimdall.jobs.recording import CLIPPED_FRACTION
 from heimdall.locating.cores import keep_freed_memory, using_all_cores
 from heimdall.omissions import InputReport
 from heimdall.options import JobOptions
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import NANOSECONDS
 
@@ -162,9 +164,9 @@ class EmissionJobs:
                     capture = calibrated_channels(narrow, self._report)[0].corrected()
                 except CaptureError as error:
                     self._uncalibrated += 1
-                    self._report.add("emissions", f"at {offset_s + start / grid.rate_hz:.3f} s: {error}")
+                    self._report.add("emissions", Message(f"at {offset_s + start / grid.rate_hz:.3f} s: ", error))
                     if self._uncalibrated == 1:
-                        self.notes.append(f"emissions are left out; of the first, {error}")
+                        self.notes.append(Message("some emissions are left out; the first because ", error))
                     continue
                 emission = Emission(
                     job_id=self._next_id(capture),
@@ -244,8 +246,11 @@ def check_search(options: JobOptions, min_snr_db: float | None) -> None:
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
     if len(capture.receivers) < UNAMBIGUOUS_RECEIVERS:
         raise CaptureError(
-            f"finding all transmitters needs the recordings of at least {UNAMBIGUOUS_RECEIVERS} receivers with their "
-            f"positions, not {len(capture.receivers)}: name them with --receivers"
+            Message(
+                f"locating all transmitters needs recordings from at least {UNAMBIGUOUS_RECEIVERS} receivers with "
+                f"known positions, but there are {len(capture.receivers)}: give the positions with ",
+                option.RECEIVERS,
+            )
         )
     check_search(options, min_snr_db)
     if capture.windows:

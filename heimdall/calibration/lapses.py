@@ -12,7 +12,6 @@ from heimdall.errors import CaptureError
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import sample_bytes
 from heimdall.omissions import InputReport
-from heimdall.option_names import for_caller
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.listed import clock_of
 from heimdall.wire.geo import Receiver
@@ -35,7 +34,7 @@ def calibrated_channels(capture: Capture, report: InputReport | None = None) -> 
     report = report or InputReport()
     for receiver in lapsed:
         if report.add(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}"):
-            logger.warning("%s", printable(for_caller(f"{receiver.id} is left out: {receiver.reason}")))
+            logger.warning("%s", printable(f"{receiver.id} is left out: {receiver.reason}"))
     return capture, lapsed
 
 

@@ -19,6 +19,8 @@ from heimdall.geo.sites import coordinates_of
 from heimdall.model.arrival_columns import TimingJob, measure_arrivals
 from heimdall.model.contract.timing import Timing
 from heimdall.receivers.clock import MOST_ERROR_NS
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
@@ -101,7 +103,11 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
         CaptureError: the recording lacks a time or receivers, is too short, or has no signal common to two receivers.
     """
     if capture.capture_time is None or len(capture.receivers) < 2:  # noqa: PLR2004 - a difference
-        raise CaptureError("a reference needs the time of its first sample (--time), and two receivers or more")
+        raise CaptureError(
+            Message(
+                "a reference recording needs at least two receivers, and a start time: give that with ", option.TIME
+            )
+        )
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):
         raise CaptureError(f"a reference needs {least} samples per receiver; this one has {capture.length}")
     references = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))

@@ -38,6 +38,7 @@ from heimdall.receivers.clock import UNCALIBRATED
 from heimdall.receivers.listed import frame_of, listed
 from heimdall.receivers.table import receivers_table
 from heimdall.stamps.stream import open_arrivals
+from heimdall.support.message import Message, for_command
 from heimdall.support.whole_files import write_whole
 from heimdall.text.quantities import parse_place
 from heimdall.transmission import Transmission
@@ -170,7 +171,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
 
 
 def _warn(doubt: str) -> None:
-    stderr(soft_wrap=True).print(f"! {doubt}", style="yellow")
+    stderr(soft_wrap=True).print(f"! {for_command(doubt)}", style="yellow")
 
 
 def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:
@@ -255,7 +256,7 @@ def _references_from_recordings(
         try:
             references += from_capture(loaded.capture, place)
         except CaptureError as error:
-            faults.append(f"{loaded.name}: {error}")
+            faults.append(Message(f"{loaded.name}: ", error))
     # The user has chosen each part or capture, so there a fault is a mistake.
     if faults and (not references or len(readings) > 1):
         raise CaptureError(faults[0])

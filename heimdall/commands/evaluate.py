@@ -24,6 +24,7 @@ from heimdall.evaluation.plots import PlotsUnavailable, draw_all
 from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
 from heimdall.evaluation.scenes import Scene
 from heimdall.options import JobOptions
+from heimdall.support.message import for_command
 
 REPORT: Final = "report.json"
 _SHOWN: Final = 5
@@ -137,7 +138,7 @@ def _print(
 
 def _print_some(lines: Sequence[str], head: str, messages: Console, style: str) -> None:
     for line in lines[:_SHOWN]:
-        messages.print(f"{head}{line}", style=style)
+        messages.print(f"{head}{for_command(line)}", style=style)
     if len(lines) > _SHOWN:
         messages.print(f"{head}… and {len(lines) - _SHOWN} more", style=style)
 

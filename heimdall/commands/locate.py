@@ -40,6 +40,7 @@ from heimdall.steps.prepare import check_within, job_of, prepared
 from heimdall.steps.read import Recordings, Stamps, usable
 from heimdall.steps.review import Review
 from heimdall.steps.search import Monitor, Search
+from heimdall.support.message import Message
 from heimdall.text.quantities import parse_rate
 from heimdall.transmission import Transmission
 from heimdall.watching.journal import Journal
@@ -273,7 +274,7 @@ class _Run:
             if isinstance(recording.job, Capture) and not self.backend.is_local:
                 make_job(recording.job, user_id=None)
         except CaptureError as error:
-            raise CaptureError(f"{recording.name}: {error}") from None
+            raise CaptureError(Message(f"{recording.name}: ", error)) from None
         return recording
 
     def _report(self, count: int | None, *, is_table: bool = False) -> Report:

@@ -38,11 +38,11 @@ from heimdall.files.windows import Windows
 from heimdall.omissions import InputReport
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
 from heimdall.steps.prepare import check_within
+from heimdall.support.message import Message
 from heimdall.text.quantities import parse_quantity, parse_rate
 from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
 from heimdall.wire.job import ROUTING_KEY
-from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
 
@@ -271,8 +271,8 @@ async def _publish(
                     progress.expect(source, publishing)
                     await publishing.publish(source)
                 except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
-                    progress.report.add("recordings", f"{source.name}: {error}")
-                    logger.warning("%s", printable(f"{source.name}: skipped: {error}"))
+                    progress.report.add("recordings", Message(f"{source.name}: ", error))
+                    logger.warning("%s", Message(f"{source.name}: skipped: ", error).escaped())
         await sender.drain()
 
 

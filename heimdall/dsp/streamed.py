@@ -15,6 +15,8 @@ from numpy.typing import DTypeLike, NDArray
 from heimdall.dsp.datatypes import count_clipped
 from heimdall.dsp.resampling import MARGIN, resample
 from heimdall.errors import CaptureError
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.sigmf import Datatype
 
 HELD_SAMPLES: Final = 1 << 22
@@ -137,8 +139,15 @@ class StreamedSamples:
             out = np.empty(part.shape, np.complex64)
         except MemoryError:
             raise CaptureError(
-                f"{part.length / self.rate_hz:.3g} s of {len(self)} channel(s) do not fit into memory: choose a part "
-                "with --start and --duration, or --window-ms"
+                Message(
+                    f"{part.length / self.rate_hz:.3g} s of {len(self)} channel(s) do not fit into memory: choose a "
+                    "part with ",
+                    option.START,
+                    " and ",
+                    option.DURATION,
+                    ", or split it with ",
+                    option.WINDOWS,
+                )
             ) from None
         for row, alike in _groups(part.streams):
             _fill(out[row : row + len(alike)], alike, self.rate_hz)

@@ -27,6 +27,8 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
 from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -273,7 +275,8 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
     faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
     if faulty and len(streams) - len(faulty) < UNAMBIGUOUS_RECEIVERS:
-        raise CaptureError(f"{faulty[0][0].title}: {faulty[0][1]}; without it the streams cannot be aligned")
+        first, fault = faulty[0]
+        raise CaptureError(Message(f"{first.title}: ", fault, "; without it the recordings cannot be aligned"))
     kept: list[Stream] = [
         [capture for capture in stream if capture.clock_fault is None] or stream
         for stream, fault in zip(streams, faults, strict=True)
@@ -288,7 +291,7 @@ def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
         return stream[0].clock_fault or (
             "core:datetime is missing"
             if is_sigmf
-            else "its start time is unknown (give it as in --time 2026-01-01T12:00:00Z)"
+            else Message("its start time is unknown (give it with ", option.TIME, ", such as 2026-01-01T12:00:00Z)")
         )
     calibrated = stream[0].receivers[0].time_error_ns
     return (

@@ -23,8 +23,9 @@ from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
 from heimdall.omissions import InputReport
-from heimdall.option_names import for_caller
 from heimdall.receivers.assumptions import clock_sigma_m
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
@@ -194,15 +195,13 @@ def _load_for_a_job(
         count_notes(report, loaded.notes)
     for note in loaded.notes:
         if warn and isinstance(note, Reduced):
-            logger.warning(
-                "%s (heimdall.locate, given the files, uses all of the recording)", printable(for_caller(note))
-            )
+            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", note.escaped())
         elif warn and isinstance(note, LeftOut):
-            logger.warning("%s", printable(for_caller(note)))
+            logger.warning("%s", note.escaped())
     if warn and loaded.assumed:  # The caller may pass on only the capture.
         for _, message in loaded.assumed.about_positions(clock_sigma_m(loaded.capture.receivers)):
             logger.warning("%s: %s", printable(loaded.name), printable(message))
-    return replace(loaded, notes=tuple(map(for_caller, loaded.notes)))
+    return loaded
 
 
 def _load(
@@ -222,9 +221,11 @@ def _load(
     notes = [*loaded.notes]
     if len(sources) > 1:
         others_s = sum(other.duration_s for other in sources) - source.duration_s
-        choice = (
-            f"{source.title}: capture {source.index} of {_numbers(sources)} (retuned or "
-            f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
+        choice = Message(
+            f"{source.title}: the recording was retuned or interrupted, and has the captures {_numbers(sources)}; "
+            f"using capture {source.index} ({source.duration_s:.3g} s), so {others_s:.3g} s are left out; choose "
+            "another with ",
+            option.CAPTURE,
         )
         if options.capture is None:
             choice = NotChosen(choice, "captures", len(sources) - 1)
@@ -270,7 +271,13 @@ def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
         for source in sources:
             if source.index == options.capture:
                 return source
-        raise CaptureError(f"{first.title}: --capture {options.capture}: it has captures {_numbers(sources)}")
+        raise CaptureError(
+            Message(
+                f"{first.title}: there is no capture {options.capture}; set ",
+                option.CAPTURE,
+                f" to one of {_numbers(sources)}",
+            )
+        )
     if (window.start_s or not window.is_open) and window.fits(first.duration_s, first.sample_rate):
         return first
     alike = [

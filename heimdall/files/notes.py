@@ -1,6 +1,7 @@
 """Categories of the notes that tell the user how files were read.
 
-A note is a string. A plain `str` describes an assumption that could make the fix wrong, and is always shown.
+A note is a string. If it has none of these classes, it describes an assumption that could make the fix wrong, and is
+always shown.
 """
 
 import logging
@@ -8,32 +9,31 @@ from collections.abc import Iterable
 from typing import Final, Self
 
 from heimdall.omissions import InputReport, Omission
-from heimdall.option_names import for_caller
-from heimdall.wire.text import printable
+from heimdall.support.message import Message, joined
 
 UNREADABLE: Final = "unreadable files"
 """The kind of skipped input that makes a command fail, although it has used the other files."""
 
 
-class Routine(str):
+class Routine(Message):
     """A purely informational note, which does not affect the reliability of the fix."""
 
     __slots__ = ()
 
 
-class Reduced(str):
+class Reduced(Message):
     """A note that a recording was made smaller than the caller asked for."""
 
     __slots__ = ()
 
 
-class Implausible(str):
+class Implausible(Message):
     """A note that the sample values are implausible for a real receiver."""
 
     __slots__ = ()
 
 
-class LeftOut(str):
+class LeftOut(Message):
     """A note that some input was skipped. It records the kind of input, such as "files", and the count."""
 
     __slots__ = ("omission",)
@@ -54,7 +54,7 @@ class NotChosen(LeftOut):
 
 def unreadable(error: Exception) -> LeftOut:
     """Return the note for a file that is skipped because of this error."""
-    return LeftOut(f"{error}; the file is left out", UNREADABLE)
+    return LeftOut(Message(error, "; the file is left out"), UNREADABLE)
 
 
 def count_notes(report: InputReport, notes: Iterable[str]) -> None:
@@ -74,13 +74,14 @@ def log_notes(logger: logging.Logger, notes: Iterable[str], report: InputReport 
         count_notes(report, notes)
     for level, routine in ((logging.DEBUG, True), (logging.INFO, False)):
         for note in merged_notes(note for note in notes if isinstance(note, Routine) is routine):
-            logger.log(level, "%s", printable(for_caller(note)))
+            logger.log(level, "%s", Message(note).escaped())
 
 
 def merged_notes(notes: Iterable[str]) -> list[str]:
     """Merge identical notes about different files, keeping their order: `a: x` and `b: x` become `a, b: x`."""
-    files_of: dict[tuple[bool, str], list[str]] = {}
+    groups: dict[tuple[bool, str], list[str]] = {}
     for note in dict.fromkeys(notes):
-        file, colon, text = note.partition(": ")
-        files_of.setdefault((True, text) if colon else (False, note), []).append(file)
-    return [f"{', '.join(files)}: {text}" if named else text for (named, text), files in files_of.items()]
+        _, colon, text = note.partition(": ")
+        groups.setdefault((True, text) if colon else (False, note), []).append(note)
+    # The last note of a group stays whole, and so keeps its options.
+    return [joined(", ", [*(note.partition(": ")[0] for note in others), last]) for *others, last in groups.values()]

@@ -8,6 +8,10 @@ from heimdall.capture import Capture, normalise_receivers_and_time
 from heimdall.errors import CaptureError
 from heimdall.iq import normal_datatype
 from heimdall.receivers.assumptions import Assumptions
+from heimdall.support import option
+from heimdall.support.message import Message
+from heimdall.support.option import Option
+from heimdall.text.instants import read_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS
@@ -19,6 +23,9 @@ DEFAULT_BODY_BYTES: Final = 1024 * 1024
 This is enough for seven receivers with 18,000 cf32 samples each.
 """
 MILLISECOND_NS: Final = NANOSECONDS // 1000
+
+
+CHOOSE_PART: Final = Message("choose another part with ", option.START, " and ", option.DURATION)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,17 +70,30 @@ class Window:
             CaptureError: the window is outside the recording.
         """
         if not (math.isfinite(self.start_s * rate) and math.isfinite((self.duration_s or 0.0) * rate)):
-            raise CaptureError(f"{name}: --start and --duration are numbers of seconds")
+            raise CaptureError(
+                Message(f"{name}: ", option.START, " and ", option.DURATION, " must be finite numbers of seconds")
+            )
         first = round(self.start_s * rate)
         left = length - first
         if first < 0 or left < 1:
-            raise CaptureError(f"{name}: --start {self.start_s:g} s is outside its {length / rate:g} s")
+            raise CaptureError(
+                Message(
+                    f"{name}: ",
+                    option.START.set_to(self.start_s),
+                    f" is outside the recording, which lasts {length / rate:g} s",
+                )
+            )
         wanted = self._wanted(rate)
         if wanted is None:
             usable = left if self.at_most is None else min(left, self.at_most)
             return self._by_default(first, usable, rate, frame_bytes, name)
         if wanted < 1:
-            raise CaptureError(f"{name}: --duration and --samples: there is nothing to locate in {wanted} samples")
+            raise CaptureError(
+                Message(
+                    f"{name}: the chosen part has {wanted} samples: increase ",
+                    option.DURATION if self.samples is None else option.SAMPLES,
+                )
+            )
         if wanted > left:
             raise CaptureError(
                 f"{name}: {wanted} samples requested, but only {left} are left from {self.start_s:g} s on "
@@ -92,9 +112,10 @@ class Window:
         limit = max(1, DEFAULT_BODY_BYTES // frame_bytes)
         if left <= limit:
             return first, left, None
-        note = (
-            f"{name}: locating {limit} of {left} samples, {limit / rate:.3g} of {left / rate:.3g} s "
-            "(1 MiB of IQ); choose with --start, --duration or --samples"
+        note = Message(
+            f"{name}: locating only {limit} of {left} samples, {limit / rate:.3g} of {left / rate:.3g} s (1 MiB of "
+            "IQ); ",
+            CHOOSE_PART,
         )
         return first, limit, note
 
@@ -166,34 +187,46 @@ class Loaded:
 Value = TypeVar("Value", str, int, float)
 
 
-def file_or_option(where: str, field: str, own: Value | None, option: str, given: Value | None) -> Value | None:
+def file_or_option(where: str, field: str, own: Value | None, name: Option, given: Value | None) -> Value | None:
     """Return a parameter that either the file or the user specifies, or None if neither does.
 
     Args:
         where: the file, for the message.
         field: the file's field.
         own: the file's value.
-        option: the user's option.
+        name: the user's option.
         given: the user's value.
 
     Raises:
         CaptureError: the two values differ.
     """
     if own is not None and given is not None and own != given:
-        raise CaptureError(f"{where}: {field} is {_shown(own)}: omit {option} {_shown(given)}")
+        raise CaptureError(
+            Message(f"{where}: {field} is {_shown(own)}, but ", name, f" says {_shown(given)}: omit ", name)
+        )
     return given if own is None else own
 
 
 def given_datatype(options: ReadOptions) -> str | None:
     """Return the user's datatype in SigMF notation, or None if the user gave none."""
-    return None if options.datatype is None else normal_datatype(options.datatype, "--datatype")[0]
+    return None if options.datatype is None else normal_datatype(options.datatype, Message(option.DATATYPE))[0]
+
+
+def given_start_ns(options: ReadOptions) -> int | None:
+    """Return the user's start time in nanoseconds since the Unix epoch, or None if the user gave none."""
+    return None if options.capture_time is None else read_instant(options.capture_time, Message(option.TIME))
+
+
+def unknown_rate(title: str) -> Message:
+    """Return the error message for a recording that does not state its sample rate."""
+    return Message(f"{title}: its sample rate is unknown: give it, such as ", option.RATE.set_to(2.4e6, "2.4M"))
 
 
 def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:
     """Raise CaptureError if the options contradict a header's datatype, sample rate or number of channels."""
-    file_or_option(title, "its header's datatype", datatype, "--datatype", given_datatype(options))
-    file_or_option(title, "its header's sample rate", rate, "--rate", options.sample_rate)
-    file_or_option(title, "its header's number of IQ channels", channels, "--channels", options.channels)
+    file_or_option(title, "its header's datatype", datatype, option.DATATYPE, given_datatype(options))
+    file_or_option(title, "its header's sample rate", rate, option.RATE, options.sample_rate)
+    file_or_option(title, "its header's number of IQ channels", channels, option.CHANNELS, options.channels)
 
 
 def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: float) -> tuple[float, float] | None:

@@ -21,11 +21,12 @@ from numpy.typing import NDArray
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.files.alignment import Aligned
 from heimdall.files.notes import Reduced
-from heimdall.files.reading import Loaded, ReadOptions, Window
+from heimdall.files.reading import CHOOSE_PART, Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES, sample_bytes
+from heimdall.support.message import Message, joined
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
@@ -134,11 +135,9 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
     else:
         capture, start_s, changes = _Reduction(source, options, start_s, left / rate, limit_bytes).read(size)
     if capture.length < math.floor(left * (capture.sample_rate / rate) + 1e-6):
-        changes.append(
-            f"locating {capture.duration_s:.3g} of {left / rate:.3g} s; choose with --start, --duration or --samples"
-        )
+        changes.append(Message(f"locating only {capture.duration_s:.3g} of {left / rate:.3g} s; ", CHOOSE_PART))
     limit = f"{source.title}: to fit {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
-    notes = (*source.notes_at(rate), *([Reduced(limit + "; ".join(changes))] if changes else []))
+    notes = (*source.notes_at(rate), *([Reduced(limit, joined("; ", changes))] if changes else []))
     return Loaded(source.title, capture, notes, source.ignored, start_s)
 
 

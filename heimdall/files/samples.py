@@ -21,6 +21,8 @@ from heimdall.dsp.streamed import StoredSamples
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Implausible
 from heimdall.iq import complex_datatype, decode, sample_bytes
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.sigmf import Datatype
 
 _PACKED_BYTES: Final = 3
@@ -341,8 +343,9 @@ def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: st
         )
     what = "absurdly large" if np.isfinite(peak) else "not finite (NaN or infinity)"
     return Implausible(
-        f"{title}: samples are {what}: probably integers, another byte order or a header read as floating point "
-        "(see --datatype), or a gap that the recorder filled with NaN"
+        f"{title}: samples are {what}: the file may hold integers, another byte order or a header, so check ",
+        option.DATATYPE,
+        "; or the recorder filled a gap with NaN",
     )
 
 
@@ -365,5 +368,5 @@ def _raised(body: bytes, datatype: str, bits: int) -> bytes:
     raised = np.left_shift(components, bits)
     if not np.array_equal(np.right_shift(raised, bits), components):
         used = int(np.abs(components.astype(np.int64)).max()).bit_length() + 1
-        raise CaptureError(f"the samples use {used} bits, more than its header or --bits says")
+        raise CaptureError(Message(f"the samples use {used} bits, more than the header or ", option.BITS, " states"))
     return bytes(raised.astype(components.dtype, copy=False).tobytes())

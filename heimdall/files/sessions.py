@@ -8,6 +8,8 @@ from heimdall.files.alignment import Aligned
 from heimdall.files.notes import LeftOut
 from heimdall.files.reading import Window
 from heimdall.files.spans import STUB_SHARE
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS
 
 _PAUSE_S: Final = 60.0
@@ -37,7 +39,10 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
     notes = [
         *spans[0].notes,
         *(
-            LeftOut(f"{_title(span)}: capture {span.index} is left out: {why}; choose it with --capture", "captures")
+            LeftOut(
+                Message(f"{_title(span)}: capture {span.index} is left out: {why}; choose it with ", option.CAPTURE),
+                "captures",
+            )
             for span in spans
             if span.index not in kept
         ),

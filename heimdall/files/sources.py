@@ -31,6 +31,9 @@ from heimdall.files.sigmf.metadata import (
 )
 from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.windows import Stretch
+from heimdall.support import option
+from heimdall.support.message import Message
+from heimdall.support.option import Option
 from heimdall.wire.transmitter import Transmitter
 
 Opener = Callable[[Path, ReadOptions], Sequence[StoredCapture | Aligned]]
@@ -170,7 +173,7 @@ def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list
         except CaptureError as error:
             if not (isinstance(source, Aligned) and source.is_further):
                 raise
-            notes += [*source.notes, LeftOut(f"{error}; capture {source.index} is left out", "captures")]
+            notes += [*source.notes, LeftOut(Message(error, f"; capture {source.index} is left out"), "captures")]
     if notes:
         kept[0] = replace(kept[0], notes=(*kept[0].notes, *notes))
     return kept
@@ -189,13 +192,21 @@ def with_options(source: AnySource, options: ReadOptions) -> AnySource:
             _refuse_missing_unit(source.title, edges_hz, (centre_hz - half_hz, centre_hz + half_hz))
         given["band_hz"] = band_offsets(edges_hz, centre_hz if options.band_hz else None, source.sample_rate)
         if given["band_hz"] is None:
-            around = "an unknown frequency (give --freq)" if centre_hz is None else f"{centre_hz:.12g} Hz"
+            unknown = Message("an unknown frequency (give ", option.FREQUENCY, ")")
+            around = unknown if centre_hz is None else f"{centre_hz:.12g} Hz"
             raise CaptureError(
-                f"{source.title}: --band {edges_hz[0]:.12g} to {edges_hz[1]:.12g} Hz was not recorded: it holds "
-                f"±{half_hz:.6g} Hz around {around}"
+                Message(
+                    f"{source.title}: ",
+                    option.BAND,
+                    f" {edges_hz[0]:.12g} to {edges_hz[1]:.12g} Hz was not recorded: the recording covers "
+                    f"±{half_hz:.6g} Hz around ",
+                    around,
+                )
             )
         if (width_hz := edges_hz[1] - edges_hz[0]) < _NARROWEST_BAND_HZ:
-            note = f"--band is only {width_hz:.3g} Hz wide; kilohertz and megahertz need their unit, as in -5k:+5k"
+            note = Message(
+                option.BAND, f" is only {width_hz:.3g} Hz wide; its edges are read as hertz, so write 5 kHz as 5e3"
+            )
             source = replace(source, notes=(*source.notes, note))
     if not given:
         return source
@@ -214,9 +225,16 @@ def _refuse_missing_unit(title: str, edges: tuple[float, float], recorded_hz: tu
     for prefix, factor in _PREFIXES.items():
         meant_high = high if high >= lowest_hz else high * factor  # As in 144.99:145.01M.
         if lowest_hz <= low * factor < meant_high <= highest_hz:
+            typed = f"{low:.12g}{prefix}:{meant_high / factor:.12g}{prefix}"
+            meant = Option(typed, f"({low * factor:.12g}, {meant_high:.12g})")
             raise CaptureError(
-                f"{title}: --band has no unit: write {low:.12g}{prefix}:{meant_high / factor:.12g}{prefix}; "
-                "hertz from the centre have a sign, as in +300:+3000"
+                Message(
+                    f"{title}: ",
+                    option.BAND,
+                    " is read as hertz, which looks like a missing unit: write ",
+                    meant,
+                    Option("; offsets from the centre frequency need a sign, as in +300:+3000", ""),
+                )
             )
 
 
@@ -235,4 +253,4 @@ def check(source: Source) -> None:
         checked_metadata(source.read(Stretch(0, 0, 1 / source.sample_rate), None))
     except CaptureError as error:
         named = str(error).startswith(f"{source.title}: ")
-        raise CaptureError(str(error) if named else f"{source.title}: {error}") from None
+        raise CaptureError(Message("" if named else f"{source.title}: ", error)) from None

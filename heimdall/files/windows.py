@@ -54,7 +54,7 @@ class Windows:
         if self.hop_s is not None and not 0 < self.hop_s < math.inf:
             raise CaptureError(f"the time between windows must be above 0 s, not {self.hop_s:g} s")
         if self.window_s is None and self.hop_s is not None:
-            raise CaptureError("windows per second need a window length: give --window-ms, such as --window-ms 200")
+            raise CaptureError("--windows-per-s needs a window length: give one, such as --window-ms 200")
 
     def count(self, duration_s: float) -> int:
         """Return the number of complete windows in a recording of the given duration."""

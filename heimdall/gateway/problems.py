@@ -12,6 +12,7 @@ from starlette.requests import ClientDisconnect
 from heimdall.amqp.channel import MessageTooLarge
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationTimeout, PublishRefused
 from heimdall.outcomes import StoreUnreachable
+from heimdall.support.message import for_gateway
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 from heimdall.wire.problems import PROBLEM_TYPE_PREFIX, ErrorCode, Reason
 
@@ -123,7 +124,7 @@ class GatewayProblem(Exception):
 def of_client(error: HeimdallError, job_id: str | None = None) -> GatewayProblem:
     """Convert an exception from the client library to the gateway error that the HTTP caller receives."""
     if isinstance(error, CaptureError):
-        return GatewayProblem("malformed_request", str(error), job_id=job_id)
+        return GatewayProblem("malformed_request", for_gateway(error), job_id=job_id)
     if isinstance(error, PublishRefused):
         return GatewayProblem(_refusal(error), str(error), job_id=job_id)
     if isinstance(error, LocalizationTimeout):

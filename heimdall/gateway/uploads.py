@@ -1,6 +1,5 @@
 """Parse multipart uploads, and read the uploaded files as one recording, as `heimdall locate` would."""
 
-import re
 import tempfile
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -18,6 +17,7 @@ from heimdall.files.reading import Loaded, ReadOptions
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
+from heimdall.support.message import for_gateway
 
 MULTIPART: Final = "multipart/form-data"
 _PARTS: Final = 130
@@ -29,15 +29,6 @@ _LONGEST_NAME: Final = 200
 """Maximum length of an uploaded file's name, in bytes. File systems allow 255."""
 _RECEIVERS: Final = ".receivers"
 """Temporary file name for the receiver table. It cannot collide, since upload names may not start with a dot."""
-_PARAMETERS: Final = {
-    "rate": "sample_rate",
-    "freq": "center_frequency",
-    "time": "capture_time",
-    "start": "start_s",
-    "duration": "duration_s",
-    "time-sigma": "time_sigma_ns",
-}
-"""Maps options of `heimdall locate` to the equivalent query parameters, where the names differ."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,17 +100,13 @@ def read_files(form: Form, query: JobQuery) -> Loaded:
             per_file = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
             return _recording(paths, per_file)
         except (ValueError, OSError) as error:  # Also if a file refers to another by an invalid name.
-            raise CaptureError(_of_query(str(error).replace(f"{folder}/", ""))) from None
+            text = for_gateway(error).replace(f"{folder}/{_RECEIVERS}", "`receivers`").replace(f"{folder}/", "")
+            raise CaptureError(text) from None
 
 
 def _written(path: Path, content: bytes) -> Path:
     path.write_bytes(content)
     return path
-
-
-def _of_query(text: str) -> str:
-    """Rewrite an error message to name query parameters instead of command-line options."""
-    return re.sub(r"--([a-z-]+)", lambda option: _PARAMETERS.get(option[1], option[1]), text)
 
 
 def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:

@@ -209,7 +209,7 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"and the job has {sites}: check their positions, and that time_sigma_ns (--time-sigma) is less than "
+                f"and the job has {sites}: check their positions, and that time_sigma_ns is less than "
                 "the time that a signal takes between them"
             )
 

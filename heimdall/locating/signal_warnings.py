@@ -52,8 +52,8 @@ _COMPANY: Final = {
     Company.FADING_OR_SECOND: ("fading_or_two_transmitters", _FADING_OR_TWO),
 }
 _TOO_SHORT: Final = (
-    "{} have a clear pulse, but it is too short to correlate: that needs a bandwidth times duration of 20 to 30. "
-    "Measure when it arrives at each receiver, and locate those time stamps (--arrivals)"
+    "{} have a clear pulse, but it is too short to correlate: that needs a time-bandwidth product of 20 to 30. "
+    "Measure when it arrives at each receiver, and locate from those timestamps (`heimdall locate --arrivals`)"
 )
 
 

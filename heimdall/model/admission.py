@@ -168,9 +168,9 @@ class Admission:
         timing = self._contract.timing
         if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
             raise ReceiverMismatch(
-                "states no time_sigma_ns; the model uses times of arrival, and needs each receiver's "
-                "(`--time-sigma 100ns` suits SDRs and ADS-B receivers on GNSS; LoRa gateways need about 3us, and UWB "
-                "anchors 0.2ns)"
+                "states no time_sigma_ns, the standard deviation of its clock error, which this model needs. Set it "
+                "for each receiver, or for all with `heimdall locate --time-sigma 100ns`. Typical values are 100 ns "
+                "for SDRs and ADS-B receivers on GNSS, 3 µs for LoRa gateways, and 0.2 ns for UWB anchors"
             )
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None

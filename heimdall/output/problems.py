@@ -4,6 +4,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.support.message import for_command
 from heimdall.wire.problems import Problem, ProblemError
 from heimdall.wire.text import printable
 
@@ -22,7 +23,7 @@ def describe_error(name: str, error: HeimdallError) -> RenderableType:
     """Format an error with its remedy."""
     name = name or "heimdall"
     if not isinstance(error, LocalizationError):
-        return Text(printable(f"{name}: {error}"), style="red")
+        return Text(printable(f"{name}: {for_command(error)}"), style="red")
     return Group(*_problem_lines(name, error.problem), Text(f"  what to do: {error.remedy}"))
 
 

@@ -14,7 +14,7 @@ MOST_ERROR_NS: Final = 2.0**63
 """The largest accepted clock error: 292 years, the range of a 64-bit nanosecond timestamp."""
 _MOST_PPM: Final = 500_000.0
 """The largest accepted drift or frequency error. No oscillator is 50 % off, and at -100 % a clock would stop."""
-_ADVICE: Final = "calibrate with references that are nearer in time, or with a greater --max-age"
+_ADVICE: Final = "calibrate with references that are nearer in time, or with a greater `heimdall calibrate --max-age`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,10 @@ class Clock:
             if not abs(ppm) < _MOST_PPM:
                 raise CaptureError(f"no oscillator is off by {ppm:g} ppm; the limit is {_MOST_PPM:,.0f}")
         if self.curve and self.curve.times_s[-1] < math.floor((self.until_ns - self.from_ns) / NANOSECONDS):
-            raise CaptureError("clock_times_s ends before clock_until: calibrate again, with a greater --max-age")
+            raise CaptureError(
+                "the column clock_times_s ends before clock_until: repeat `heimdall calibrate --max-age` with a "
+                "greater value"
+            )
 
     def error_ns(self, stamp_ns: float) -> float:
         """Return the clock's error (timestamp minus true time) at a timestamp."""

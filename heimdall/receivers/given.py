@@ -6,6 +6,8 @@ from pathlib import Path
 from heimdall.errors import CaptureError
 from heimdall.receivers.listed import receiver
 from heimdall.receivers.table import read_receivers
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.quantities import parse_coordinates
 from heimdall.wire.geo import Receiver
 
@@ -16,7 +18,7 @@ def parse_receiver(text: str) -> Receiver:
     Raises:
         CaptureError: the format is wrong, or the position does not exist on Earth.
     """
-    form = f"--rx {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250"
+    form = Message(option.RX, f" {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250")
     name, equals, place = text.partition("=")
     if not (equals and name):
         raise CaptureError(form)
@@ -31,5 +33,5 @@ def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...
         CaptureError: both are given, or a receiver is not valid.
     """
     if rx and file is not None:
-        raise CaptureError("--rx and --receivers: choose one")
+        raise CaptureError(Message("give either ", option.RX, " or ", option.RECEIVERS, ", not both"))
     return tuple(map(parse_receiver, rx)) if file is None else read_receivers(file)

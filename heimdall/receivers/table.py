@@ -68,7 +68,7 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     Raises:
         CaptureError: the file is missing or has another format; the message names the feature or the line.
     """
-    where = f"--receivers {path}"
+    where = f"receiver table {path}"
     text = read_text(Path(path), where)
     if text.lstrip()[:1] in {"{", "["}:
         receivers = tuple(_features(parse_json(text.encode(), where), where))
@@ -85,7 +85,7 @@ def read_clocks(path: Path) -> dict[str, Clock]:
     Raises:
         CaptureError: the file cannot be read, or a clock's cells are not valid.
     """
-    where = f"--receivers {path}"
+    where = f"receiver table {path}"
     text = read_text(path, where)
     if "offset" not in text.lower() or text.lstrip().startswith(("{", "[")):
         return {}

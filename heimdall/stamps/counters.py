@@ -9,6 +9,8 @@ from typing import Final, Self
 
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
@@ -129,15 +131,30 @@ class Counter:
         """
         kind, _, unit = column.partition("_")
         if kind == "difference" and period is not None:
-            raise CaptureError(f"--counter-period applies to stamps, and the table has {column}")
+            raise CaptureError(
+                Message(
+                    option.COUNTER_PERIOD,
+                    f" applies only to timestamps, but the table has the differences {column}: omit it",
+                )
+            )
         if unit != "ticks":
             if tick_rate_hz is not None:
-                raise CaptureError(f"--tick-rate applies to a column arrival_ticks, and the table has {column}")
+                raise CaptureError(
+                    Message(
+                        option.TICK_RATE,
+                        f" applies only to a column arrival_ticks, but the table has {column}: omit it",
+                    )
+                )
             unit_ns: Exact = _METRE_NS / per_metre if unit == "m" else _UNITS_NS[unit]
         elif tick_rate_hz is not None and 1 <= tick_rate_hz <= NANOSECONDS**2:
             unit_ns = NANOSECONDS / Decimal(str(tick_rate_hz))
         else:
-            raise CaptureError(f"the column {column} needs the ticks per second: give --tick-rate, such as 12M")
+            raise CaptureError(
+                Message(
+                    f"the column {column} needs the counter's ticks per second: give them, such as ",
+                    option.TICK_RATE.set_to(12e6, "12M"),
+                )
+            )
         return cls(column, unit_ns, None if period is None else _period(period, column, unit_ns))
 
 
@@ -145,16 +162,25 @@ def _period(text: str, column: str, unit_ns: Exact) -> Decimal:
     match = _PERIOD.fullmatch(text.strip())
     number, unit = (Decimal(match[1]), match[2]) if match else (Decimal(0), "")
     if not number or (unit.startswith("bit") and (number % 1 or number > _WIDEST_COUNTER_BITS)):
-        raise CaptureError(f"--counter-period: {text!r} is not a period such as 40bit, 1000000ticks or 1s")
+        raise CaptureError(
+            Message(option.COUNTER_PERIOD, f": {text!r} is not a period such as 40bit, 1000000ticks or 1s")
+        )
     if unit in _UNITS_NS:
         return number * _UNITS_NS[unit] / unit_ns
     if column == "arrival_s" and unit.startswith("bit"):
         raise CaptureError(
-            f"--counter-period {text} would be 2^{number} seconds, because the table has arrival_s: give a duration, "
-            "such as 17.207401025641s for 40 bits at 63.8976 GHz"
+            Message(
+                option.COUNTER_PERIOD,
+                f" {text} would be 2^{number} seconds, because the table has arrival_s: give a duration, such as "
+                "17.207401025641s for 40 bits at 63.8976 GHz",
+            )
         )
     if unit == "ticks" and column != "arrival_ticks":
-        raise CaptureError(f"--counter-period {text}: the table has {column}, not ticks: give a duration")
+        raise CaptureError(
+            Message(
+                option.COUNTER_PERIOD, f" {text} counts ticks, but the table has {column}: give a duration, such as 1s"
+            )
+        )
     return number if unit == "ticks" else 2**number
 
 

@@ -19,6 +19,8 @@ from heimdall.stamps.pair_rows import MOST_PAIRS, PairReader, Remarks
 from heimdall.stamps.receptions import MOST_ROWS, Reception, job_of
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
 from heimdall.stamps.timeline import Timeline
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMA_NS, Arrivals
@@ -63,7 +65,9 @@ class RowReader:
 
     def __init__(self, lines: Iterable[str], where: str, given: Given) -> None:
         if not given.receivers:
-            raise CaptureError(f"{where}: the receivers' positions are missing: give --receivers or --rx")
+            raise CaptureError(
+                Message(f"{where}: the receivers' positions are missing: give them with ", option.RECEIVERS)
+            )
         self._where, self._given = where, given
         self._network = Network(given.receivers, given.time_sigma_ns, where)
         self.columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)

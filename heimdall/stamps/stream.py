@@ -26,7 +26,7 @@ from heimdall.wire.transmitter import Transmitter
 logger = logging.getLogger(__name__)
 
 _ARRAY_OF_OBJECTS: Final = re.compile(r"\s*\[\s*\{")
-_WHERE: Final = "--arrivals -"
+_WHERE: Final = "standard input"
 
 
 def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals`
@@ -84,7 +84,7 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
 
 def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
     """Open a CSV or JSON file of arrivals. Raise CaptureError if it is unreadable or invalid as a whole."""
-    where = f"--arrivals {path}"
+    where = str(path)
     text = read_text(path, where, TOO_LONG)
     head = list(islice(filter(str.strip, lines_of(text[: 2 * LONGEST_LINE])), 2))
     if any(map(JSON_LINE.match, head)) or _ARRAY_OF_OBJECTS.match(text):

@@ -26,7 +26,7 @@ _MOST_TRANSMISSIONS: Final = 5_000_000
 _MOST_OF_A_NAME: Final = 1_000_000
 """Maximum number of rows with the same name that can be split into transmissions. Each takes about 600 bytes."""
 _HASH_BITS: Final = (1 << 31) - 1
-TOO_LONG: Final = "; pipe a longer one into --arrivals -"
+TOO_LONG: Final = "; pipe a longer one into `heimdall locate --arrivals -`"
 
 
 class ArrivalsTable:

@@ -19,6 +19,8 @@ from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
 from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
 from heimdall.stamps.rows import Given
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
@@ -49,7 +51,7 @@ _COARSE: Final = "a time stamp in whole milliseconds, in which no position is le
 _MILLISECOND_NS: Final = NANOSECONDS // 1000
 _FAR_NS: Final = 100_000
 """The largest plausible difference between two gateways' timestamps. It equals 30 km, about LoRa's range."""
-_NO_PLACE: Final = "no location; state it in the network server, or in --receivers"
+_NO_PLACE: Final = "no location; state it in the network server, or in a receiver table"
 
 
 class _Gateway(NamedTuple):
@@ -79,11 +81,25 @@ class JsonReader:
 
     def __init__(self, where: str, given: Given) -> None:
         if given.tick_rate_hz is not None or given.counter_period is not None:
-            raise CaptureError(f"{where}: --tick-rate and --counter-period apply to a table, not to JSON")
+            raise CaptureError(
+                Message(
+                    f"{where}: ",
+                    option.TICK_RATE,
+                    " and ",
+                    option.COUNTER_PERIOD,
+                    " apply only to tables, but this is JSON: omit them",
+                )
+            )
         self._where, self._given = where, given
         self._network = Network(given.receivers, given.time_sigma_ns, where)
         if self._network.frame:
-            raise CaptureError(f"{where}: JSON has places on Earth, and --receivers has local metres")
+            raise CaptureError(
+                Message(
+                    f"{where}: uplinks have latitudes and longitudes, but ",
+                    option.RECEIVERS,
+                    " has local coordinates in metres: give a table with latitude and longitude",
+                )
+            )
         self._uplinks = 0
         self._recent: deque[_Uplink] = deque(maxlen=_RECENT_EVENTS)
         self._coarse: set[str] = set()

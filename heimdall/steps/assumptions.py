@@ -14,7 +14,6 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, Floats, directions, range_sigma_m
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.locating.members import encode_members
-from heimdall.option_names import for_caller
 from heimdall.receivers.assumptions import Assumptions
 
 Fix = Mapping[str, Any]
@@ -25,7 +24,9 @@ ASSUMPTION_CODES: Final = frozenset(
 )
 """The codes of the warnings that name an assumption about the input."""
 
-_CHOOSE_PART: Final = "give --start {start} --duration {duration}"
+_CHOOSE_PART: Final = (
+    "locate only the marked part (`heimdall locate --start {start} --duration {duration}`, or a Window in Python)"
+)
 _CONTRADICTING_SIGMAS: Final = 4.0
 """Residual, in sigmas, that the consistency check would hardly miss. It fires at about 2.6."""
 _ROAD_SPEED_M_S: Final = 50.0
@@ -56,7 +57,7 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
         warnings.update(_clock_drift(fix, elapsed_s, frequency_hz, sigma_m))
     if is_inconsistent:
         warnings.update(assumed.suspects)
-    return {code: for_caller(message) for code, message in warnings.items()}
+    return warnings
 
 
 def _directions(fix: Fix, places: list[Any]) -> Floats:

@@ -15,6 +15,8 @@ from heimdall.files.reading import Loaded
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.omissions import InputReport
 from heimdall.options import Circle
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.quantities import parse_within
 from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.geo import Point
@@ -71,16 +73,14 @@ def within_of(given: Circle | None, transmission: Transmission) -> Within | None
     """
     if given is None:
         return None
-    what = "--within"
     if not isinstance(given, Within | str):
-        what = "within"
         given = ",".join(map(str, given)) if isinstance(given, Iterable) else str(given)
-    return _within(given, transmission.frame or frame_of_job(transmission.job), transmission.middle, what)
+    return _within(given, transmission.frame or frame_of_job(transmission.job), transmission.middle)
 
 
 @lru_cache(maxsize=64)
-def _within(given: Within | str, frame: LocalFrame | None, middle: Point | None, what: str) -> Within:
-    within = parse_within(given, what, frame) if isinstance(given, str) else given
+def _within(given: Within | str, frame: LocalFrame | None, middle: Point | None) -> Within:
+    within = parse_within(given, option.WITHIN, frame) if isinstance(given, str) else given
     return Within(radius_m=within.radius_m, centre=within.centre or middle)
 
 
@@ -89,9 +89,9 @@ def check_within(text: str | None) -> None:
     if text is None:
         return
     try:
-        parse_within(text, "--within", LocalFrame())
+        parse_within(text, option.WITHIN, LocalFrame())
     except CaptureError:
-        parse_within(text, "--within", None)
+        parse_within(text, option.WITHIN, None)
 
 
 def job_of(transmission: Transmission) -> Job:
@@ -104,5 +104,5 @@ def job_of(transmission: Transmission) -> Job:
 def named_error(transmission: Transmission, error: HeimdallError) -> HeimdallError:
     """Return a copy of an error. The message of a `CaptureError` is prefixed with the transmission's name."""
     if transmission.name and isinstance(error, CaptureError):
-        return CaptureError(f"{transmission.name}: {error}")
+        return CaptureError(Message(f"{transmission.name}: ", error))
     return copy(error)

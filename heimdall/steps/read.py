@@ -20,7 +20,6 @@ from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.omissions import InputReport
-from heimdall.option_names import for_caller
 from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.rows import Given
 from heimdall.stamps.stream import ArrivalsStream, open_arrivals
@@ -176,7 +175,7 @@ def read_recording(
         remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
     for note in loaded.notes:
-        logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", for_caller(note))
+        logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
     if report:
         count_notes(report, loaded.notes)
     return transmission_of(loaded)

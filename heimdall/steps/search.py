@@ -18,6 +18,8 @@ from heimdall.steps.cut import as_a_whole, batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
 from heimdall.steps.pool import NOT_FOR_IQ
 from heimdall.steps.prepare import job_of, named_error, prepared
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.watching.journal import Journal
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
@@ -179,4 +181,6 @@ def _needing_the_extra() -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        raise CaptureError(f'--all needs {error.name}: in Heimdall\'s folder, run pip install ".[local]"') from None
+        raise CaptureError(
+            Message(option.ALL, f' needs {error.name}: in Heimdall\'s folder, run pip install ".[local]"')
+        ) from None

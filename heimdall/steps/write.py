@@ -23,6 +23,7 @@ from heimdall.output.wording import frame_of_fix
 from heimdall.steps.complete import Outcome
 from heimdall.steps.track import Tracking, place_in_time
 from heimdall.support.job_errors import Expired, MalformedMetadata
+from heimdall.support.message import for_command
 from heimdall.text.quantities import parse_mark
 from heimdall.wire.problems import Problem
 
@@ -214,4 +215,4 @@ def _problem(error: HeimdallError) -> Problem:
     if isinstance(error, LocalizationError):
         return error.problem
     kind = MalformedMetadata if isinstance(error, CaptureError) else Expired
-    return Problem.model_validate(kind(str(error)).problem(None))
+    return Problem.model_validate(kind(for_command(error)).problem(None))

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from heimdall.errors import CaptureError
+from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
 _WRITTEN: Final = re.compile(
@@ -33,7 +34,7 @@ def read_instant(text: str, where: str) -> int:
         instant_ns = parse_datetime_ns(text if match is None else _canonical(match, leap=leap))
     except ValueError:
         raise CaptureError(
-            f"{where}: {text[:64]!r} is not an ISO 8601 instant such as 2020-01-09T15:00:02.123456789Z"
+            Message(where, f": {text[:64]!r} is not an ISO 8601 date and time such as 2020-01-09T15:00:02.123456789Z")
         ) from None
     return instant_ns + NANOSECONDS if leap else instant_ns
 

@@ -6,6 +6,9 @@ from typing import Final
 from heimdall.errors import CaptureError
 from heimdall.geo.degrees import Axis, parse_degrees
 from heimdall.geo.local_frame import LocalFrame
+from heimdall.support import option
+from heimdall.support.message import Message
+from heimdall.support.option import Option
 from heimdall.wire.geo import Point
 from heimdall.wire.transmitter import Within
 
@@ -65,7 +68,7 @@ def parse_duration_ns(text: str, what: str) -> float:
     return float(match[1]) * _NANOSECONDS[match[2]]
 
 
-def parse_length_m(text: str, what: str) -> float:
+def parse_length_m(text: str, what: str | Option) -> float:
     """Parse a length such as `300m`, `10km` or `35000ft` into metres, which are also the default unit.
 
     Raises:
@@ -73,18 +76,19 @@ def parse_length_m(text: str, what: str) -> float:
     """
     match = _LENGTH.fullmatch(text.strip())
     if match is None:
-        raise CaptureError(f"{what}: {text!r} is not a length such as 300m, 10km or 35000ft")
+        raise CaptureError(Message(what, f": {text!r} is not a length such as 300m, 10km or 35000ft"))
     return float(match[1]) * _METRES[match[2]]
 
 
-def parse_within(text: str, what: str, frame: LocalFrame | None) -> Within:
+def parse_within(text: str, what: str | Option, frame: LocalFrame | None) -> Within:
     """Parse a circle given as `RADIUS`, `LAT,LON,RADIUS` or, in a local frame, `X,Y,RADIUS`.
 
     Raises:
         CaptureError: the text is invalid. The message names the option `what`.
     """
     place, _, radius = text.rpartition(",")
-    form = f"{what} {text!r}: it must be RADIUS or {'X,Y' if frame else 'LAT,LON'},RADIUS, with 1cm to 10000km"
+    centre_form = "X,Y" if frame else "LAT,LON"
+    form = Message(what, f" {text!r}: it must be RADIUS or {centre_form},RADIUS, with a radius from 1cm to 10000km")
     if text.count(",") not in {0, 2}:
         raise CaptureError(form)
     try:
@@ -94,16 +98,22 @@ def parse_within(text: str, what: str, frame: LocalFrame | None) -> Within:
         raise CaptureError(form) from None
 
 
-def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
+def parse_place(text: str, what: str | Option, frame: LocalFrame | None = None) -> Point:
     """Parse a position given as `LAT,LON[,ALT]` or, in a local frame, as `X,Y[,Z]` in metres.
 
     Raises:
         CaptureError: the text is not a valid position. The message names the option `what`.
     """
     if frame is None:
-        form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
+        form = Message(
+            what,
+            f" {text!r}: it must be LAT,LON or LAT,LON,ALT, with a latitude within ±90 and a longitude within ±180, "
+            "such as 45.044,7.672,250",
+        )
     else:
-        form = f"{what} {text!r}: it must be X,Y or X,Y,Z in the metres of the receivers' table, such as 2.5,4,1.2"
+        form = Message(
+            what, f" {text!r}: it must be X,Y or X,Y,Z in metres, as in the receiver table, such as 2.5,4,1.2"
+        )
     latitude, longitude, *altitude = parse_coordinates(text, form, frame)
     try:
         return Point.model_validate({"coordinates": [longitude, latitude, *altitude]})
@@ -119,8 +129,8 @@ def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, f
     """
     name, _, place = text.rpartition("=")
     if not name.strip():
-        raise CaptureError(f"--mark {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108")
-    point = parse_place(place, "--mark", frame)
+        raise CaptureError(Message(option.MARK, f" {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108"))
+    point = parse_place(place, option.MARK, frame)
     return name.strip(), (point.latitude, point.longitude)
 
 

@@ -11,6 +11,7 @@ from rich.console import Console
 from heimdall.commands.common.messages import stderr
 from heimdall.errors import BadReply, CaptureError, HeimdallError, LocalizationError
 from heimdall.output.problems import describe_error
+from heimdall.support.message import for_command
 
 
 class ExitCode(IntEnum):
@@ -44,7 +45,7 @@ def command_app(**of_group: Any) -> typer.Typer:
 
 def error_exit(command: str, error: object, code: ExitCode) -> typer.Exit:
     """Print an error message, and return the `typer.Exit` for the caller to raise."""
-    stderr().print(f"heimdall {command}: {error}", soft_wrap=True)
+    stderr().print(f"heimdall {command}: {for_command(error)}", soft_wrap=True)
     return typer.Exit(code)
 
 
@@ -55,7 +56,7 @@ def reporting_errors(messages: Console) -> Iterator[None]:
         yield
     except HeimdallError as error:
         if isinstance(error, CaptureError):
-            messages.print(f"heimdall: {error}", soft_wrap=True)
+            messages.print(f"heimdall: {for_command(error)}", soft_wrap=True)
         else:
             messages.print(describe_error("", error), soft_wrap=True)
         raise typer.Exit(exit_code_of(error)) from None

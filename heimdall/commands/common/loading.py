@@ -22,7 +22,6 @@ from heimdall.commands.common.help_types import show_plain_types
 from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
-from heimdall.option_names import naming_flags
 from heimdall.support.shadowing import why_hidden
 
 _OWN: Final = (
@@ -65,7 +64,7 @@ class LazyCommands(typer.core.TyperGroup):
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         write_utf8()
-        with naming_flags(), _lean_process(), terminating_as_ctrl_c(), _reporting_a_full_disk():
+        with _lean_process(), terminating_as_ctrl_c(), _reporting_a_full_disk():
             return super().main(*args, **options)
 
     def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 - click's signature

@@ -7,12 +7,15 @@ import stat
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from copy import copy
 from typing import TYPE_CHECKING
 
 import typer
 from rich.console import Console
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+
+from heimdall.support.message import for_command
 
 if TYPE_CHECKING:
     from heimdall.omissions import InputReport
@@ -79,7 +82,7 @@ def showing_log(console: Console, *, verbose: bool = False) -> Iterator["InputRe
     finally:
         logger.removeHandler(handler)
         for note in report.summary():
-            console.print(f"warning: {note}", soft_wrap=True)
+            console.print(f"warning: {for_command(note)}", soft_wrap=True)
 
 
 @contextmanager
@@ -110,4 +113,7 @@ class _Messages(logging.Handler):
         self._console = console
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._console.print(record.getMessage(), style="dim", soft_wrap=True)
+        worded = copy(record)
+        if isinstance(record.args, tuple):
+            worded.args = tuple(for_command(arg) if isinstance(arg, str | Exception) else arg for arg in record.args)
+        self._console.print(worded.getMessage(), style="dim", soft_wrap=True)

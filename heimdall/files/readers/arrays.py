@@ -23,7 +23,7 @@ from heimdall.files.readers import variables
 from heimdall.files.readers.child import read_in_child
 from heimdall.files.readers.digital_rf import CHANNEL, open_digital_rf
 from heimdall.files.readers.magic import HDF5, head
-from heimdall.files.reading import ReadOptions, file_or_option
+from heimdall.files.reading import ReadOptions, file_or_option, given_start_ns, unknown_rate
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import (
     ArraySamples,
@@ -34,7 +34,7 @@ from heimdall.files.samples import (
     StackedSamples,
     whole_file,
 )
-from heimdall.text.instants import read_instant
+from heimdall.support import option
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
@@ -147,9 +147,9 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
     if not samples.array.size:
         raise CaptureError(f"{path}: it contains no samples")
     where, positive = str(path), {name.lower(): number for name, number in numbers.items() if number > 0}
-    rate = file_or_option(where, "its sample rate", _first(positive, _RATES), "--rate", options.sample_rate)
+    rate = file_or_option(where, "its sample rate", _first(positive, _RATES), option.RATE, options.sample_rate)
     if rate is None:
-        raise CaptureError(f"{path.name}: its sample rate is unknown: give --rate, such as 2.4M")
+        raise CaptureError(unknown_rate(path.name))
     own = _first(positive, _FREQUENCIES)
     return StoredCapture(
         name=path.stem,
@@ -157,8 +157,8 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
         files=(path,),
         samples=samples,
         sample_rate=rate,
-        center_frequency=file_or_option(where, "its centre frequency", own, "--freq", options.center_frequency),
-        start_ns=None if options.capture_time is None else read_instant(options.capture_time, "--time"),
+        center_frequency=file_or_option(where, "its centre frequency", own, option.FREQUENCY, options.center_frequency),
+        start_ns=given_start_ns(options),
         receivers=options.receivers,
         notes=(f"{path.name}: its shape is {rows.shape}: each column is a channel",) if by_column else (),
     )

@@ -24,11 +24,12 @@ from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
 from heimdall.files.readers.child import describe_in_child
-from heimdall.files.reading import ReadOptions, file_or_option
+from heimdall.files.reading import ReadOptions, file_or_option, given_start_ns, unknown_rate
 from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import FileBytes, JoinedSamples, as_array, whole_file
 from heimdall.files.sidecars import is_file
-from heimdall.text.instants import read_instant
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS
 
 CHANNEL: Final = "drf_properties.h5"
@@ -164,17 +165,17 @@ def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
         raise CaptureError(errors[0] if errors else f"{path}: Digital RF without samples")
     runs = _runs(blocks, tunings)
     # The user's time replaces that of the first block.
-    given_ns = None if options.capture_time is None else read_instant(options.capture_time, "--time")
+    given_ns = given_start_ns(options)
     shift_ns = 0 if given_ns is None else given_ns - (_start_ns(blocks[0]) or 0)
     captures, notes = [], [f"{error}: skipped" for error in errors]
     for index, (run, frequencies_hz) in enumerate(runs):
         own_rate = None if run[0].rate is None else float(run[0].rate)
-        rate = file_or_option(str(path), "its sample rate", own_rate, "--rate", options.sample_rate)
+        rate = file_or_option(str(path), "its sample rate", own_rate, option.RATE, options.sample_rate)
         if rate is None:
-            raise CaptureError(f"{title}: its sample rate is unknown: give --rate, such as 2.4M")
+            raise CaptureError(unknown_rate(title))
         frequency_hz, warning = _frequency(frequencies_hz, options.center_frequency)
         if warning:
-            notes.append(f"{title}: {warning}")
+            notes.append(Message(f"{title}: ", warning))
         start_ns = _start_ns(run[0])
         captures.append(
             StoredCapture(
@@ -201,7 +202,8 @@ def _frequency(stated_hz: Sequence[float], given_hz: float | None) -> tuple[floa
     distinct = list(dict.fromkeys(stated_hz))
     states = f"its Digital Metadata states {', '.join(f'{hz:.12g}' for hz in distinct)} Hz"
     if given_hz is not None:
-        return given_hz, f"{states}; --freq replaces that" if distinct not in ([], [given_hz]) else None
+        replaced = Message(f"{states}; using ", option.FREQUENCY, " instead")
+        return given_hz, replaced if distinct not in ([], [given_hz]) else None
     if len(distinct) > 1:
         return None, f"{states} for its subchannels, but the receivers of a fix share one frequency"
     return next(iter(distinct), None), None

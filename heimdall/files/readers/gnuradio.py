@@ -32,6 +32,8 @@ from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import is_file
 from heimdall.iq import sample_bytes
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS
 
 _TYPES: Final = {0: "ci8", 1: "ci16_le", 2: "ci32_le", 3: "ci32_le", 5: "cf32_le", 6: "cf64_le"}
@@ -109,7 +111,7 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
     captures = []
     for index, run in enumerate(runs):
         head = run[0]
-        file_or_option(title, "its header's datatype", head.datatype, "--datatype", given_datatype(options))
+        file_or_option(title, "its header's datatype", head.datatype, option.DATATYPE, given_datatype(options))
         extents = [(segment.first, segment.size - segment.size % segment.item_bytes) for segment in run]
         samples = Interleaved(data.select(extents), head.datatype, _channels(head, options, title))
         captures.append(
@@ -126,7 +128,7 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
                 notes=tuple(filter(None, [unused_bits(samples, title, options)])),
             )
         )
-    return with_notes(captures, [f"{title}: {rate_note}"])
+    return with_notes(captures, [Message(f"{title}: ", rate_note)])
 
 
 def _with_late_tags(segments: list[_Segment]) -> list[_Segment]:
@@ -183,10 +185,13 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
         if evident or (given is not None and math.isclose(given, counted, rel_tol=tolerance)):
             segments = [replace(segment, rate=counted) for segment in segments]
         if given is None:
-            note += (
-                ": taking that; if it is wrong, give --rate" if evident else ": if there are no gaps, give that --rate"
+            advice = (
+                ": using the latter; if it is wrong, give "
+                if evident
+                else ": if the recording has no gaps, give the latter as "
             )
-    return segments, note + ("" if given in (None, stated) else "; --rate replaces that")
+            note = Message(note, advice, option.RATE)
+    return segments, note if given in (None, stated) else Message(note, "; using ", option.RATE, " instead")
 
 
 def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
@@ -198,8 +203,11 @@ def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
     width, rest = divmod(segment.item_bytes, sample_bytes(segment.datatype))
     if rest or width != (options.channels or (len(options.receivers) if width > 1 else 1)):
         raise CaptureError(
-            f"{title}: its items are {segment.item_bytes} bytes, or {width} samples of {segment.datatype}; "
-            f"if these are channels, give --channels {width}"
+            Message(
+                f"{title}: each item has {segment.item_bytes} bytes, or {width} samples of {segment.datatype}; if "
+                "these are channels, give ",
+                option.CHANNELS.set_to(width),
+            )
         )
     return width
 

@@ -9,6 +9,8 @@ from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import is_file, sibling
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.instants import read_instant
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
@@ -66,7 +68,7 @@ class Hints:
         frequency, time = options.center_frequency, options.capture_time
         return (
             self.center_frequency if frequency is None else frequency,
-            self.start_ns if time is None else read_instant(time, "--time"),
+            self.start_ns if time is None else read_instant(time, Message(option.TIME)),
         )
 
 

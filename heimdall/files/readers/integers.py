@@ -10,6 +10,8 @@ from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
 from heimdall.files.samples import FileBytes, Interleaved
 from heimdall.iq import sample_bytes
+from heimdall.support import option
+from heimdall.support.message import Message
 
 _LOOKED_AT_BYTES: Final = 16 * 1024 * 1024
 _CHUNK: Final = 1024 * 1024
@@ -26,7 +28,13 @@ def raised(samples: Interleaved, options: ReadOptions, where: str) -> Interleave
         return samples
     width = 8 * sample_bytes(samples.datatype) // 2
     if not samples.datatype.startswith("ci") or not 1 < options.bits <= width:
-        raise CaptureError(f"{where}: --bits {options.bits} applies to ci16 and ci32, not to {samples.datatype}")
+        raise CaptureError(
+            Message(
+                f"{where}: ",
+                option.BITS,
+                f" applies only to ci16 and ci32 samples, but these are {samples.datatype}: omit it",
+            )
+        )
     return replace(samples, shift_bits=width - options.bits)
 
 
@@ -38,7 +46,10 @@ def unused_bits(samples: Interleaved, name: str, options: ReadOptions) -> str | 
     largest = _largest(data, samples.datatype, data.changed_ns())
     if not 0 < largest <= _LARGEST_OF_12_BITS:
         return None
-    return f"{name}: no value exceeds {largest} of 32,767; if these are samples of 12 bits (sc16_q11), give --bits 12"
+    return Message(
+        f"{name}: no value exceeds {largest} of 32,767; if these are 12-bit samples (sc16_q11), give ",
+        option.BITS.set_to(12),
+    )
 
 
 @lru_cache(maxsize=4096)  # Watched folders are checked twice a second.

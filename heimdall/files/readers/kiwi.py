@@ -28,6 +28,8 @@ from heimdall.files.readers.riff import Chunk
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import FileBytes, Interleaved
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS
 
 _STAMP: Final = struct.Struct("<BBII")
@@ -148,11 +150,15 @@ def recordings(
         note = f"{template.title}: it has no two consecutive GNSS time stamps: {NO_FIX}"
         return with_notes([replace(template, clock_fault=NO_FIX)], [*notes, note])
     if options.capture_time is not None and hints_in_name(template.title).start_ns is not None:
-        raise CaptureError(f"{template.title}: it has GNSS time stamps: omit --time {options.capture_time}")
+        raise CaptureError(Message(f"{template.title}: the file has its own GNSS timestamps: omit ", option.TIME))
     if blocks.about_ns is None:
         raise UnknownWeek(
-            f"{template.title}: its GNSS time stamps count from the start of a week, which its name does not give: "
-            "give --time to within three days, such as --time 2020-08-13T12:00:00Z"
+            Message(
+                f"{template.title}: its GNSS timestamps give only the time of the week, and its name has no date: "
+                "give the date with ",
+                option.TIME,
+                ", to within three days, such as 2020-08-13T12:00:00Z",
+            )
         )
     captures = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
     left = len(blocks.stamps) - sum(last - first for first, last in runs)

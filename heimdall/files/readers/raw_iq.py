@@ -14,6 +14,8 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import Bytes, Interleaved, Spool, pieces_of, whole_file
 from heimdall.iq import normal_datatype
+from heimdall.support import option
+from heimdall.support.message import Message, joined
 
 STDIN: Final = "-"
 _SLOWEST: Final = 100.0
@@ -61,14 +63,14 @@ def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOp
     rate = hints.sample_rate if options.sample_rate is None else options.sample_rate
     datatype, guess = _datatype(title, options, hints)
     if rate is None or datatype is None:
-        raise CaptureError(f"{title}: {'; '.join(_missing(rate, datatype))}")
+        raise CaptureError(Message(f"{title}: ", joined("; ", _missing(rate, datatype))))
     samples = Interleaved(data, datatype, options.channels or len(options.receivers) or 1)
     if not samples.length:
         raise CaptureError(f"{title}: {data.size} bytes are less than one sample of {samples.channels} x {datatype}")
     left = samples.left_bytes
     tail = f"{title}: the last {left} bytes are an incomplete sample: skipped" if left else None
     frequency, start_ns = hints.unless_given(options)
-    slow = f"{title}: {rate:g} samples per second; {rate:g} kHz is --rate {rate:g}k" if rate < _SLOWEST else None
+    slow = _too_slow(title, rate) if rate < _SLOWEST else None
     recording = StoredCapture(
         name=Path(title).stem,
         title=title,
@@ -87,22 +89,29 @@ def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOp
     )
 
 
+def _too_slow(title: str, rate: float) -> Message:
+    meant = option.RATE.set_to(1000 * rate, f"{rate:g}k")
+    return Message(f"{title}: the sample rate is only {rate:g} samples per second; for {rate:g} kHz, give ", meant)
+
+
 def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
     """Yield an error message for each required parameter that is unknown."""
     if rate is None:
-        yield "its sample rate is unknown: give --rate, such as --rate 2.4M"
+        yield Message("its sample rate is unknown: give it, such as ", option.RATE.set_to(2.4e6, "2.4M"))
     if datatype is None:
-        yield (
-            "its name does not give the datatype: give --datatype, such as cu8 for rtl_sdr, ci8 for hackrf_transfer or "
-            "cf32 for GNU Radio (heimdall formats lists the names that do)"
+        yield Message(
+            "its datatype is unknown: give ",
+            option.DATATYPE,
+            ", such as cu8 for rtl_sdr, ci8 for hackrf_transfer or cf32 for GNU Radio (`heimdall formats` lists the "
+            "known file endings)",
         )
 
 
 def _datatype(title: str, options: ReadOptions, hints: Hints) -> tuple[str | None, str | None]:
     """Return the datatype (None if unknown), and a note if it was guessed."""
     if options.datatype is not None:
-        return normal_datatype(options.datatype, f"{title}: --datatype")
+        return normal_datatype(options.datatype, Message(f"{title}: ", option.DATATYPE))
     guess = hints.datatype or BY_SUFFIX.get(Path(title).suffix.lower())
     if guess is None:
         return None, None
-    return guess, f"{title}: taken for {guess} from its name; if it is not, give --datatype"
+    return guess, Message(f"{title}: read as {guess}, going by its name; if that is wrong, give ", option.DATATYPE)

@@ -21,6 +21,8 @@ from heimdall.files.sidecars import below
 from heimdall.files.sigmf.metadata import META_SUFFIX, CollectionOnDisk, Stream
 from heimdall.files.sigmf.recording import check_hash, open_sigmf, receiver_id
 from heimdall.receivers.names import named_in
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.documents import read_as
 from heimdall.wire.geo import Receiver
 
@@ -64,7 +66,9 @@ def _with_own_receiver(captures: Sequence[StoredCapture]) -> list[StoredCapture]
     """Set the receiver id of one recording in a collection, deriving the id from the recording's file name."""
     first = captures[0]
     if not first.receivers:
-        raise CaptureError(f"{first.title}: core:geolocation is missing: give every receiver's position with --rx")
+        raise CaptureError(
+            Message(f"{first.title}: core:geolocation is missing: give every receiver's position with ", option.RX)
+        )
     name = {"id": receiver_id(first.title)}
     return [
         replace(capture, receivers=((capture.receivers or first.receivers)[0].model_copy(update=name),))

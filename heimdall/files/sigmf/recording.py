@@ -27,6 +27,8 @@ from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.iq import normal_datatype
+from heimdall.support import option
+from heimdall.support.message import Message
 from heimdall.text.documents import read_as, read_place
 from heimdall.text.instants import read_instant
 from heimdall.wire.geo import Receiver
@@ -102,11 +104,11 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
         found = _joined(found)
     info, where = found.document.global_, found.where
     datatype, assumed = normal_datatype(info.datatype, f"{where}: core:datatype")
-    file_or_option(where, "core:datatype", datatype, "--datatype", given_datatype(options))
-    file_or_option(where, "core:num_channels", info.num_channels, "--channels", options.channels)
-    rate = file_or_option(where, "core:sample_rate", info.sample_rate, "--rate", options.sample_rate)
+    file_or_option(where, "core:datatype", datatype, option.DATATYPE, given_datatype(options))
+    file_or_option(where, "core:num_channels", info.num_channels, option.CHANNELS, options.channels)
+    rate = file_or_option(where, "core:sample_rate", info.sample_rate, option.RATE, options.sample_rate)
     if rate is None:
-        raise CaptureError(f"{where}: core:sample_rate is missing: give --rate")
+        raise CaptureError(Message(f"{where}: core:sample_rate is missing: give ", option.RATE))
     if starts_with(found.data, WAVE) and not any(capture.header_bytes for capture in found.document.captures):
         raise CaptureError(f"{where}: its dataset is a WAV file with a header: core:header_bytes is missing")
     whole = Interleaved(found.data, datatype, info.num_channels)
@@ -252,7 +254,9 @@ def _capture(
         files=found.files,
         samples=raised(samples, _with_stated_bits(options, info, samples.datatype), found.where),
         sample_rate=rate,
-        center_frequency=file_or_option(where, "core:frequency", capture.frequency, "--freq", options.center_frequency),
+        center_frequency=file_or_option(
+            where, "core:frequency", capture.frequency, option.FREQUENCY, options.center_frequency
+        ),
         start_ns=part.start_ns,
         receivers=options.receivers or receivers,
         own_receivers=receivers,
@@ -287,7 +291,7 @@ def _with_band(
         return recording
     lows, highs = zip(*marked, strict=True)
     if max(lows) >= min(highs):
-        note = f"{recording.title}: its annotations mark several bands; choose one with --band"
+        note = Message(f"{recording.title}: its annotations mark several bands; choose one with ", option.BAND)
         return replace(recording, notes=(*recording.notes, note))
     return replace(recording, transmitter=stated.model_copy(update={"band_hz": (min(lows), max(highs))}))
 
@@ -302,11 +306,15 @@ def _with_marks(recording: StoredCapture, spans: Sequence[tuple[float, float]], 
 def _start_ns(where: str, capture: CaptureOnDisk, options: ReadOptions, after_s: float) -> int | None:
     given_ns = None
     if options.capture_time is not None:
-        given_ns = read_instant(options.capture_time, "--time") + round(after_s * NANOSECONDS)
+        given_ns = read_instant(options.capture_time, Message(option.TIME)) + round(after_s * NANOSECONDS)
     field = f"{where}/core:datetime"
     own_ns = None if capture.datetime is None else read_instant(capture.datetime, field)
     if given_ns not in (None, own_ns) and own_ns is not None:
-        raise CaptureError(f"{field} is {capture.datetime}: omit --time {options.capture_time}")
+        raise CaptureError(
+            Message(
+                f"{field} is {capture.datetime}, but ", option.TIME, f" says {options.capture_time}: omit ", option.TIME
+            )
+        )
     return given_ns if own_ns is None else own_ns
 
 
@@ -347,7 +355,9 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
     if expected is None:
         return f"{where} is missing: nothing to verify" if verify else None
     if not verify and data.size > ALWAYS_VERIFIED_BYTES:
-        return Routine(f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it")
+        return Routine(
+            f"{where}: not checked, because the data has {data.size / 2**20:.0f} MiB; to check it, give ", option.VERIFY
+        )
     digest = _known_sha512(data, data.changed_ns()) if isinstance(data, FileBytes) else _sha512(data)
     if isinstance(expected, str) and digest == expected.strip().lower():
         return None

@@ -1,0 +1,54 @@
+"""Messages that mention options, so that each caller reads the name that it would type."""
+
+from collections.abc import Iterable, Iterator
+from typing import Self
+
+from heimdall.support.option import Option
+from heimdall.wire.text import printable
+
+
+class Message(str):
+    """A text made of parts, some of which may be options. As a string, it names them as Python does.
+
+    A part may also be another message, or an exception that holds one. Formatting a message into an f-string keeps
+    only its Python wording, so extend it as `Message(prefix, message)` instead.
+    """
+
+    __slots__ = ("parts",)
+    parts: tuple[str | Option, ...]
+
+    def __new__(cls, *parts: object) -> Self:
+        """Concatenate the parts."""
+        flat = tuple(_flattened(parts))
+        message = super().__new__(cls, "".join(part.parameter if isinstance(part, Option) else part for part in flat))
+        message.parts = flat
+        return message
+
+    def escaped(self) -> "Message":
+        """Return the message with the characters escaped that are unsafe to display."""
+        return Message(*(part if isinstance(part, Option) else printable(part) for part in self.parts))
+
+
+def _flattened(parts: Iterable[object]) -> Iterator[str | Option]:
+    for part in parts:
+        if isinstance(part, Message):
+            yield from part.parts
+        elif isinstance(part, BaseException) and len(part.args) == 1 and isinstance(part.args[0], Message):
+            yield from part.args[0].parts
+        else:
+            yield part if isinstance(part, Option) else str(part)
+
+
+def joined(separator: str, messages: Iterable[str]) -> Message:
+    """Join messages as `str.join` does, but keep their options."""
+    return Message(*[part for message in messages for part in (separator, message)][1:])
+
+
+def for_command(message: object) -> str:
+    """Return a message or an exception's text, with its options named as flags."""
+    return "".join(part.flag if isinstance(part, Option) else part for part in _flattened([message]))
+
+
+def for_gateway(message: object) -> str:
+    """Return a message or an exception's text, with its options named as query parameters."""
+    return "".join((part.query or part.flag) if isinstance(part, Option) else part for part in _flattened([message]))

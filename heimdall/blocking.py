@@ -46,7 +46,9 @@ class BlockingClient:
         elif routing_key == ROUTING_KEY:
             self._client = url
         else:
-            raise CaptureError("routing_key does not apply beside a client: pass it when you make that client")
+            raise CaptureError(
+                "routing_key cannot be combined with an existing client: pass it to that client's constructor instead"
+            )
         self._loop: LoopThread | None = None
 
     def __enter__(self) -> Self:
@@ -63,7 +65,7 @@ class BlockingClient:
             HeimdallError: this client has been opened before.
         """
         if self._loop is not None:
-            raise HeimdallError("a BlockingClient can be opened once: share the open client, or make a new one")
+            raise HeimdallError("a BlockingClient can be opened only once: share the open client, or make a new one")
         self._loop = LoopThread()
         try:
             self._loop.enter(self._client)

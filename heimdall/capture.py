@@ -86,7 +86,8 @@ class Capture:
         _check_length(self)
         if self.receivers and len(self.receivers) != self.num_channels:
             raise CaptureError(
-                f"{len(self.receivers)} receivers for {self.num_channels} channels: give one per channel"
+                f"{len(self.receivers)} receivers are given, but the samples have {self.num_channels} channels: give "
+                "one receiver per channel"
             )
         _check_time(self.capture_time)
 
@@ -279,13 +280,13 @@ def normalise_receivers_and_time(frozen: Any) -> None:
     if isinstance(receivers, str | os.PathLike):
         object.__setattr__(frozen, "receivers", read_receivers(Path(receivers)))
     elif not all(isinstance(entry, Receiver) for entry in receivers or ()):
-        raise CaptureError("receivers: give the path of their table, or a list of heimdall.receiver(…)")
+        raise CaptureError("receivers must be the path of a receiver table, or a list of heimdall.receiver(…)")
     if isinstance(time, datetime):
         object.__setattr__(frozen, "capture_time", time.isoformat())
     elif isinstance(time, np.datetime64):
         object.__setattr__(frozen, "capture_time", format_datetime_ns(int(time.astype("datetime64[ns]").astype(int))))
     elif not isinstance(time, str | None):
-        raise CaptureError(f"capture_time: give a datetime, or text such as 2026-01-01T12:00:00Z, not {time!r}")
+        raise CaptureError(f"capture_time must be a datetime, or text such as 2026-01-01T12:00:00Z, not {time!r}")
 
 
 def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
@@ -356,13 +357,14 @@ def _as_samples(given: Any) -> CaptureSamples:
     if isinstance(given, bytes | StreamedSamples):
         return given
     if isinstance(given, str | os.PathLike):
-        raise CaptureError("the samples must be an array or bytes; heimdall.load reads a file")
+        raise CaptureError("the samples must be an array or bytes; to read a file, use heimdall.load")
     try:
         samples: NDArray[Any] = np.asanyarray(given)
     except ValueError:
         lengths = ", ".join(str(np.size(row)) for row in given)
         raise CaptureError(
-            f"the arrays have {lengths} samples: cut them to one length, from the same time on"
+            f"the arrays differ in length ({lengths} samples): cut them so that all start at the same time and have "
+            "the same length"
         ) from None
     if not np.iscomplexobj(samples):
         raise CaptureError("the samples are real-valued; localisation needs complex IQ: pass i + 1j * q")
@@ -380,8 +382,8 @@ def _check_length(capture: Capture) -> None:
         frame = sample_bytes(capture.datatype) * capture.num_channels
         if len(capture.samples) % frame:
             raise CaptureError(
-                f"{len(capture.samples)} bytes are not a whole number of samples of {capture.num_channels} channel(s) "
-                f"of {capture.datatype}, {frame} bytes each"
+                f"the data has {len(capture.samples)} bytes, but {capture.num_channels} channel(s) of "
+                f"{capture.datatype} need a multiple of {frame} bytes: check the datatype and the number of channels"
             )
 
 

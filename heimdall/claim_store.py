@@ -19,7 +19,7 @@ from heimdall.wire.claim import Claim
 
 S3: Final = "s3://"
 FILE: Final = "file://"
-_FORM: Final = "it must be s3://bucket/prefix, or file:///folder that the workers see under the same path"
+_FORM: Final = "use s3://bucket/prefix, or file:///folder for a folder that the workers see under the same path"
 _KNOWN: Final = re.compile(r"s3://[^/]+(/.*)?|file:///.+")
 _READABLE: Final = 0o644  # For the worker, which runs as another user.
 
@@ -38,7 +38,7 @@ class ClaimStore:
 
     def __init__(self, prefix: str, *, above_bytes: int = 1024 * 1024) -> None:
         if _KNOWN.fullmatch(prefix) is None:
-            raise CaptureError(f"{prefix!r} cannot hold large bodies: {_FORM}")
+            raise CaptureError(f"{prefix!r} is not a valid claim-check store: {_FORM}")
         self.above_bytes = above_bytes
         self._prefix = prefix.rstrip("/") + "/"
         self._s3 = _s3_client() if prefix.startswith(S3) else None
@@ -88,7 +88,9 @@ def _put_file(path: Path, body: bytes) -> None:
     try:
         descriptor, partial = tempfile.mkstemp(prefix=".", dir=path.parent)
     except OSError as error:
-        raise HeimdallError(f"{path.parent}: {error.strerror}: the folder for large bodies must exist") from error
+        raise HeimdallError(
+            f"{path.parent}: {error.strerror}: the claim-check folder must exist and be writable"
+        ) from error
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(body)

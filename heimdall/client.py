@@ -43,7 +43,7 @@ from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 logger = logging.getLogger(__name__)
 
 DEFAULT_CONCURRENCY: Final = 32
-_SEVERAL_SAMPLES: Final = "the capture names several samples to locate: use locate_batch"
+_SEVERAL_SAMPLES: Final = "the capture has windows: use locate_batch, which locates each of them"
 _PRIORITY: Final[ContextVar[Priority]] = ContextVar("priority", default="urgent")
 """The default priority of a call. `locate_many` sets it here, since a subclass's `locate` may not take the option."""
 
@@ -117,7 +117,7 @@ class HeimdallClient:
             A prediction or a problem per window, in order.
         """
         if not capture.windows:
-            raise CaptureError("the capture names no samples to locate: give it windows, or use locate")
+            raise CaptureError("the capture has no windows: set Capture.windows, or use locate")
         answer = await self.request(capture, **options)
         assert isinstance(answer, BatchResult)
         return answer

@@ -130,7 +130,7 @@ def encode(samples: NDArray[np.complex64], datatype: str) -> bytes:
     if datatype == "cf32_le":
         return interleaved.tobytes()
     if datatype != "ci16_le":
-        raise CaptureError(f"arrays are sent as {' or '.join(SENDABLE)}, not as {datatype!r}")
+        raise CaptureError(f"an array can be sent only as {' or '.join(SENDABLE)}, not as {datatype!r}")
     return _quantise(interleaved.view("<f4")).tobytes()
 
 

@@ -240,7 +240,10 @@ def _as_transmission(
     if not isinstance(source, Locatable):
         return read_recording(source, receivers, time_sigma_ns, reading, report)
     if any(argument is not None for argument in (receivers, time_sigma_ns, reading)):
-        raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(source).__name__} has its own")
+        raise TypeError(
+            "receivers, time_sigma_ns and reading apply only to files: set these values on the "
+            f"{type(source).__name__} itself"
+        )
     return transmission_of(source)
 
 
@@ -252,5 +255,5 @@ def _builtin() -> Here:
 def _single(source: Locatable) -> Transmission:
     transmission = transmission_of(source)
     if is_batch(transmission.job):
-        raise CaptureError("the capture names several samples to locate: use Locator.request")
+        raise CaptureError("the capture has windows: use Locator.request, which locates each of them")
     return transmission

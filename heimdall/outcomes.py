@@ -127,7 +127,7 @@ def read_outcome(job_id: str, body: bytes) -> Outcome:
     except ValidationError as error:
         raise BadReply(f"the stored outcome of job {job_id} is not valid: {explain(error)}") from error
     if outcome.job_id != job_id:
-        raise BadReply(f"the stored outcome of job {job_id} names job {outcome.job_id}")
+        raise BadReply(f"the stored outcome of job {job_id} contains another job's id, {outcome.job_id}")
     return outcome
 
 
@@ -156,4 +156,4 @@ def open_redis(url: str) -> "RedisClient":
     try:
         return connect(url, _TIMEOUT_S)
     except ValueError as error:
-        raise CaptureError(f"the URL of Redis has an invalid parameter after its ?: {error}") from None
+        raise CaptureError(f"the URL of Redis has an invalid query parameter: {error}") from None

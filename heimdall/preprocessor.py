@@ -84,7 +84,8 @@ class Preprocessor:
             raise CaptureError("a batch needs at least one capture")
         if any(item[name].shape != first.shape for item in items for name, first in items[0].items()):
             raise CaptureError(
-                "the spectrograms differ in length: cut the captures alike, or set frames in the contract"
+                "the spectrograms differ in length: cut the captures to the same length, or set `frames` in the "
+                "contract"
             )
         return stacked(self._extractor.contract, items)
 
@@ -110,7 +111,9 @@ class Preprocessor:
     def _single(self, capture: Locatable, within: Circle | None) -> JobDataset:
         recording = self._admitted(capture, within)
         if len(recording.ranges) > 1:
-            raise CaptureError("the capture has several windows: use Preprocessor.batch, or give one Capture.part")
+            raise CaptureError(
+                "the capture has several windows: use Preprocessor.batch, or select one window with Capture.part"
+            )
         return recording
 
     def _admitted(self, capture: Locatable, within: Circle | None) -> JobDataset:

@@ -142,7 +142,7 @@ class LocalClient(HeimdallClient):
     def _reply(self, message: JobMessage, job: ReceivedJob, failure: str | None) -> RawReply:
         job_input = (message.body, message.headers.get("sigmf"), message.headers.get("within"))
         if failure is not None:
-            refusal = _refusal(job, failure, "the test has ordered this failure")
+            refusal = _refusal(job, failure, "simulated failure, requested with fail_next")
             self._stored.setdefault(job.job_id, (job_input, refusal))
             return refusal
         if job.job_id not in self._stored:

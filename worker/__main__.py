@@ -50,7 +50,8 @@ try:
     from worker.telemetry.logs import configure
 except ModuleNotFoundError as missing:
     print(  # noqa: T201
-        f'heimdall-worker: the extra `worker` is not installed ({missing}); in the project: pip install ".[worker]"',
+        f"heimdall-worker: the extra `worker` is not installed ({missing}); in Heimdall's folder, run pip install "
+        '".[worker]"',
         file=sys.stderr,
     )
     sys.exit(2)
@@ -110,7 +111,7 @@ def _report_kernels() -> None:
 def _read_options() -> None:
     """Parse the command line and copy its options to the environment, overriding the variables already set."""
     parser = ArgumentParser("heimdall-worker", description="Serve jobs. Settings come from HEIMDALL_* variables.")
-    parser.add_argument("--processes", metavar="N", help="processes of this worker, or `auto`: one per core")
+    parser.add_argument("--processes", metavar="N", help="number of worker processes, or `auto` for one per core")
     if (processes := parser.parse_args().processes) is not None:
         os.environ[f"{ENV_PREFIX}PROCESSES"] = processes
 

@@ -156,7 +156,7 @@ class Child:
                 self._process.wait()
         if timed_out.is_set():
             self._process.wait()
-            return Ended(lines, f"does not end within {timeout_s:g} s", timed_out=True)
+            return Ended(lines, f"does not finish within {timeout_s:g} s", timed_out=True)
         return Ended(lines, self._failure_reason(last, limits))
 
     def kill(self) -> None:
@@ -182,7 +182,7 @@ class Child:
                 self._process.stdout.readline()
                 self._ready = True
         if timed_out.is_set():
-            raise Unavailable(f"a child process did not start within {START_S:g} s: is the CPU overloaded?")
+            raise Unavailable(f"a child process did not start within {START_S:g} s: the CPU may be overloaded")
 
     @contextmanager
     def _watched(self, limit_s: float) -> Iterator[threading.Event]:
@@ -223,14 +223,14 @@ class Child:
         if self._killed or killed_by in _FROM_OUTSIDE:
             raise Unavailable("a child process was killed from outside")
         if killed_by == "SIGXCPU" and limits is not None:
-            return f"does not end within {limits.cpu_s:g} s of CPU time"
+            return f"does not finish within {limits.cpu_s:g} s of CPU time"
         if killed_by:
             return f"crashes the process that runs it ({killed_by})"
         if code:
             self._errors.seek(0)
             words = " ".join(self._errors.read().decode(errors="replace").split())[-_MAX_TEXT:]
             return f"ends its process with code {code}: {words}"
-        return "ends its process without a verdict" if last is None else last[_END]
+        return "ends its process without reporting a result" if last is None else last[_END]
 
 
 start: Callable[[str], Child] = Child

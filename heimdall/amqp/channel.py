@@ -52,7 +52,9 @@ def nodes_of(url: str) -> Nodes:
     except ValueError as error:
         raise InvalidUrl(f"the broker's URL {error}") from None
     if any(node.scheme not in ("amqp", "amqps") or not node.host for node in urls):
-        raise InvalidUrl("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
+        raise InvalidUrl(
+            "the broker's URL must have the form amqp://user:password@host:port/vhost, or start with amqps:// for TLS"
+        )
     if len({(user_of(node), vhost_of(node)) for node in urls}) > 1:
         # A job that is sent again by another user conflicts with its own outcome.
         raise InvalidUrl("the broker's URLs must all have the same user and virtual host")
@@ -72,8 +74,8 @@ def check_routing_key(key: object) -> str:
     """
     if not isinstance(key, str) or not _ROUTING_KEY.fullmatch(key):
         raise CaptureError(
-            f"the routing key {key!r} must be the workers' HEIMDALL_ROUTING_KEY: localize, or localize.NAME with "
-            "letters, digits, _ and -"
+            f"the routing key {key!r} is not valid: use the workers' HEIMDALL_ROUTING_KEY, which is `localize` or "
+            "`localize.NAME`. NAME may contain letters, digits, _ and -"
         )
     return key
 
@@ -139,8 +141,8 @@ class JobChannel:
         except PublishError:
             raise PublishRefused(
                 job.job_id,
-                f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}: "
-                "was a worker ever started there?",
+                f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}: start a worker with that "
+                "routing key, which declares the queue",
             ) from None
         except DeliveryError:
             if not self._confirmed and time.monotonic() > self._opened_at + REFUSES_ALL_S:
@@ -150,9 +152,9 @@ class JobChannel:
         except ChannelClosed as error:
             size = _refused_size(error)
             if size is not None and size != len(job.body):
-                raise self._break("another job on it was too large") from error
+                raise self._break("the broker closed the channel, because another job was too large") from error
             refused = PublishRefused if size is None else MessageTooLarge
-            raise refused(job.job_id, f"it closed the channel: {error}") from error
+            raise refused(job.job_id, f"it closed the channel with {error}") from error
         except TimeoutError:
             raise self._break(
                 f"no confirm within {timeout:.3g} s: the broker may be blocked by an alarm, or cut off from its cluster"

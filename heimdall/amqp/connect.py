@@ -36,7 +36,10 @@ _HEAD_START_S: Final = 1.0
 """Seconds after which the next node of a cluster is tried as well. A healthy node nearby answers well within that."""
 
 _SILENT: Final = "it does not answer"
-_NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
+_NO_VHOST: Final = (
+    "the broker closed the connection after authentication: check that the virtual host exists, that this user may "
+    "access it, and that its connection limit is not reached"
+)
 
 Prepared = TypeVar("Prepared")
 
@@ -134,7 +137,11 @@ async def _connect_once(
     try:
         connection = await open_connection(url)
     except (AuthenticationError, ProbableAuthenticationError) as error:
-        raise BrokerUnreachable(f"{without_password(url)} refused the login: {error}", final=True) from error
+        raise BrokerUnreachable(
+            f"{without_password(url)} rejected the credentials: check the user name and the password in the URL "
+            f"({error})",
+            final=True,
+        ) from error
     try:
         return connection, await prepare(connection)
     except BaseException:
@@ -176,7 +183,8 @@ def warn_if_unverified(url: URL) -> None:
 @cache
 def _warn_once(parameter: str, server: str) -> None:
     logger.warning(
-        "%s trusts any server that poses as %s: omit it, and give the server's CA certificate instead",
+        "%s turns off certificate verification, so any server can pose as %s: remove it, and give the server's CA "
+        "certificate instead",
         parameter,
         server,
     )

@@ -192,7 +192,10 @@ def _read_reply(body: bytes) -> CommandReply | None:
         return None
     fields = {key: value for key, value in json.loads(body).items() if key not in unreadable}
     if essential := sorted(unreadable & {"ok", "serving"}):
-        detail = f"its reply is of another release ({', '.join(essential)} cannot be read): upgrade this program"
+        detail = (
+            f"its reply cannot be read (fields: {', '.join(essential)}), because the worker runs another release of "
+            "Heimdall: upgrade this program"
+        )
         fields |= {"ok": False, "detail": detail}
     unknown: dict[str, object] = {"command_id": None, "command": None, "detail": "", "state": "unknown", "serving": []}
     return CommandReply.model_validate(unknown | fields)

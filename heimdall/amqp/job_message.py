@@ -104,7 +104,9 @@ def check_job_id(job_id: str) -> str:
         CaptureError: the id is not valid.
     """
     if JOB_ID.fullmatch(job_id) is None:
-        raise CaptureError(f"job id {job_id!r}: it must be 1-128 of A-Z a-z 0-9 . _ -")
+        raise CaptureError(
+            f"the job id {job_id!r} is not valid: use 1 to 128 letters, digits, dots, underscores or hyphens"
+        )
     return job_id
 
 

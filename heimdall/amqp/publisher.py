@@ -91,7 +91,7 @@ class Sender:
             PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        await self._patiently(partial(self._attempt, job), f"no confirm of job {job.job_id}")
+        await self._patiently(partial(self._attempt, job), f"the broker did not confirm job {job.job_id}")
 
     async def _patiently(self, attempt: Callable[[], Awaitable[None]], missed: str) -> None:
         """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`."""

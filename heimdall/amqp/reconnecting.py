@@ -94,7 +94,8 @@ class Connection:
         """
         if self._loop not in (None, asyncio.get_running_loop()):
             raise HeimdallError(
-                "the client was opened in another event loop: open one in each, or use asyncio.run_coroutine_threadsafe"
+                "the client was opened in another event loop: open a separate client in each loop, or use "
+                "asyncio.run_coroutine_threadsafe"
             )
         known, began = self._failure, time.monotonic()
         async with self._linking:

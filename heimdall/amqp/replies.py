@@ -15,7 +15,7 @@ from heimdall.wire.validation import explain
 
 Model = TypeVar("Model", bound=BaseModel)
 
-WITHIN_UNKNOWN: Final = "the worker ignored where the transmitter can be (within): it is of an older release"
+WITHIN_UNKNOWN: Final = "the worker ignored the search area (`within`), because it runs an older release: upgrade it"
 _IGNORED: Final = {"code": "within_ignored", "detail": WITHIN_UNKNOWN}
 
 
@@ -43,7 +43,7 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
         raise BadReply(f"the reply to job {job_id} has the content type {content_type!r}, not {JSON_CONTENT_TYPE}")
     answer = _validate(BatchResult, job_id, body) if batch else _validate(LocalizationResult, job_id, body)
     if answer.job_id != job_id:
-        raise BadReply(f"the reply to job {job_id} names job {answer.job_id}")
+        raise BadReply(f"the reply to job {job_id} contains another job's id, {answer.job_id}")
     return answer
 
 

@@ -22,10 +22,12 @@ class Emission(BaseModel):
     model_config = ConfigDict(frozen=True)
 
     job_id: str = Field(description="The id of the job that located this emission.")
-    band_hz: tuple[float, float] = Field(description="[low, high], hertz from the recording's centre frequency.")
-    start_s: float = Field(description="Its start, seconds from the recording's first sample.")
+    band_hz: tuple[float, float] = Field(
+        description="Edges of the emission's band as [low, high], in hertz from the recording's centre frequency."
+    )
+    start_s: float = Field(description="Start of the emission, in seconds from the recording's first sample.")
     duration_s: float = Field(description="Its length, seconds.")
-    snr_db: float = Field(description="Signal-to-noise ratio within the band at the third best receiver, decibels.")
+    snr_db: float = Field(description="Signal-to-noise ratio within the band at the third best receiver, in decibels.")
 
     @property
     def span_s(self) -> tuple[float, float]:

@@ -119,7 +119,8 @@ class EmissionJobs:
         self._rows = self._grid.rows(capture.length - max(self._skipped))
         if not self._rows:
             raise CaptureError(
-                f"the receivers' common {capture.length - max(self._skipped)} samples are too few to search"
+                f"the recordings overlap by only {capture.length - max(self._skipped)} samples, which is too short to "
+                "search: record longer"
             )
         self._count = self._uncalibrated = 0
         self.notes: list[str] = []
@@ -186,8 +187,9 @@ class EmissionJobs:
         detections = detect(spectrograms, self._bins, _MOST_PER_PIECE)
         if len(detections) == _MOST_PER_PIECE:
             self.notes.append(
-                f"only the {_MOST_PER_PIECE} strongest emissions of the {piece.duration_s:.3g} s from "
-                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; a narrower band shows others"
+                f"too many emissions in the {piece.duration_s:.3g} s that start at "
+                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s: only the {_MOST_PER_PIECE} strongest were "
+                "located; search a narrower band to find the others"
             )
         kept = [
             Detection(Box(rows, detection.box.bins), detection.levels)
@@ -236,11 +238,13 @@ class EmissionJobs:
 def check_search(options: JobOptions, min_snr_db: float | None) -> None:
     """Raise CaptureError if an option is not valid when searching for all transmitters."""
     if options.get("session_id") is not None:
-        raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
+        raise CaptureError("a session id labels a single transmitter: omit it when locating all transmitters")
     if options.get("truth") is not None:
-        raise CaptureError("truth is the place of one transmitter, so it does not apply to a search for all")
+        raise CaptureError(
+            "a ground truth is the position of a single transmitter: omit it when locating all transmitters"
+        )
     if math.isnan(min_snr_db or 0.0):
-        raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
+        raise CaptureError("the minimum signal-to-noise ratio must be a number of decibels, such as 10")
 
 
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
@@ -254,7 +258,9 @@ def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
         )
     check_search(options, min_snr_db)
     if capture.windows:
-        raise CaptureError("the capture names samples to locate; all transmitters are searched in a whole recording")
+        raise CaptureError(
+            "the capture has windows, but locating all transmitters searches the whole recording: remove the windows"
+        )
     capture.metadata()
 
 

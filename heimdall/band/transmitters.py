@@ -36,7 +36,7 @@ _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
 The merged position is a weighted mean of the fixes. The fixes with the warning must have the fraction `_TELLING_WEIGHT`
 of the total weight, or cover the fraction `_TELLING_TIME` of the time on air.
 """
-_MIXED: Final = "another transmitter seems to be on at the same time and frequency, and the fix may be neither"
+_MIXED: Final = "another transmitter seems to use the same time and frequency, so the fix may match neither of them"
 """Text of the `two_transmitters` warning in a search for all transmitters.
 
 The usual text would advise the user to run the search that has just been run.
@@ -52,21 +52,28 @@ class LocatedTransmitter(LocalizationResult):
     The fields `job_id`, `signal`, `arrivals` and `quality` come from the best of those fixes.
     """
 
-    transmitter: str = Field(description="`t1` for the strongest, then `t2`; in a monitor, by first hearing.")
-    kind: Kind = Field(description="How it uses the band over time.")
+    transmitter: str = Field(
+        description=(
+            "The transmitter's name: `t1` for the strongest, then `t2`, and so on. A monitor numbers them in order of "
+            "detection."
+        )
+    )
+    kind: Kind = Field(description="How the transmitter uses the band over time.")
     band_hz: tuple[float, float] = Field(
-        description="The band that spans all its emissions, hertz from the centre frequency."
+        description="The band that spans all its emissions, in hertz from the centre frequency."
     )
     snr_db: float = Field(
-        description="Median signal-to-noise ratio of its emissions at the third best receiver, decibels."
+        description="Median signal-to-noise ratio of its emissions at the third best receiver, in decibels."
     )
-    active_s: float = Field(description="How long it was on, seconds.")
-    emissions: list[Emission] = Field(description="Its emissions, in the order of time.")
+    active_s: float = Field(description="How long the transmitter was on, in seconds.")
+    emissions: list[Emission] = Field(description="The transmitter's emissions, in chronological order.")
     first_heard: DateTime | None = Field(
-        None, description="When a monitor first detected it, ISO 8601; null without a date."
+        None,
+        description="When a monitor first detected the transmitter, as ISO 8601. Null if the recording has no date.",
     )
     last_heard: DateTime | None = Field(
-        None, description="When a monitor last detected it, ISO 8601; null without a date."
+        None,
+        description="When a monitor last detected the transmitter, as ISO 8601. Null if the recording has no date.",
     )
     recordings: int | None = Field(None, description="The number of recordings in which a monitor has detected it.")
 
@@ -232,7 +239,7 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
         warnings["two_transmitters"] = FixWarning(code="two_transmitters", detail=_MIXED)
     kept = [warning for code, warning in warnings.items() if code in applying]
     if (why := _unconfirmed(group)) is not None:
-        kept.append(FixWarning(code="unconfirmed", detail=f"{why}: it may be no transmitter of its own"))
+        kept.append(FixWarning(code="unconfirmed", detail=f"this may not be a separate transmitter: {why}"))
     return [flag for flag in flags if flag in applying], kept
 
 
@@ -247,11 +254,11 @@ def _reworded(fix: LocalizationResult) -> Quality | None:
 def _unconfirmed(group: Group) -> str | None:
     """Return the reason why a group of emissions may be an artefact of other transmitters, or None."""
     if all(sighting.overshadowed for sighting in group.sightings):
-        return "it is only heard where far stronger signals leave splatter or IQ images"
+        return "it is detected only where far stronger signals leave splatter or IQ images"
     emissions = [sighting.emission for sighting in group.used]
     product = sum(emission.duration_s * emission.width_hz for emission in emissions)
     if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:
-        return f"it rests on one short emission of {emissions[0].snr_db:.0f} dB"
+        return f"the only evidence is one short emission with an SNR of {emissions[0].snr_db:.0f} dB"
     return None
 
 

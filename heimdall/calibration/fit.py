@@ -120,7 +120,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     """
     references = [reference for reference in references if len(reference.sent_ns) > 1]
     if not references:
-        raise CaptureError("no reference was heard by two receivers")
+        raise CaptureError("no reference was detected by two or more receivers: check its frequency and time range")
     ids = list(dict.fromkeys(name for reference in references for name in reference.sent_ns))
     origin_ns = sorted(reference.time_ns for reference in references)[len(references) // 2]
     expected_ns = sigma_ns or usual_ns
@@ -134,7 +134,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     usable = np.array([not estimate.note for estimate in fitted.values()])
     ids = [name for name, estimate in fitted.items() if not estimate.note]
     if not any(len(reference.sent_ns.keys() & ids) > 1 for reference in references):
-        raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
+        raise CaptureError("no clock can be estimated: measuring drift needs references at two or more different times")
     if steady.any() or not usable.all():
         apart_ns = from_middle_ns(observations, lines)[usable]
         observations = Observations.of(references, ids, origin_ns, expected_ns)
@@ -278,8 +278,10 @@ def _obstacles(seen: Observations, lines: Lines, free: Mask) -> list[str]:
     _, groups = connected_components(heard.T @ heard, directed=False)
     # A receiver must be linked by shared references to a GNSS clock or, if there is none, to the largest group.
     linked = np.isin(groups, np.bincount(groups).argmax() if free.all() else groups[~free])
-    notes = np.where(free & (lines.spans_ns < 1), "its drift needs references at two times", "")
-    return list(map(str, np.where(linked, notes, "no chain of common references links it to the others")))
+    notes = np.where(free & (lines.spans_ns < 1), "measuring its drift needs references at two different times", "")
+    return list(
+        map(str, np.where(linked, notes, "it shares no reference with the other receivers, directly or indirectly"))
+    )
 
 
 def _frequencies_ppm(references: Sequence[Reference], ids: Sequence[str]) -> list[float | None]:

@@ -110,17 +110,22 @@ def refuse_misfit(
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
     outliers = sum(fit.outliers for fit in fitted.values()) / sum(fit.references for fit in fitted.values())
     cause = (
-        "Check the places of references and receivers (latitude first), whether a clock restarted or lost "
-        "samples, and whether a recording holds more than the reference. If the arrivals are that coarse, give "
-        "--time-sigma"
+        "Check the positions of the references and receivers (latitude first). Other causes are a clock that "
+        "restarted, lost samples, or another transmitter in the recording. If your timestamps really are this "
+        "imprecise, say so with --time-sigma"
     )
     if fitted[worst].residual_ns > _MOST_SCATTER * sigma_ns:
         fault = f"the references do not fit: {_scatters(worst, fitted[worst], sigma_ns)}"
     elif outliers > _MOST_OUTLIERS:
         fault = f"the references do not fit: {outliers:.0%} of their arrivals disagree with the others"
     elif wrong := [f"{name} {ppm - middle:+.4g}" for name, ppm in drifts.items() if abs(ppm - middle) > max_drift_ppm]:
-        fault = f"implausible drift, in ppm: {', '.join(wrong)}; the limit is {max_drift_ppm:g} (--max-drift)"
-        cause = "Lost samples or a restart between the references look like this: record again in one unbroken stream"
+        fault = (
+            f"the clock drift is implausibly large (in ppm: {', '.join(wrong)}); the limit is {max_drift_ppm:g} "
+            "(--max-drift)"
+        )
+        cause = (
+            "The usual cause is lost samples, or a restart between the references: record again without interruption"
+        )
     else:
         return
     raise CaptureError(f"{fault}. {_wrapping(references) or cause}")
@@ -134,9 +139,9 @@ def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
     worst = max(fitted, key=lambda name: fitted[name].largest_residual)
     if fitted[worst].largest_residual > _UNEVEN_SIGMAS:
         raise CaptureError(
-            f"the clock of {worst} does not run evenly: it is {fitted[worst].largest_residual:,.0f} sigmas off a "
-            "smooth curve. Either it lost samples, or the recording holds more than the reference: name the "
-            "reference's seconds with --part"
+            f"the clock of {worst} does not run evenly: it deviates from a smooth curve by "
+            f"{fitted[worst].largest_residual:,.0f} sigmas. Either the receiver lost samples, or the recording also "
+            "contains another transmitter: give the reference's time range with --part"
         )
 
 
@@ -146,14 +151,20 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
         yield f"some references do not fit. {advice}"
     for name, estimate in fitted.items():
         if estimate.jump_ns or estimate.wander_ppb >= MOST_WANDER_PPB:
-            yield f"the clock of {name} does not run evenly: suspect a restart, lost samples or misplaced references"
+            yield (
+                f"the clock of {name} does not run evenly: check for a restart, lost samples, or wrong positions of "
+                "the references"
+            )
         elif estimate.outliers > _DOUBTFUL_OUTLIERS * estimate.references:
             yield f"{estimate.outliers} of the {estimate.references} references of {name} do not fit, and were ignored"
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
     if sigma_ns and fitted[worst].residual_ns > _DOUBTFUL_SCATTER * sigma_ns:
-        yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the table states what was measured"
+        yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the calibration table uses the measured value"
     for name, ppm in _mistuned(fitted).items():
-        yield f"the drift of {name} is {ppm:+.2f} ppm from its tuning error: it may have lost samples"
+        yield (
+            f"the clock drift of {name} differs from its frequency error by {ppm:+.2f} ppm, although one oscillator "
+            "should cause both: it may have lost samples"
+        )
 
 
 def _wrapping(references: Sequence[Reference]) -> str:
@@ -166,8 +177,8 @@ def _wrapping(references: Sequence[Reference]) -> str:
         steps_ns = np.diff(own_ns)
         if steps_ns.size and np.mean(steps_ns > 0) >= _MOSTLY_RISING and -steps_ns.min() > np.ptp(own_ns) / 2:
             return (
-                f"The stamps of {name} fall back by {-steps_ns.min() / 1e9:.3g} s, as those of a counter that wraps: "
-                "give --counter-period"
+                f"The timestamps of {name} jump back by {-steps_ns.min() / 1e9:.3g} s, like a counter that wraps "
+                "around: give --counter-period"
             )
     return ""
 
@@ -179,8 +190,8 @@ def missing_altitudes(place: Point, receivers: Sequence[Receiver], range_sigma_m
         return None
     names = ", ".join(receiver.id for receiver in receivers if not has_altitude(receiver))
     return (
-        f"no altitude is given for {names}, so 0 m was assumed, with the reference at {place.altitude_m:,.0f} m. The "
-        "clocks take up that error: give every receiver's altitude above the ellipsoid"
+        f"no altitude is given for {names}, so 0 m was assumed, while the reference is at {place.altitude_m:,.0f} m. "
+        "A wrong altitude biases the clock offsets: give every receiver's altitude above the ellipsoid"
     )
 
 
@@ -213,7 +224,7 @@ def _horizon_m(height_m: ArrayLike) -> NDArray[np.float64]:
 
 
 def _scatters(name: str, fitted: FittedClock, sigma_ns: float) -> str:
-    return f"the arrivals of {name} scatter by {fitted.residual_ns:,.1f} ns instead of {sigma_ns:g} ns"
+    return f"the times of arrival at {name} scatter by {fitted.residual_ns:,.1f} ns, but {sigma_ns:g} ns was expected"
 
 
 def _mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:

@@ -113,8 +113,8 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
     references = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))
     if not references:
         raise CaptureError(
-            f"no two receivers hear the same signal in these {capture.duration_s:.3g} s: check the frequency, and "
-            "record the reference for at least three times as long as the stamps may be off"
+            f"no two receivers detect the same signal in these {capture.duration_s:.3g} s: check the frequency, and "
+            "make the recording at least three times as long as the largest clock error"
         )
     return references
 
@@ -194,7 +194,9 @@ def _delays_ns(place: Point, receivers: Sequence[Receiver]) -> tuple[dict[str, f
     height.
     """
     if absurd := [receiver for receiver in receivers if abs(receiver.time_error_ns or 0.0) >= MOST_ERROR_NS]:
-        raise CaptureError(f"{absurd[0].id}: no clock is off by {absurd[0].time_error_ns:g} ns (time_error_ns)")
+        raise CaptureError(
+            f"{absurd[0].id}: time_error_ns is {absurd[0].time_error_ns:g}, which is implausibly large: check its unit"
+        )
     latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
     has_height = len(place.coordinates) > 2  # noqa: PLR2004 - the third coordinate
     transmitter = place.latitude, place.longitude, place.altitude_m if has_height else heights_m

@@ -51,40 +51,47 @@ logger = logging.getLogger(__name__)
 _PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)[:-](\d+\.?\d*|\.\d+)", re.ASCII)
 
 Files = Annotated[
-    list[str] | None, typer.Argument(metavar="FILE", help="Recordings of the reference, as for `heimdall locate`.")
+    list[str] | None,
+    typer.Argument(
+        metavar="FILE", help="Recordings of the reference transmitter, in any format that `heimdall locate` reads."
+    ),
 ]
 At = Annotated[
     str | None,
-    option("--at LAT,LON[,ALT]", "Position of the reference transmitter, unless --arrivals has it."),
+    option(
+        "--at LAT,LON[,ALT]", "Position of the reference transmitter. Not needed if the --arrivals table has positions."
+    ),
 ]
 Parts = Annotated[
     list[str] | None,
     option("--part FROM:TO", "Time range in which the reference transmits, in seconds; repeatable."),
 ]
 Captures = Annotated[
-    list[int] | None, option("--capture N", "Index of a capture that holds the reference; repeatable.", min=0)
+    list[int] | None, option("--capture N", "Index of a capture that contains the reference; repeatable.", min=0)
 ]
-Out = Annotated[Path, option("--out FILE", "The receivers' table to write, with the clocks.")]
+Out = Annotated[Path, option("--out FILE", "Where to write the receiver table with the clock calibration.")]
 MaxAge = Annotated[
     float | None,
     option(
         "--max-age SECONDS",
-        "How long before and after the references the table is valid; default: 30, or 3600 for clocks on GNSS.",
+        "Seconds for which the calibration stays valid, before and after the references. Default: 30, or 3600 for "
+        "clocks on GNSS.",
         min=0,
         max=1e8,
     ),
 ]
-MaxDrift = Annotated[float, option("--max-drift PPM", "Greatest plausible drift.", min=0)]
+MaxDrift = Annotated[float, option("--max-drift PPM", "Largest clock drift to accept, in ppm.", min=0)]
 WanderPpb = Annotated[
     float,
     option(
         "--wander PPB",
-        "Change of a free clock's frequency in a second, unless the references show it: about 0.5 for a TCXO.",
+        "How much a free-running clock's frequency changes per second, in ppb; about 0.5 for a TCXO. Used if the "
+        "references cannot measure it.",
         min=0.001,
         max=MOST_WANDER_PPB,
     ),
 ]
-Gnss = Annotated[bool, option("--gnss", "Trust clocks that seem to follow GNSS not to drift.")]
+Gnss = Annotated[bool, option("--gnss", "Assume no drift for clocks that appear to be locked to GNSS.")]
 
 app = command_app()
 
@@ -101,9 +108,11 @@ class _References(NamedTuple):
 
 
 @app.command(
-    epilog="Exit codes: 0 written; 2 wrong input, no calibration is possible, or written without an unusable "
-    "recording. Example: heimdall calibrate --at "
-    "45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv a.wav b.wav c.wav",
+    epilog=(
+        "Exit codes: 0 written; 2 wrong input, no calibration is possible, or an unusable recording was skipped. "
+        "Example: heimdall calibrate --at 45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out "
+        "clocks.csv a.wav b.wav c.wav"
+    ),
 )
 @grouped
 def calibrate(  # noqa: PLR0913 - a command's options
@@ -125,9 +134,14 @@ def calibrate(  # noqa: PLR0913 - a command's options
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages), showing_log(messages) as report:
         if bool(files) == (stamps.arrivals is not None):
-            raise CaptureError("give recordings of the reference, or --arrivals")
+            raise CaptureError(
+                "no input: give recordings of the reference transmitter, or its times of arrival with --arrivals"
+            )
         if described.propagation == "sky":
-            raise CaptureError("a sky wave's path is not known well enough: choose a nearer reference")
+            raise CaptureError(
+                "a reference that arrives by sky wave cannot calibrate clocks, because its path length is uncertain: "
+                "choose a nearer one"
+            )
         # Only a receiver's own sigma says that it follows GNSS, so --time-sigma is not filled in.
         unstated = replace(described, time_sigma=None, height=None, height_sigma=None)
         reading = unstated.reading()
@@ -177,11 +191,14 @@ def _warn(doubt: str) -> None:
 def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:
     """Warn about receivers to which `--gnss` could not be applied, and suggest the option if it would help."""
     if is_given and (free := [name for name, found in fitted.items() if found.free_running]):
-        _warn(f"--gnss is not applied to {', '.join(free)}: the references do not show their offsets to be constant")
+        _warn(
+            f"--gnss is not applied to {', '.join(free)}: the references do not confirm that their clock offsets are "
+            "constant"
+        )
     if any(found.clock and not found.free_running and name not in on_gnss for name, found in fitted.items()):
         logger.info(
-            "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "
-            "from the references"
+            "some clocks appear to be locked to GNSS. If they are, give --gnss, so that their uncertainty does not "
+            "grow with the calibration's age"
         )
 
 
@@ -216,12 +233,12 @@ def _references_from_table(
         else:
             unplaced += 1
     if not references:
-        advice = "the transmissions have no place: give --at, or the columns latitude and longitude"
+        advice = "the reference transmitter's position is missing: give --at, or add the columns latitude and longitude"
         raise CaptureError(advice if unplaced or not faults else str(faults[0]))
     if faults:
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
     if unplaced:
-        logger.info("transmissions without a place are left out: %d", unplaced)
+        logger.info("%d transmissions are left out, because they have no position", unplaced)
     middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
     return _References(reading.receivers, references, middle, reading.center_frequency, overridden_m=overridden_m)
 
@@ -241,7 +258,7 @@ def _references_from_recordings(
     files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None, report: InputReport
 ) -> _References:
     if place is None:
-        raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
+        raise CaptureError("the reference transmitter's position is missing: give --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
     references, faults, frequency_hz = [], [], None
     overridden_m: dict[str, float] = {}
@@ -289,7 +306,7 @@ def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, Fitted
         elif found is None and any_gnss:
             kept.append(receiver)
         else:
-            logger.info("%s is left out: %s", receiver.id, found.note if found else "it heard no reference")
+            logger.info("%s is left out: %s", receiver.id, found.note if found else "it detected no reference")
             if are_channels:
                 kept.append(receiver)
                 clocks[receiver.id] = UNCALIBRATED

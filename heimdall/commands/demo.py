@@ -25,23 +25,31 @@ app = command_app()
 
 
 @app.command(
-    epilog="The demo starts servers of its own, as `heimdall up` does; if it can have none, it says so and runs as "
-    "with --local. Exit codes: 0 every job has a fix; 1 one has none; 2 wrong option or model; 3 a server failed."
+    epilog=(
+        "The demo starts its own servers, as `heimdall up` does. If it cannot, it says so and locates in this "
+        "process. Exit codes: 0 every job has a fix; 1 some job has no fix; 2 wrong option or model; 3 a server "
+        "failed."
+    )
 )
 def demo(  # noqa: PLR0913 - a command's options
     network: Annotated[
-        NetworkName, typer.Argument(help="Sixteen receivers round Torino, or seven in north-west Italy.")
+        NetworkName,
+        typer.Argument(help="The simulated network: sixteen receivers around Torino, or seven in north-west Italy."),
     ] = NetworkName.TORINO,
     *,
     local: Annotated[bool, option("--local", "Locate in this process, without any server.")] = False,
     model: Annotated[
         Path | None,
-        typer.Option(metavar="FILE.onnx", help="Model with a contract. Default: one that uses times of arrival."),
+        typer.Option(metavar="FILE.onnx", help="An ONNX model file with its contract. Default: the built-in model."),
     ] = None,
     echoes: Annotated[bool, typer.Option(metavar="", help="Simulate multipath at each receiver.")] = True,
     jobs: Annotated[int, typer.Option(min=1, max=10_000, metavar="N", help="Number of transmitters.")] = 60,
-    seed: Annotated[int, typer.Option(min=0, metavar="N", help="The same seed gives the same scenes.")] = 1,
-    out: Annotated[Path, typer.Option(metavar="FOLDER", help="Where GeoJSON and map are written.")] = Path("out/demo"),
+    seed: Annotated[
+        int, typer.Option(min=0, metavar="N", help="Random seed. The same seed gives the same scenes.")
+    ] = 1,
+    out: Annotated[Path, typer.Option(metavar="FOLDER", help="Folder for the GeoJSON file and the map.")] = Path(
+        "out/demo"
+    ),
 ) -> None:
     """Locate simulated transmitters through a real broker and worker, and compare the fixes with the truth."""
     try:
@@ -51,7 +59,9 @@ def demo(  # noqa: PLR0913 - a command's options
         from heimdall.simulation.simulator import Conditions  # noqa: PLC0415
     except ImportError as error:
         remedy = 'in Heimdall\'s folder, run pip install ".[local]", or ".[up]" for real servers'
-        raise error_exit("demo", f"it needs more than the client ({error}): {remedy}", ExitCode.USAGE) from None
+        raise error_exit(
+            "demo", f"packages that it needs are not installed ({error}): {remedy}", ExitCode.USAGE
+        ) from None
     console, conditions = stdout(), WITH_ECHOES if echoes else Conditions()
     model = model or (TORINO_MODEL if network is NetworkName.TORINO else BUILTIN)
     try:
@@ -62,7 +72,9 @@ def demo(  # noqa: PLR0913 - a command's options
     except (CaptureError, ModelRejected) as error:
         raise error_exit("demo", error, ExitCode.USAGE) from None
     except HeimdallError as error:
-        raise error_exit("demo", f"{error}\n--local needs no server", ExitCode.UNREACHABLE) from None
+        raise error_exit(
+            "demo", f"{error}\nTo run the demo without servers, give --local", ExitCode.UNREACHABLE
+        ) from None
     except OSError as error:
         raise error_exit("demo", error, ExitCode.USAGE) from None
     raise typer.Exit(ExitCode.DONE if complete else ExitCode.FAILED)

@@ -22,35 +22,37 @@ from heimdall.wire.job import ROUTING_KEY
 _EXAMINATIONS: Final = "heimdall.doctor"
 _WORKER: Final = "worker"
 
-OfClient = Annotated[bool, option("--client", "Check what a client needs, instead of a worker.")]
+OfClient = Annotated[bool, option("--client", "Check a client's set-up instead of a worker's.")]
 Url = Annotated[
     str,
     option("--amqp-url --url URL", f"With --client: {URL_HELP}", envvar="HEIMDALL_AMQP_URL"),
 ]
 RedisUrl = Annotated[
     str | None,
-    option("--redis-url URL", "URL of the workers' Redis, with --client.", envvar="HEIMDALL_REDIS_URL"),
+    option("--redis-url URL", "With --client: URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL"),
 ]
 OperatorUrl = Annotated[
     str | None,
     option(
         "--operator-url URL",
-        "URL of RabbitMQ with an operator's login, to find workers with the same name; default: the worker's own.",
+        "URL of RabbitMQ with an operator's credentials, which are needed to find other workers with the same name. "
+        "Default: the worker's URL.",
     ),
 ]
 ManagementUrl = Annotated[
     str | None,
     option(
         "--management-url URL",
-        "URL of RabbitMQ's HTTP API, http://user:password@host:15672, to check the members of the queues.",
+        "URL of RabbitMQ's management API, such as http://user:password@host:15672. Used to check that the queues are "
+        "replicated.",
         callback=check_http,
     ),
 ]
 RoutingKey = Annotated[str, option("--routing-key KEY", f"With --client: {ROUTING_KEY_HELP}")]
-Timeout = Annotated[float, option("--timeout SECONDS", "Time limit for a reply, with --client, seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "With --client: time limit for a reply, in seconds.", min=0.1)]
 Only = Annotated[
     list[str] | None,
-    option("--only PART", "Component to check, such as redis; repeatable. Not with --client."),
+    option("--only PART", "Check only this component of a worker, such as redis. Repeatable."),
 ]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
@@ -66,9 +68,10 @@ app = command_app()
 
 
 @app.command(
-    epilog="A worker's settings are read from the environment, HEIMDALL_…, as the worker reads them. Exit codes: 0 "
-    "no problem; 1 a problem; 2 a setting cannot be read. "
-    "Example: heimdall doctor --client --amqp-url amqp://me:pw@host/",
+    epilog=(
+        "A worker's settings are read from the HEIMDALL_… environment variables. Exit codes: 0 no problem; 1 a "
+        "problem; 2 a setting cannot be read. Example: heimdall doctor --client --amqp-url amqp://me:pw@host/"
+    ),
 )
 def doctor(  # noqa: PLR0913 - a command's options
     context: typer.Context,
@@ -126,7 +129,7 @@ def _print(finding: Finding) -> None:
 def _of_worker(operator_url: str | None, only: Sequence[str], management_url: str | None) -> Findings:
     """Load the worker's checks by their entry point, since the client does not import the worker."""
     if sys.platform == "win32":
-        raise CaptureError("a worker runs on Linux: check its settings there, or use --client")
+        raise CaptureError("workers run only on Linux: check its settings there, or use --client")
     for point in entry_points(group=_EXAMINATIONS, name=_WORKER):
         if reason := why_hidden(point):
             raise CaptureError(reason)

@@ -39,10 +39,10 @@ Datasets = Annotated[
 ]
 FailIf = Annotated[
     list[str] | None,
-    option("--fail-if CONDITION", 'Exit with 1 if true, such as "coverage90<0.8"; repeatable.'),
+    option("--fail-if CONDITION", 'Exit with code 1 if this condition holds, such as "coverage90<0.8"; repeatable.'),
 ]
 Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
-Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", min=0.1)]
 Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
 
 
@@ -50,8 +50,10 @@ app = command_app()
 
 
 @app.command(
-    epilog="Exit codes: 0 evaluated; 1 a --fail-if is true, or a scene has no fix; 2 wrong input, nothing sent; 3 no "
-    'answer from the broker. Example: heimdall evaluate drives/ --out out/eval --fail-if "coverage90<0.8"',
+    epilog=(
+        "Exit codes: 0 evaluated; 1 a --fail-if condition holds, or a scene has no fix; 2 wrong input, nothing sent; "
+        '3 no answer from the broker. Example: heimdall evaluate drives/ --out out/eval --fail-if "coverage90<0.8"'
+    ),
 )
 @grouped
 def evaluate_command(  # noqa: PLR0913 - a command's options

@@ -30,11 +30,19 @@ class EvaluatedModel:
     local: Annotated[bool, option("--local", "Run the built-in model here; needs the extra `local`.")] = False
     model: Annotated[str | None, option("--model MODEL", f"{ADDRESS_HELP} Implies --local.")] = None
     contract: Annotated[
-        Path | None, option("--contract FILE", "The contract; default: the model's own, or contract.json beside it.")
+        Path | None,
+        option(
+            "--contract FILE",
+            "The model's contract file. Default: the contract embedded in the model, or contract.json beside it.",
+        ),
     ] = None
     tracking_uri: Annotated[
         str | None,
-        option("--tracking-uri URI", "URL of MLflow, for a model in it.", envvar="HEIMDALL_MLFLOW_TRACKING_URI"),
+        option(
+            "--tracking-uri URI",
+            "URL of MLflow, if --model names a model stored there.",
+            envvar="HEIMDALL_MLFLOW_TRACKING_URI",
+        ),
     ] = None
 
     @property
@@ -70,6 +78,6 @@ def _mlflow_download() -> _Download:
         download: _Download = entry_points(group=_REGISTRIES)["mlflow"].load()
     except (ImportError, KeyError) as error:
         raise CaptureError(
-            f'a model in MLflow needs the extra worker ({error}): in Heimdall\'s folder, run pip install ".[worker]"'
+            f'a model in MLflow needs the extra `worker` ({error}): in Heimdall\'s folder, run pip install ".[worker]"'
         ) from None
     return download

@@ -96,7 +96,9 @@ app = command_app()
 def follow_command(
     *,
     url: p.Url = p.DEFAULT_URL,
-    session: Annotated[str | None, p.broker("--session ID", "Only fixes and failures of this session.")] = None,
+    session: Annotated[
+        str | None, p.broker("--session ID", "Show only the fixes and failures with this session id.")
+    ] = None,
     count: Annotated[int | None, _flow("--count N", "Exit after this many results.", min=1)] = None,
     timeout: Annotated[float | None, _flow("--timeout SECONDS", "Exit after this time.", min=0.1)] = None,
     output: OutputOptions,
@@ -113,7 +115,7 @@ def follow_command(
     results = writer.fixes + writer.failures
     messages.print(f"followed: fixes={writer.fixes} failures={writer.failures}")
     if count is not None and results < count:
-        messages.print(f"{results} of {count} results within {timeout:g} s")
+        messages.print(f"timed out: only {results} of {count} results arrived within {timeout:g} s")
         raise typer.Exit(ExitCode.UNREACHABLE)
     raise typer.Exit(ExitCode.FAILED if count is not None and writer.failures else ExitCode.DONE)
 
@@ -126,7 +128,7 @@ async def _follow(url: str, session: str | None, count: int | None, timeout: flo
     def ready() -> None:
         limit.reschedule(ends)
         of = f" of session {session}" if session else ""
-        stderr().print(f"following results{of} at {where}; Ctrl-C ends", style="dim", soft_wrap=True)
+        stderr().print(f"following results{of} at {where}; press Ctrl-C to stop", style="dim", soft_wrap=True)
 
     # Before the connection is open, its own timeout applies, with a better error.
     connect_timeout = DEFAULT_TIMEOUT_S if timeout is None else min(timeout, DEFAULT_TIMEOUT_S)

@@ -30,7 +30,11 @@ Redis = Annotated[str, option("--redis-url --redis URL", "URL of the workers' Re
 RoutingKey = Annotated[str, option("--routing-key KEY", p.ROUTING_KEY_HELP, envvar="HEIMDALL_GATEWAY_ROUTING_KEY")]
 Host = Annotated[
     str,
-    option("--host HOST", "Address to listen on; any but loopback requires tokens.", envvar="HEIMDALL_GATEWAY_HOST"),
+    option(
+        "--host HOST",
+        "Address to listen on. Any address other than loopback requires --tokens.",
+        envvar="HEIMDALL_GATEWAY_HOST",
+    ),
 ]
 Port = Annotated[
     int,
@@ -43,25 +47,35 @@ TokensFile = Annotated[
 TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
 WorkerUrl = Annotated[
     str | None,
-    option("--worker-url URL", "Ask this worker for /model/*, instead of Redis.", envvar="HEIMDALL_GATEWAY_WORKER_URL"),
+    option(
+        "--worker-url URL",
+        "Serve the /model/* endpoints from this worker's HTTP server, instead of from Redis.",
+        envvar="HEIMDALL_GATEWAY_WORKER_URL",
+    ),
 ]
 Origins = Annotated[
     list[str] | None,
     option(
         "--cors-origin ORIGIN",
-        "Allowed origin of web pages on other servers; repeatable.",
+        "Allow cross-origin requests (CORS) from this origin. Repeatable.",
         envvar="HEIMDALL_GATEWAY_CORS_ORIGINS",
     ),
 ]
 Timeout = Annotated[
     float,
-    option("--timeout SECONDS", "Time limit for a reply, seconds.", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60),
+    option(
+        "--timeout SECONDS",
+        "Time limit for a worker's reply, in seconds.",
+        envvar="HEIMDALL_GATEWAY_TIMEOUT_S",
+        min=1,
+        max=60,
+    ),
 ]
 MaxBody = Annotated[
     int,
     _limit(
         "--max-body-bytes BYTES",
-        "Maximum size of a request, bytes.",
+        "Maximum size of a request, in bytes.",
         envvar="HEIMDALL_GATEWAY_MAX_BODY_BYTES",
         min=1024,
         max=MAX_BODY_BYTES,
@@ -80,7 +94,7 @@ ReceiveTimeout = Annotated[
     float,
     _limit(
         "--receive-timeout SECONDS",
-        "Time limit for receiving a request, seconds.",
+        "Time limit for receiving a request, in seconds.",
         envvar="HEIMDALL_GATEWAY_RECEIVE_TIMEOUT_S",
         min=0.5,
     ),
@@ -89,7 +103,7 @@ KeepAlive = Annotated[
     int,
     _limit(
         "--keep-alive SECONDS",
-        "How long an idle connection stays open; set it above your load balancer's.",
+        "Seconds that an idle connection stays open. Set it above your load balancer's idle timeout.",
         envvar="HEIMDALL_GATEWAY_KEEP_ALIVE_S",
         min=1,
     ),
@@ -125,7 +139,9 @@ def gateway(  # noqa: PLR0913 - a command's options
         try:
             from heimdall.gateway.server import serve  # noqa: PLC0415 - needs the extra
         except ImportError as error:
-            raise CaptureError(f"the gateway needs more than the client ({error}): pip install '{_EXTRA}'") from None
+            raise CaptureError(
+                f"the gateway needs packages that are not installed ({error}): pip install '{_EXTRA}'"
+            ) from None
         text = _tokens(tokens, tokens_text)
         options = GatewayOptions(
             url=url,
@@ -152,14 +168,14 @@ def _origin(url: str) -> str:
     try:
         return url if url == _LOCAL_FILE else str(URL(url).origin())
     except ValueError:
-        raise CaptureError(f"--cors-origin {url}: it must be one address such as https://map.example") from None
+        raise CaptureError(f"--cors-origin {url}: it must be a single origin, such as https://map.example") from None
 
 
 def _worker_url(url: str | None) -> str | None:
     try:
         return p.check_http(url)
     except typer.BadParameter:  # The message omits the URL, because it may contain a password.
-        raise CaptureError("--worker-url must be http://host:port, or https://") from None
+        raise CaptureError("--worker-url must be a URL such as http://host:port or https://host:port") from None
 
 
 def _tokens(file: Path | None, text: str | None) -> str | None:

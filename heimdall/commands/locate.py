@@ -48,11 +48,12 @@ from heimdall.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
 
 _NO_RECEIVERS: Final = (
-    "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
-    "table (CSV) with the columns name, latitude and longitude"
+    "heimdall: each file was located separately. To combine the files of several receivers into one fix, give "
+    "--receivers with a CSV table that has the columns name, latitude and longitude"
 )
 _ONE_SESSION: Final = (
-    "followers and the live map take all these sources for one, because of --session; without it, each is its own"
+    "--session gives all these sources the same label, so `heimdall follow` and the live map show them as one "
+    "transmitter; omit it to keep them apart"
 )
 _REMEMBERED: Final = 20_000
 """Number of processed files and file groups that `--watch` remembers.
@@ -67,12 +68,19 @@ class PartOptions:
     """The options that select which parts of the recordings to locate, and how to send them as jobs."""
 
     capture: Annotated[
-        int | None, p.part("--capture N", "Index of the capture in a recording with several.", min=0)
+        int | None, p.part("--capture N", "Which capture to locate, by its index, if the recording has several.", min=0)
     ] = None
     each_capture: Annotated[bool, p.part("--each-capture", "Locate every capture, not only the longest.")] = False
-    start: Annotated[float, p.part("--start SECONDS", "Seconds to skip.", min=0)] = 0.0
-    duration: Annotated[float | None, p.part("--duration SECONDS", "Seconds to locate.")] = None
-    samples: Annotated[int | None, p.part("--samples N", "Samples per channel, instead of --duration.", min=1)] = None
+    start: Annotated[
+        float, p.part("--start SECONDS", "Skip this many seconds at the start of the recording.", min=0)
+    ] = 0.0
+    duration: Annotated[float | None, p.part("--duration SECONDS", "Use only this many seconds of the recording.")] = (
+        None
+    )
+    samples: Annotated[
+        int | None,
+        p.part("--samples N", "Use only this many samples per channel. An alternative to --duration.", min=1),
+    ] = None
     resample: p.Resample = None
     ci16: p.Compact = False
     window_ms: p.WindowMs = None
@@ -92,14 +100,22 @@ class WatchOptions:
     watch: Annotated[
         bool,
         _watching(
-            "--watch", "Each FILE is a folder: locate each group of files of one time and frequency, until Ctrl-C."
+            "--watch",
+            "Treat each FILE as a folder, and watch it until Ctrl-C. New files with the same time and frequency are "
+            "located together.",
         ),
     ] = False
     together: Annotated[bool, typer.Option("--together", hidden=True)] = False
     """Accepted for symmetry with `publish`. It has no effect, because `locate` always combines files."""
-    wait: Annotated[float, _watching("--wait SECONDS", "Time to wait for missing receivers.", min=0)] = WAIT_S
+    wait: Annotated[
+        float, _watching("--wait SECONDS", "With --watch: seconds to wait for the files of missing receivers.", min=0)
+    ] = WAIT_S
     journal: Annotated[
-        Path | None, _watching("--journal FILE", "Record the located groups in this file; a restart skips them.")
+        Path | None,
+        _watching(
+            "--journal FILE",
+            "With --watch: note in this file which recordings have been located, so that a restart skips them.",
+        ),
     ] = None
 
 
@@ -107,8 +123,10 @@ app = command_app()
 
 
 @app.command(
-    epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, not sent; 3 no answer from the "
-    "broker or the worker.",
+    epilog=(
+        "Exit codes: 0 all located; 1 a job was answered with an error; 2 wrong input, nothing sent; 3 no answer from "
+        "the broker or the worker."
+    ),
 )
 @grouped
 def locate(  # noqa: PLR0913 - a command's options
@@ -144,9 +162,11 @@ def locate(  # noqa: PLR0913 - a command's options
     options = with_pool(options)
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose) as input_report:
         if bool(files) == (stamps.arrivals is not None):
-            raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
+            raise CaptureError(
+                "no input: give recordings (FILE…), or a table of times of arrival (--arrivals); see --help"
+            )
         if files and files.count(STDIN) > 1:
-            raise CaptureError("standard input can be read once: give - once")
+            raise CaptureError("- is given more than once, but standard input can be read only once")
         check_job_options(job_id, session, options["confidence"])
         check_truth(truth)
         check_within(within)

@@ -22,12 +22,12 @@ _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
 Url = Annotated[str, option("--amqp-url --url --amqp URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
-Host = Annotated[str, option("--host HOST", "Address to listen on. The page has no login: see docs/map.md.")]
+Host = Annotated[str, option("--host HOST", "Address to listen on. The map has no authentication: see docs/map.md.")]
 Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", min=0, max=65535)]
 Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
 Forget = Annotated[
     float,
-    option("--forget SECONDS", "Age at which sessions, receivers and errors are removed.", min=1),
+    option("--forget SECONDS", "Remove sessions, receivers and errors from the map once they are this old.", min=1),
 ]
 TileUrl = Annotated[
     str,
@@ -35,7 +35,10 @@ TileUrl = Annotated[
 ]
 AllowHost = Annotated[
     list[str] | None,
-    option("--allow-host NAME", "Additional host name of the page, such as behind a proxy; repeatable."),
+    option(
+        "--allow-host NAME",
+        "Another host name under which the map may be opened, for example behind a proxy. Repeatable.",
+    ),
 ]
 Attribution = Annotated[str, option("--attribution TEXT", "Copyright notice of the tiles.")]
 
@@ -72,7 +75,7 @@ def map_command(  # noqa: PLR0913 - a command's options
 
         def ready(page: str) -> None:
             typer.echo(f"map: {page}")
-            messages.print(f"showing results at {feeds.broker}; Ctrl-C ends", style="dim", soft_wrap=True)
+            messages.print(f"showing results at {feeds.broker}; press Ctrl-C to stop", style="dim", soft_wrap=True)
 
         run_server(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)
@@ -85,7 +88,7 @@ def _host(name: str) -> str:
     except ValueError:
         host = ""
     if not re.fullmatch(r"[a-z0-9._:-]+", host):
-        raise CaptureError(f"--allow-host {name}: it must be one host name such as map.example")
+        raise CaptureError(f"--allow-host {name}: it must be a single host name, such as map.example")
     return host
 
 
@@ -98,5 +101,6 @@ def _check_tiles(url: str) -> None:
     missing = [part for part in ("{z}", "{x}", "{y}") if url and part not in url]
     if missing:
         raise CaptureError(
-            f"--tiles {url}: {', '.join(missing)} missing; such as https://tiles.example/{{z}}/{{x}}/{{y}}.png"
+            f"--tiles {url}: the URL lacks {', '.join(missing)}; write it like "
+            f"https://tiles.example/{{z}}/{{x}}/{{y}}.png"
         )

@@ -72,28 +72,33 @@ class FlowOptions:
     ] = DEFAULT_PATIENCE_S
     realtime: Annotated[bool, _flow("--realtime", "Publish no faster than the recording.")] = False
     journal: Annotated[
-        Path | None, _flow("--journal FILE", "Record confirmed windows in this file; a restart continues from there.")
+        Path | None,
+        _flow(
+            "--journal FILE", "Note the confirmed windows in this file, so that a restart continues where it stopped."
+        ),
     ] = None
     watch: Annotated[bool, _flow("--watch", "Also publish new files in the folders, until Ctrl-C.")] = False
     together: Annotated[
         bool,
         _flow(
-            "--together", "With --watch: each receiver writes its own files; combine those of one time and frequency."
+            "--together",
+            "With --watch: combine the receivers' separate files into one job if they have the same time and "
+            "frequency.",
         ),
     ] = False
-    wait: Annotated[float, _flow("--wait SECONDS", "With --together: time to wait for missing receivers.", min=0)] = (
-        WAIT_S
-    )
+    wait: Annotated[
+        float, _flow("--wait SECONDS", "With --together: seconds to wait for the files of missing receivers.", min=0)
+    ] = WAIT_S
     claims: Annotated[
         str | None,
         _flow(
             "--claims PREFIX",
-            "Storage for bodies that are too large for a message: s3://bucket/prefix or file:///folder.",
+            "Claim-check store for jobs that are too large for a message: s3://bucket/prefix or file:///folder.",
         ),
     ] = None
-    claims_above: Annotated[int, _flow("--claims-above BYTES", "Size above which a body is stored there.", min=0)] = (
-        DEFAULT_CLAIMS_ABOVE
-    )
+    claims_above: Annotated[
+        int, _flow("--claims-above BYTES", "With --claims: put jobs above this size into the store.", min=0)
+    ] = DEFAULT_CLAIMS_ABOVE
     json: Annotated[bool, p.output("--json", "Print each confirmed job as a line of JSON.")] = False
 
 
@@ -120,9 +125,11 @@ app = command_app()
 
 @app.command(
     cls=_PublishCommand,
-    epilog="Exit codes: 0 all confirmed; 1 a worker refuses the first window, or there is none; 2 wrong input, nothing "
-    "sent; 3 the broker does not accept a job; 130 Ctrl-C. Example: heimdall publish --window-ms 200 --windows-per-s 5 "
-    "drive.sigmf-collection",
+    epilog=(
+        "Exit codes: 0 all confirmed; 1 a worker rejects the first window, or there is no window; 2 wrong input, "
+        "nothing sent; 3 the broker does not accept a job; 130 Ctrl-C. Example: heimdall publish --window-ms 200 "
+        "--windows-per-s 5 drive.sigmf-collection"
+    ),
 )
 @grouped
 def publish(  # noqa: PLR0913 - a command's options
@@ -130,20 +137,27 @@ def publish(  # noqa: PLR0913 - a command's options
         list[Path],
         typer.Argument(
             metavar="FILE|FOLDER",
-            help="WAV, SigMF, .npy, raw IQ and all that `heimdall formats` lists, or folders of them.",
+            help=(
+                "Recordings, or folders of them: WAV, SigMF, .npy, raw IQ, or any format that `heimdall formats` lists."
+            ),
         ),
     ],
     *,
     confidence: p.Confidence = None,
     session: Annotated[
-        str | None, p.broker("--session ID", "Groups the fixes of one source; default: the file name.")
+        str | None,
+        p.broker("--session ID", "A label that groups the fixes of one transmitter. Default: the file name."),
     ] = None,
     truth: p.Truth = None,
     within: p.Within = None,
     priority: p.JobPriority = None,
     window_ms: p.WindowMs = None,
     windows_per_s: Annotated[
-        str | None, p.windows("--windows-per-s N", "Windows per second of recording; default: back to back.")
+        str | None,
+        p.windows(
+            "--windows-per-s N",
+            "Number of windows to take from each second of the recording. Default: consecutive windows without gaps.",
+        ),
     ] = None,
     described: FileOptions,
     band: BandOptions,
@@ -190,7 +204,10 @@ def _meant_as_windows(rate: str) -> bool:
     """Return whether `--rate` is so small that it must mean `--windows-per-s`, and print a warning if so."""
     if not is_window_rate(parse_rate(rate, "--rate")):
         return False
-    warn(f"--rate {rate} is read as --windows-per-s {rate}, its former meaning; --rate is now the sample rate")
+    warn(
+        f"--rate {rate} is too low for a sample rate, so it is read in its old meaning: write --windows-per-s {rate} "
+        "instead"
+    )
     return True
 
 
@@ -201,7 +218,7 @@ def _hop_s(rate: str | None) -> float | None:
     if windows_per_s <= 0:
         raise CaptureError(f"--windows-per-s {rate}: it must be above zero, such as --windows-per-s 5")
     if not is_window_rate(windows_per_s):
-        raise CaptureError(f"--windows-per-s {rate}: this is a sample rate: give --rate {rate}")
+        raise CaptureError(f"--windows-per-s {rate} looks like a sample rate: give --rate {rate} instead")
     return 1 / windows_per_s
 
 
@@ -280,7 +297,7 @@ async def _watched(
     paths: Sequence[Path], reading: ReadOptions, flow: FlowOptions, journal: Journal, report: InputReport
 ) -> AsyncIterator[Source]:
     """Watch folders for ever, and yield each recording once it is complete."""
-    logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, paths)))
+    logger.info("watching %s; press Ctrl-C to stop", ", ".join(map(str, paths)))
     folders = [WatchedFolder(path, reading, SETTLED_S, report=report) for path in paths]
     together = SceneWatcher(paths, reading, journal, wait_s=flow.wait, report=report) if flow.together else None
     while True:

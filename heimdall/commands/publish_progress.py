@@ -110,7 +110,9 @@ class Progress:
             whole = f"{self._jobs} from windows={whole}"
         self._messages.print(f"published: jobs={whole}{before} in {took_s:.1f} s{sessions}", soft_wrap=True)
         if interrupted and self._done < self._expected:
-            again = "repeat the command to continue" if journal else "with --journal FILE, a restart could continue"
+            again = (
+                "repeat the command to continue" if journal else "to be able to resume next time, give --journal FILE"
+            )
             self._messages.print(f"stopped early; {again}", soft_wrap=True)
 
 

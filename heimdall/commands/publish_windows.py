@@ -226,7 +226,12 @@ class Publishing:
             if wanted is not None:
                 self._accepted[recorded] = wanted
                 if wanted != recorded:
-                    logger.info("%s: the model takes %.12g S/s, not %.12g: resampled", source.name, wanted, recorded)
+                    logger.info(
+                        "%s: resampling to %.12g S/s, which the model needs (the recording has %.12g)",
+                        source.name,
+                        wanted,
+                        recorded,
+                    )
         return self._accepted.get(recorded, recorded)
 
     async def _ask(self, source: Source, first: Stretch) -> float | None:

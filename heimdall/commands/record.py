@@ -27,23 +27,34 @@ A lower value probably lacks its unit, and would put the passband below 0 Hz. Th
 Kiwis = Annotated[
     list[str],
     option(
-        "--kiwi HOST:PORT", "A receiver; give three or more. NAME=HOST:PORT names it, and :PASSWORD@HOST:PORT logs in."
+        "--kiwi HOST:PORT",
+        "Address of a KiwiSDR; give three or more. To name it, write NAME=HOST:PORT. If it needs a password, write "
+        ":PASSWORD@HOST:PORT.",
     ),
 ]
 Frequency = Annotated[str, option("--freq FREQ", "Centre frequency: 77.5k, 9.996M.")]
-Out = Annotated[Path, option("--out FOLDER", "For the WAV files and receivers.csv.")]
+Out = Annotated[Path, option("--out FOLDER", "Folder for the WAV files and receivers.csv.")]
 # A file's name has whole seconds, and a round is held in memory: 24 MB per receiver at most.
 Duration = Annotated[int, option("--duration SECONDS", "Length of each file.", min=1, max=300)]
-Repeat = Annotated[int, option("--repeat N", "Files per receiver, without a pause, for a watched folder.", min=1)]
-Ident = Annotated[str, option("--ident TEXT", "What the receivers show as our name, such as your call sign.")]
+Repeat = Annotated[
+    int,
+    option(
+        "--repeat N",
+        "Number of consecutive files to record from each receiver, for example for `heimdall locate --watch`.",
+        min=1,
+    ),
+]
+Ident = Annotated[str, option("--ident TEXT", "The user name that the receivers display, such as your call sign.")]
 
 app = command_app()
 
 
 @app.command(
-    epilog="These are other people's receivers: record briefly, and none is tried twice. Exit codes: 0 written; 2 "
-    "wrong input; 3 fewer than three receivers are left. Example: heimdall record --kiwi a.example:8073 --kiwi "
-    "b.example:8073 --kiwi c.example:8073 --freq 77.5k --out dcf77",
+    epilog=(
+        "These receivers belong to other people, so keep recordings short. A failed connection is not retried. Exit "
+        "codes: 0 written; 2 wrong input; 3 fewer than three receivers are left. Example: heimdall record --kiwi "
+        "a.example:8073 --kiwi b.example:8073 --kiwi c.example:8073 --freq 77.5k --out dcf77"
+    ),
 )
 def record(  # noqa: PLR0913 - a command's options
     *, kiwi: Kiwis, freq: Frequency, out: Out, duration: Duration = 30, repeat: Repeat = 1, ident: Ident = "Heimdall"
@@ -64,7 +75,7 @@ def record(  # noqa: PLR0913 - a command's options
         )
         folder = Folder(out, frequency_hz)
         rounds = f"{repeat} times " if repeat > 1 else ""
-        messages.print(f"recording {len(kiwi)} receivers for {rounds}{duration} s; Ctrl-C ends", style="dim")
+        messages.print(f"recording {len(kiwi)} receivers for {rounds}{duration} s; press Ctrl-C to stop", style="dim")
         try:
             asyncio.run(Recorder(plan, folder, warn, written).run())
         except TooFewReceivers as error:
@@ -77,7 +88,9 @@ def _frequency_hz(text: str) -> int:
     """Parse `--freq`, rounded to whole hertz because it becomes part of the file names."""
     frequency_hz = parse_quantity(text, "--freq")
     if not _FREQUENCIES_HZ[0] <= frequency_hz <= _FREQUENCIES_HZ[1]:
-        raise CaptureError(f"--freq {text}: no KiwiSDR receives {frequency_hz:g} Hz; write it as 77.5k or 9.996M")
+        raise CaptureError(
+            f"--freq {text}: {frequency_hz:g} Hz is outside a KiwiSDR's range; write the frequency like 77.5k or 9.996M"
+        )
     return round(frequency_hz)
 
 

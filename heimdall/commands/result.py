@@ -26,8 +26,10 @@ app = command_app()
 
 
 @app.command(
-    epilog="Exit codes: 0 all located; 1 one ended with an error; 2 wrong input; 3 no outcome is stored, or Redis does "
-    "not answer. Example: heimdall result --wait 5 --geojson drive-2d94d5094163-000001",
+    epilog=(
+        "Exit codes: 0 all located; 1 a job ended with an error; 2 wrong input; 3 no outcome is stored, or Redis does "
+        "not answer. Example: heimdall result --wait 5 --geojson drive-2d94d5094163-000001"
+    ),
 )
 @grouped
 def result(

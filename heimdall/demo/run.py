@@ -40,7 +40,10 @@ def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, 
         try:
             located = _through_broker(scenes, model, console)
         except NoServers as error:
-            console.print(f"no servers: {error}\nlocating in this process instead, as with --local", soft_wrap=True)
+            console.print(
+                f"the servers cannot be started: {error}\nlocating in this process instead, as with --local",
+                soft_wrap=True,
+            )
     if located is None:
         with _progress(console) as progress:
             located = locate_here(locator, scenes, progress)
@@ -69,7 +72,7 @@ def _servers() -> Callable[[Path], AbstractContextManager[str]]:
             raise NoServers(reason)
         serving: Callable[[Path], AbstractContextManager[str]] = entry_point.load()
     except (ImportError, KeyError) as error:
-        raise NoServers(f'they need the extra up ({error}): in Heimdall\'s folder, run pip install ".[up]"') from None
+        raise NoServers(f'they need the extra `up` ({error}): in Heimdall\'s folder, run pip install ".[up]"') from None
     return serving
 
 

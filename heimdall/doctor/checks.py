@@ -43,8 +43,8 @@ _CLOCK: Final = Part("clock")
 _SKEW_S: Final = 2.0
 _LONG_AGO_MS: Final = 1
 _NO_ANSWER: Final = (
-    "start a worker (`heimdall top` shows queues and workers); if workers serve and heimdall.unrouted grows, the job "
-    "queue has lost its binding: import deploy/rabbitmq/definitions.json"
+    "start a worker; `heimdall top` lists the running ones. If workers are running but the queue heimdall.unrouted "
+    "grows, the job queue has lost its binding: import deploy/rabbitmq/definitions.json"
 )
 _RATE: Final = 50_000.0
 _SAMPLES: Final = 64
@@ -71,7 +71,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float, rout
         yield _BROKER.wrong("connection", str(error), _connection_remedy(error))
         yield _WORKER.skipped("answer", "no connection")
     else:
-        yield _BROKER.well("connection", "the login is accepted")
+        yield _BROKER.well("connection", "the credentials are accepted")
         for finding in passwords.of_broker(_BROKER, url):
             yield finding
         async for finding in examine_nodes(url, timeout_s):
@@ -105,7 +105,7 @@ async def examine_nodes(url: str, timeout_s: float) -> Findings:
         except BrokerUnreachable as error:
             yield _BROKER.note(what, str(error), "start the node, or correct its URL; the others are used meanwhile")
         else:
-            yield _BROKER.well(what, "the login is accepted")
+            yield _BROKER.well(what, "the credentials are accepted")
 
 
 async def _sent(rpc: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:
@@ -136,7 +136,9 @@ def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, s
             found = f"a worker answers the test job with {error.code}: {error.problem.detail}"
             yield _WORKER.note(what, found, error.remedy)
     except BadReply as error:
-        yield _WORKER.wrong(what, str(error), "client and worker are different releases: install the same release")
+        yield _WORKER.wrong(
+            what, str(error), "this client and the worker run different releases: install the same release on both"
+        )
     else:
         yield _WORKER.note(what, "a worker located an expired job", "synchronise the clocks of both machines")
 
@@ -154,7 +156,9 @@ def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Fin
                 found = (
                     f"this machine's clock is {skew_s:.0f} s {'behind' if behind_s > 0 else 'ahead of'} the worker's"
                 )
-                yield _CLOCK.wrong("agreement", found, "synchronise both by NTP: deadlines depend on them")
+                yield _CLOCK.wrong(
+                    "agreement", found, "synchronise both clocks with NTP, because jobs' deadlines depend on them"
+                )
             else:
                 yield _CLOCK.well("agreement", f"within {_SKEW_S:g} s of the worker's")
 
@@ -183,14 +187,14 @@ async def _stored(redis_url: str) -> Finding:
                 await outcomes.get("heimdall-doctor")
     except HeimdallError as error:
         return _STORE.wrong(
-            what, str(error), "the URL must be that of the workers' Redis, with a login that may read heimdall:result:*"
+            what, str(error), "use the URL of the workers' Redis, with a user that may read the keys heimdall:result:*"
         )
     return _STORE.well(what, "outcomes can be read")
 
 
 def _connection_remedy(error: BrokerUnreachable) -> str:
     if error.final:
-        return "correct user and password in the URL, or create the login"
+        return "correct the user name and the password in the URL, or create that user"
     return "correct host, port and virtual host in the URL; a TLS port needs amqps://"
 
 
@@ -200,10 +204,13 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
     if isinstance(error, LocalizationTimeout):
         return "free memory or disk if `rabbitmq-diagnostics alarms` shows an alarm: it blocks publishers"
     if error.retriable:
-        return "workers are behind, none is running, or the queue's nodes are down: see `heimdall top`"
+        return (
+            "run `heimdall top` to see whether the workers are stopped or too slow, and check that the queue's nodes "
+            "are up"
+        )
     if "ACCESS_REFUSED" in str(error):
-        return "the login needs the permissions of `acquisition` in docs/permissions.md"
-    return "start a worker once: it declares exchanges and queues; or import deploy/rabbitmq/definitions.json"
+        return "grant this user the permissions of `acquisition`, as listed in docs/permissions.md"
+    return "start a worker, which declares the exchanges and queues, or import deploy/rabbitmq/definitions.json"
 
 
 def expired_job(user_id: str | None) -> JobMessage:

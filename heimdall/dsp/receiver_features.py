@@ -96,7 +96,7 @@ def receiver_features(
         return _features(iq, sample_rate_hz, spec)
     count = min(iq.shape[-1] // size, spec.max_chunks or iq.shape[-1])
     if count == 0:
-        raise ValueError(f"{iq.shape[-1]} samples are fewer than the {size} of a chunk")
+        raise ValueError(f"the recording has only {iq.shape[-1]} samples, but one chunk needs {size}")
     found = _features(iq[:, : count * size].reshape(-1, size), sample_rate_hz, spec)
     return ReceiverFeatures(*(getattr(found, field.name).reshape(-1, count).mean(axis=-1) for field in fields(found)))
 

@@ -65,7 +65,10 @@ def _coarse_ratio(rate: float, new_rate: float) -> Fraction:
     # Use the ratio below one, so that neither number exceeds the limit.
     small = Fraction(min(rate, new_rate) / max(rate, new_rate)).limit_denominator(_MAX_FACTOR)
     if not small:
-        raise CaptureError(f"cannot resample from {rate:g} to {new_rate:g} S/s: at most a factor of {_MAX_FACTOR}")
+        raise CaptureError(
+            f"cannot resample from {rate:g} to {new_rate:g} S/s: the rates may differ by at most a factor of "
+            f"{_MAX_FACTOR}"
+        )
     return small if new_rate <= rate else 1 / small
 
 

@@ -51,5 +51,5 @@ def parse_gate(text: str, metrics: tuple[str, ...]) -> Gate:
         )
     metric, comparator, number = match.groups()
     if metric not in metrics:
-        raise CaptureError(f"--fail-if {text!r}: unknown metric {metric!r}; known are {', '.join(metrics)}")
+        raise CaptureError(f"--fail-if {text!r}: unknown metric {metric!r}; the metrics are {', '.join(metrics)}")
     return Gate(metric, comparator, float(number))

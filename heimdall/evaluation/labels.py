@@ -26,7 +26,7 @@ from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.text import printable
 from heimdall.wire.transmitter import Within
 
-_WANTED: Final = f"a dataset is a directory of SigMF recordings whose annotations carry {TRUTH}"
+_WANTED: Final = f"give a folder of SigMF recordings whose annotations contain {TRUTH}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,10 +90,10 @@ def find_labelled(dataset: Path) -> list[Labelled]:
         raise CaptureError(f"{dataset}: {'a file' if dataset.is_file() else 'no such directory'}; {_WANTED}")
     paths = recordings_in(dataset)
     if not paths:
-        raise CaptureError(f"{dataset}: no {META_SUFFIX} or {COLLECTION_SUFFIX} file in it; {_WANTED}")
+        raise CaptureError(f"{dataset}: the folder has no {META_SUFFIX} or {COLLECTION_SUFFIX} file; {_WANTED}")
     found = [part for path in paths for part in read_labels(path, _name(path, dataset)) if part.labels]
     if not found:
-        raise CaptureError(f"{dataset}: none of its {len(paths)} kept recordings has a truth; {_WANTED}")
+        raise CaptureError(f"{dataset}: none of its {len(paths)} kept recordings has a ground truth; {_WANTED}")
     return found
 
 
@@ -186,7 +186,7 @@ def _selected(document: _Meta, annotation: Annotation) -> ReadOptions:
 
 
 def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | None) -> Label:
-    where = f"{path}" if sample is None else f"{path}: the sample from {sample.sample_start} on"
+    where = f"{path}" if sample is None else f"{path}: the window that starts at sample {sample.sample_start}"
     labels = set(_labels(annotations, sample))
     if not labels:
         raise _unlabelled(where)

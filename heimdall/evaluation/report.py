@@ -178,7 +178,8 @@ def read_report(path: Path) -> list[Scene]:
         text = path.read_bytes()
         if (version := _Versioned.model_validate_json(text).format_version) > FORMAT_VERSION:
             raise CaptureError(
-                f"{path}: a report of format version {version}; this release reads up to {FORMAT_VERSION}: update it"
+                f"{path}: a report of format version {version}; this release reads only up to version "
+                f"{FORMAT_VERSION}: upgrade Heimdall"
             )
         report = _Report.model_validate_json(text)
     except OSError as error:

@@ -39,12 +39,12 @@ _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
 """Threshold above which a receiver's known clock error is removed from its start time before alignment."""
 _ABSENT: Final = "it has no recording of this time and band"
 _BY_ORDER: Final = (
-    "the files were matched with the receivers by their order, which may be why these disagree: put each receiver's "
-    "name into that of its file"
+    "the receivers disagree, perhaps because the files were assigned to them in order: put each receiver's name into "
+    "its file's name"
 )
 _ROUNDED: Final = (
-    "the start time of {} is a whole millisecond, and was taken as exact: give it to the nanosecond, or measure the "
-    "clocks with `heimdall calibrate`"
+    "the start time of {} looks rounded to a millisecond, but was treated as exact: give it to the nanosecond, or "
+    "measure the clocks with `heimdall calibrate`"
 )
 _LISTED: Final = 12
 _ZONE_S: Final = 900
@@ -159,9 +159,9 @@ class Aligned:
 
     def notes_at(self, rate: float) -> tuple[str, ...]:
         """Return the notes to show to the user when the streams are read at the given sample rate."""
-        shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s"
+        shared = f"{self.title}: {self.channels} streams overlap for {self.duration_s:.3f} s"
         if any(stream.sample_rate != rate for stream in self.streams):
-            shared += f"; brought to {rate:.6f} S/s"
+            shared += f"; resampled to {rate:.6f} S/s"
         return (Routine(shared), *self.notes)
 
     def _capture(self, start_ns: int, rate: float, count: int, shift_hz: float) -> Capture:
@@ -255,9 +255,15 @@ def other_time_scale(first: StoredCapture, other: StoredCapture) -> str | None:
     apart_s = abs(start_of(first) - start_of(other)) / NANOSECONDS
     zone_s = round(apart_s / _ZONE_S) * _ZONE_S
     if 0 < zone_s <= _FARTHEST_ZONE_S and abs(apart_s - zone_s) < max(first.duration_s, other.duration_s):
-        return f"{first.title} and {other.title} begin {zone_s / 3600:g} h apart: is one in local time, not UTC?"
+        return (
+            f"{first.title} and {other.title} begin {zone_s / 3600:g} h apart: check whether one of them uses local "
+            "time instead of UTC"
+        )
     if scale := _TIME_SCALES.get(round(apart_s)):
-        return f"{first.title} and {other.title} begin {round(apart_s)} s apart: is one in {scale}, not UTC?"
+        return (
+            f"{first.title} and {other.title} begin {round(apart_s)} s apart: check whether one of them uses {scale} "
+            "instead of UTC"
+        )
     return None
 
 
@@ -332,7 +338,8 @@ def _largest_group(
     if len(best) < UNAMBIGUOUS_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
         if overlaps:
             raise CaptureError(
-                f"{title}: the streams have different core:frequency, and share no band: {_frequencies(overlaps[0])}"
+                f"{title}: the streams are tuned to different frequencies (core:frequency), and their bands do not "
+                f"overlap: {_frequencies(overlaps[0])}"
             )
         raise no_common_time(title, streams)
     others = [stream for index, stream in enumerate(streams) if index not in best]
@@ -382,7 +389,10 @@ def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
         band = common_band(span.streams)
         what = "ignored" if band is None else f"shifted to {band[0]:.12g} Hz"
         when = write_instant(span.start_ns, title)
-        yield f"{title}: from {when} on: different core:frequency, {what}: {_frequencies(span)}"
+        yield (
+            f"{title}: from {when} on, the streams are tuned to different frequencies, and are {what}: "
+            f"{_frequencies(span)}"
+        )
 
 
 def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | None) -> Transmitter | None:

@@ -86,7 +86,10 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     """Open one file per receiver, like `open_as_scene`, but raise CaptureError if they cannot be combined."""
     if spans := open_as_scene(paths, options):
         return spans
-    raise CaptureError(f"{', '.join(path.name for path in paths)}: not one file of one channel for each receiver")
+    raise CaptureError(
+        f"{', '.join(path.name for path in paths)}: these files cannot be combined: give one single-channel file for "
+        "each receiver"
+    )
 
 
 def as_one_channel(options: ReadOptions) -> ReadOptions:
@@ -213,17 +216,25 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     if len(matched) == len(files) and _count(named) > 1:
         return _aligned(files, matched, options, "")
     if not matched and len(files) == len(options.receivers):
-        return _aligned(files, options.receivers, options, "no file is named after a receiver, so the order decides: ")
+        return _aligned(
+            files,
+            options.receivers,
+            options,
+            "no file name contains a receiver's name, so the files are assigned in order: ",
+        )
     unnamed = [captures[0].title for captures, receiver in zip(files, named, strict=True) if receiver is None]
     if _lacks_only_receivers(named, options.receivers):
         first, *others = _aligned(list(compress(files, named)), matched, options, "")
-        notes = [LeftOut(f"{title}: left out: no receiver of the table is in its name", "files") for title in unnamed]
+        notes = [
+            LeftOut(f"{title}: left out, because its name contains no receiver from the table", "files")
+            for title in unnamed
+        ]
         return [replace(first, notes=(*first.notes, *notes)), *others]
     names = ", ".join(" or ".join(names_of(receiver)) for receiver in options.receivers)
     raise CaptureError(
-        f"{', '.join(unnamed or [captures[0].title for captures in files])}: {len(files)} files, "
-        f"{len(options.receivers)} receivers: each file's name must contain the id of one receiver ({names}), "
-        "or none of them, with one receiver per file"
+        f"{', '.join(unnamed or [captures[0].title for captures in files])}: cannot match {len(files)} files to "
+        f"{len(options.receivers)} receivers: put one receiver's id ({names}) into each file's name, or give exactly "
+        "one file per receiver, in the table's order"
     )
 
 
@@ -333,9 +344,7 @@ def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterato
     # Only receivers started by GPS begin exactly at such a time.
     coarse = [capture.title for capture in firsts if capture.start_ns is not None and not has_exact_time(capture)]
     if coarse:
-        what = (
-            "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"
-        )
+        what = "the start time looks rounded to a millisecond; locating by time of arrival needs it to the microsecond"
         yield f"{', '.join(coarse)}: {what}"
     # Long recordings overlap in spite of leap seconds, but their signals do not match.
     dated = [capture for capture in firsts if capture.start_ns is not None]
@@ -343,4 +352,6 @@ def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterato
         None, (other_time_scale(dated[0], capture) for capture in dated[1:] if overlap(dated[0], capture))
     )
     if common_hz is not None and (untuned := [capture.title for capture in firsts if capture.center_frequency is None]):
-        yield f"{', '.join(untuned)}: no centre frequency is stated; taking that of the others, {common_hz:.12g} Hz"
+        yield (
+            f"{', '.join(untuned)}: no centre frequency is stated; assuming {common_hz:.12g} Hz, as in the other files"
+        )

@@ -64,8 +64,9 @@ class FolderListing:
             return None
         names = ", ".join(file.name for file in self.others[:_NAMED])
         more = len(self.others) - _NAMED
-        return f"{folder}: {len(self.others)} file(s) ignored, as their names are not those of recordings: {names}" + (
-            f" and {more} more" if more > 0 else ""
+        return (
+            f"{folder}: {len(self.others)} file(s) ignored, because their names match no known recording format: "
+            f"{names}" + (f" and {more} more" if more > 0 else "")
         )
 
     def report_others(self, folder: Path, report: InputReport) -> None:

@@ -128,7 +128,7 @@ def load_scenes(
             loaded = load_sources(sources, options, limit_bytes)
             if len(options.receivers) > 1 and not isinstance(sources[0], Aligned):
                 ids = ", ".join(receiver.id for receiver in options.receivers)
-                note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
+                note = f"{loaded.name}: the channels are assigned to the receivers in order: {ids}"
                 loaded = replace(loaded, notes=(*loaded.notes, note))
             yield loaded
 
@@ -172,7 +172,7 @@ def _each_alone(captures: Sequence[Source], window: Window) -> list[Sequence[Sou
         if window.fits(capture.duration_s, capture.sample_rate):
             kept.append(replace(capture, title=title))
         else:
-            notes += [*capture.notes, LeftOut(f"{title}: it is left out, being too short", "captures")]
+            notes += [*capture.notes, LeftOut(f"{title}: left out, because it is too short", "captures")]
     if len(captures) == 1 or not kept:
         return [captures]
     kept[0] = replace(kept[0], notes=(*kept[0].notes, *notes))
@@ -195,7 +195,7 @@ def _load_for_a_job(
         count_notes(report, loaded.notes)
     for note in loaded.notes:
         if warn and isinstance(note, Reduced):
-            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", note.escaped())
+            logger.warning("%s (to use the whole recording, pass the files to heimdall.locate)", note.escaped())
         elif warn and isinstance(note, LeftOut):
             logger.warning("%s", note.escaped())
     if warn and loaded.assumed:  # The caller may pass on only the capture.

@@ -136,7 +136,7 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
         capture, start_s, changes = _Reduction(source, options, start_s, left / rate, limit_bytes).read(size)
     if capture.length < math.floor(left * (capture.sample_rate / rate) + 1e-6):
         changes.append(Message(f"locating only {capture.duration_s:.3g} of {left / rate:.3g} s; ", CHOOSE_PART))
-    limit = f"{source.title}: to fit {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
+    limit = f"{source.title}: reduced to fit into {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
     notes = (*source.notes_at(rate), *([Reduced(limit, joined("; ", changes))] if changes else []))
     return Loaded(source.title, capture, notes, source.ignored, start_s)
 

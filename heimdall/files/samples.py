@@ -338,8 +338,8 @@ def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: st
         return None
     if peak <= _NO_CONVERTER:
         return Implausible(
-            f"{title}: samples are far above full scale (1.0): probably a converter's counts stored as floating point; "
-            "times of arrival are right, but levels are not"
+            f"{title}: the samples are far above full scale (1.0), probably because raw ADC values were stored as "
+            "floating point. Times of arrival are not affected, but signal levels are wrong"
         )
     what = "absurdly large" if np.isfinite(peak) else "not finite (NaN or infinity)"
     return Implausible(

@@ -33,7 +33,7 @@ def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
     for name in (os.fspath(path) for path in names):
         matches = sorted(glob.glob(name)) if is_pattern(name) else [name]  # noqa: PTH207 - it may be absolute
         if not matches:
-            raise CaptureError(f"{name}: no such file or folder, and no name matches it as a pattern")
+            raise CaptureError(f"{name}: no such file or folder, and no file matches this pattern")
         paths += matches
     return paths
 
@@ -64,5 +64,5 @@ def below(file: Path, name: str, where: str) -> Path:
     """
     parts = PurePosixPath(name.replace("\\", "/"))
     if not parts.name or parts.is_absolute() or ".." in parts.parts or "\0" in name:
-        raise CaptureError(f"{where}: {name[:100]!r}: it must name a file beside this one, or below its folder")
+        raise CaptureError(f"{where}: {name[:100]!r}: the file must be in the same folder, or in a subfolder")
     return file.parent / parts

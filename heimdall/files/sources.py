@@ -154,7 +154,7 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
     """
     if str(path) == STDIN:
-        raise CaptureError("standard input has no end to wait for: write it to a file, or use heimdall locate -")
+        raise CaptureError("standard input cannot be used here: write it to a file, or use `heimdall locate -`")
     if not is_file(path):
         raise CaptureError(f"{path}: {missing(path)}")
     return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)

@@ -76,7 +76,7 @@ class Windows:
         Args:
             start_ns: Unix time of the recording's first sample.
         """
-        assert self.window_s is not None, "a recording without an end cannot be one window"
+        assert self.window_s is not None, "a recording that is still growing needs a window length"
         hop_ns, rounding_ns = max(1, round(self._hop_s * NANOSECONDS)), round(_ROUNDING_S * NANOSECONDS)
         last_ns = start_ns + round((duration_s - self.window_s) * NANOSECONDS) + rounding_ns
         for index in range(-((rounding_ns - start_ns) // hop_ns), last_ns // hop_ns + 1):
@@ -93,7 +93,7 @@ class Windows:
     def rest_notes(self, name: str, duration_s: float) -> list[LeftOut]:
         """Return a note about the end of a recording that no window covers, unless that is negligible."""
         left_s = self.left_s(duration_s)
-        note = f"{name}: the last {left_s:.3g} s do not fill a window: skipped"
+        note = f"{name}: skipping the last {left_s:.3g} s, which do not fill a window"
         return [LeftOut(note, "partial windows")] if left_s > _NEGLIGIBLE_S else []
 
     @property

@@ -24,7 +24,7 @@ from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
 from heimdall.wire.time import format_datetime_ns
 
 _DESCRIPTION: Final = (
-    "Locates radio transmitters. Send the IQ recordings of several receivers, or the times at which they heard a "
+    "Locates radio transmitters. Send the IQ recordings of several receivers, or the times at which they received a "
     "transmission, and get a position with its error ellipses. Errors are problem details (RFC 9457) with a stable "
     "`code`. `predict`, `predict/batch` and `health` are served both at the root and below `/api/v1/inference/`."
 )
@@ -40,8 +40,13 @@ _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
 Checking the header blocks requests from malicious web pages. An empty value is safe, because browsers never send one.
 """
 _REFUSALS: Final = {
-    "host": "without tokens, the gateway must be addressed by a name of this machine, such as localhost",
-    "origin": "pages of this origin are not allowed: add it with --cors-origin",
+    "host": (
+        "this host name is not allowed: without tokens, the gateway accepts only names of its own machine, such as "
+        "localhost"
+    ),
+    "origin": (
+        "cross-origin requests from this origin are not allowed: start the gateway with --cors-origin to allow it"
+    ),
 }
 
 Handler = Callable[[Request], Coroutine[Any, Any, Response]]

@@ -35,9 +35,12 @@ class Bodies:
     def _take(self, caller: str, more: int) -> None:
         """Reserve memory for `more` bytes. Each caller may use half of the total, so none can starve the rest."""
         if self._held[caller] + more > self._limits.held_bytes // 2:
-            raise GatewayProblem("too_many_requests", "your other requests take up your share of the memory: try again")
+            raise GatewayProblem(
+                "too_many_requests",
+                "your other requests have used up your memory quota: try again when they have finished",
+            )
         if self.held + more > self._limits.held_bytes:
-            raise GatewayProblem("unavailable", "other requests take up the memory for bodies: try again")
+            raise GatewayProblem("unavailable", "the gateway's memory for request bodies is full: try again shortly")
         self._held[caller] += more
 
 
@@ -69,7 +72,7 @@ class Body:
             raise self._too_large()
         if self._request.headers.get("content-encoding", "identity") != "identity":
             raise GatewayProblem(
-                "unsupported_media_type", "a Content-Encoding is not supported: send the body uncompressed"
+                "unsupported_media_type", "Content-Encoding is not supported: send the body uncompressed"
             )
 
     def _take(self, more: int) -> None:

@@ -160,7 +160,7 @@ class _Connection(HttpToolsProtocol):
         if not self._in_head or self.transport.is_closing() or not (self.cycle is None or self.cycle.response_complete):
             self.cut("head")
             return
-        detail = f"the request line and headers have at most {self.all.limits.head_bytes} bytes"
+        detail = f"the request line and headers exceed the limit of {self.all.limits.head_bytes} bytes"
         body = GatewayProblem("too_large", detail).body()
         self.transport.write(_HEAD_TOO_LARGE % (PROBLEM_CONTENT_TYPE.encode(), len(body), body))
         self.transport.write_eof()
@@ -193,10 +193,10 @@ class _Connection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         if len(self.url) + sum(len(b"%s: %s\r\n" % field) for field in self.headers) > self.all.limits.head_bytes:
             self._refuse_head()
-            raise HttpParserError("the head is too large")
+            raise HttpParserError("the headers are too large")
         self._head, self._in_head = 0, False
         if self.parser.get_method() == b"CONNECT":  # An upgrade without the header; it would be parsed again for ever.
-            raise HttpParserError("the gateway is no proxy")
+            raise HttpParserError("the gateway is not a proxy")
         if not self.parser.should_upgrade():
             super().on_headers_complete()
 

@@ -155,9 +155,15 @@ class EventHub:
                 await self._backlog.read()
         caller_streams = sum(listener.caller.name == caller.name for listener in self._listeners)
         if caller_streams >= self._streams // 2:  # So that one caller cannot block the others.
-            raise GatewayProblem("too_many_requests", f"{caller_streams} of your event streams are open already")
+            raise GatewayProblem(
+                "too_many_requests",
+                f"you already have {caller_streams} open event streams, which is the limit: close one",
+            )
         if len(self._listeners) >= self._streams:
-            raise GatewayProblem("unavailable", f"{self._streams} event streams are open already")
+            raise GatewayProblem(
+                "unavailable",
+                f"the gateway already has {self._streams} open event streams, which is the limit: try again later",
+            )
         self._read()
         listener = Listener(caller, session)
         if last is not None:

@@ -44,7 +44,7 @@ _FORM: Final = {
             "type": "object",
             "required": ["metadata", "dataset"],
             "properties": {
-                "metadata": {"type": "string", "description": "SigMF metadata, JSON, as on the wire."},
+                "metadata": {"type": "string", "description": "The recording's SigMF metadata, as JSON."},
                 "dataset": {"type": "string", "format": "binary", "description": "Its dataset."},
             },
             "additionalProperties": False,
@@ -62,7 +62,7 @@ _FORM: Final = {
                 "receivers": {
                     "type": "string",
                     "format": "binary",
-                    "description": "GeoJSON or a table (CSV), instead of `rx`.",
+                    "description": "The receiver table, as CSV or GeoJSON. An alternative to `rx`.",
                 },
             },
             "additionalProperties": False,
@@ -74,7 +74,9 @@ ID_PATTERN: Final = f"^{JOB_ID.pattern}$"
 _KEY: Final = {
     "name": "Idempotency-Key",
     "in": "header",
-    "description": "The job id; default: a new one. The same key with the same body is answered with the same bytes.",
+    "description": (
+        "The job id. Default: a new one. Repeating a request with the same key and body returns the same response."
+    ),
     "schema": {"type": "string", "pattern": f'^({JOB_ID.pattern}|"{JOB_ID.pattern}")$'},
 }
 _IQ: Final = [[0.51, 0.02], [0.43, 0.29], [0.2, 0.47], [-0.09, 0.5]]
@@ -91,7 +93,7 @@ _TEXTS: Final = {
     429: "Too many requests, or the queue is full",
     500: "The worker failed on this job",
     502: "The worker's reply is not valid",
-    503: "A part of the system does not respond",
+    503: "The broker, Redis or a worker does not respond",
     504: "No reply in time",
 }
 _PAGE: Final = """<!doctype html>
@@ -194,7 +196,11 @@ def _schemas() -> dict[str, Any]:
     _, wire = models_json_schema([(model, "validation") for model in _WIRE], ref_template=_REF + "{model}")
     schemas: dict[str, Any] = wire["$defs"]
     schemas["WireProblem"] = problem = schemas.pop("Problem")
-    codes = {"type": "string", "examples": sorted({*ErrorCode, *TABLE}), "description": "Accept unknown ones."}
+    codes = {
+        "type": "string",
+        "examples": sorted({*ErrorCode, *TABLE}),
+        "description": "A more specific cause than `code`. Later releases may add values.",
+    }
     both = {"description": "RFC 9457 problem details, of a worker or of the gateway."}
     either = problem | both | {"properties": problem["properties"] | {"code": codes}}
     predictions = schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"]

@@ -42,56 +42,67 @@ class JobQuery(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    session_id: SessionId | None = Field(None, description="Groups the fixes of one source.")
+    session_id: SessionId | None = Field(None, description="A label that groups the fixes of one transmitter.")
     confidence: Annotated[list[ConfidenceLevel], Field(max_length=MAX_CONFIDENCES)] = Field(
         [], description="Confidence levels of the ellipses; default: 0.68 and 0.95."
     )
     timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
-        None, description="Seconds to wait for the reply; default: the gateway's."
+        None, description="Seconds to wait for the reply. Default: the gateway's --timeout."
     )
     priority: Priority = Field("urgent", description="Urgent jobs overtake normal ones. Use `normal` for bulk work.")
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
-    continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
+    continue_on_error: bool = Field(True, description="For batch jobs: if false, the first error fails the whole job.")
     truth: Annotated[str, Field(max_length=128)] | None = Field(
         None,
-        description="Where the transmitter really is: LAT,LON, or X,Y in the `receivers`' metres. Needs a token. "
-        "Append `,sigma=50m` if the position is uncertain.",
+        description=(
+            "The transmitter's true position: LAT,LON, or X,Y if the receivers have local coordinates. Needs a token. "
+            "Append `,sigma=50m` if the position is uncertain."
+        ),
     )
     within: Annotated[str, Field(max_length=128)] | None = Field(
-        None, description="Where the transmitter can be: RADIUS or LAT,LON,RADIUS; X,Y in the `receivers`' metres."
+        None,
+        description="Search area: RADIUS or LAT,LON,RADIUS. Use X,Y,RADIUS if the receivers have local coordinates.",
     )
     band_hz: Annotated[str, Field(max_length=64)] | None = Field(
-        None, description="The signal's band as LOW:HIGH, hertz from the centre frequency, such as -2k:2k."
+        None, description="The signal's band as LOW:HIGH, in hertz from the centre frequency, such as -2k:2k."
     )
     propagation: Propagation | None = Field(None, description="How the signal travels.")
-    height_m: float | None = Field(None, description="Expected height of the transmitter above the ellipsoid, metres.")
-    height_sigma_m: float | None = Field(None, description="Standard deviation of `height_m`, metres.")
+    height_m: float | None = Field(
+        None, description="Expected height of the transmitter above the ellipsoid, in metres."
+    )
+    height_sigma_m: float | None = Field(None, description="Standard deviation of `height_m`, in metres.")
     time_sigma_ns: Annotated[float, Field(ge=0, le=1e12)] | None = Field(
-        None, description="Standard deviation of the clocks of a `file`'s receivers that state none, nanoseconds."
+        None,
+        description=(
+            "Standard deviation of the clock error, in nanoseconds. Used for receivers of an uploaded `file` that do "
+            "not state one."
+        ),
     )
     sample_rate: Annotated[float, Quantity, Field(gt=0, le=1e12)] | None = Field(
-        None, description="Sample rate of a `file`, hertz, such as 2400000 or 2.4M."
+        None, description="Sample rate of an uploaded `file`, in hertz, such as 2400000 or 2.4M."
     )
     center_frequency: Annotated[float, Quantity, Field(allow_inf_nan=False)] | None = Field(
-        None, description="Centre frequency of a `file`, hertz, such as 433.92M."
+        None, description="Centre frequency of an uploaded `file`, in hertz, such as 433.92M."
     )
     datatype: Annotated[str, Field(max_length=32)] | None = Field(None, description="SigMF datatype of a raw `file`.")
     channels: Annotated[int, Field(ge=1, le=MAX_CHANNELS)] | None = Field(
         None, description="Number of interleaved channels in a raw `file`."
     )
     bits: Annotated[int, Field(ge=2, le=32)] | None = Field(
-        None, description="Significant bits of a `file`'s integer samples."
+        None, description="Number of significant bits in the integer samples of an uploaded `file`."
     )
     capture: Annotated[int, Field(ge=0)] | None = Field(
-        None, description="Index of the capture in a SigMF `file` with several."
+        None, description="Which capture to locate, by its index, if an uploaded SigMF `file` has several."
     )
-    capture_time: Instant | None = Field(None, description="Time of a `file`'s first sample.")
+    capture_time: Instant | None = Field(None, description="Time of the first sample of an uploaded `file`.")
     rx: Annotated[list[str], Field(max_length=MAX_CHANNELS)] = Field(
-        [], description="A receiver of a `file`, one per channel: ID=LAT,LON[,ALT]."
+        [], description="A receiver as ID=LAT,LON[,ALT]. Repeat it for each channel of an uploaded `file`."
     )
-    start_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = Field(0.0, description="Seconds of a `file` to skip.")
+    start_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = Field(
+        0.0, description="Skip this many seconds at the start of an uploaded `file`."
+    )
     duration_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] | None = Field(
-        None, description="Seconds of a `file` to locate."
+        None, description="Use only this many seconds of an uploaded `file`."
     )
 
     @classmethod
@@ -131,7 +142,10 @@ class JobQuery(BaseModel):
     def refuse_those_of_files(self) -> None:
         """Raise GatewayProblem if the query has a parameter that only applies to uploaded files."""
         for name in sorted(self.model_fields_set & _OF_FILES):
-            raise GatewayProblem("malformed_request", f"query/{name}: it describes a part `file`, and there is none")
+            raise GatewayProblem(
+                "malformed_request",
+                f"query/{name}: this parameter applies only to an uploaded `file`, but the request has none",
+            )
 
     def reading(self, receivers: Path | None) -> ReadOptions:
         """Return the options for reading uploaded files.

@@ -80,7 +80,7 @@ class Gateway:
         if caller is None:
             raise GatewayProblem("unauthorized", "send the header `Authorization: Bearer TOKEN` with a valid token")
         if caller.role < role:
-            raise GatewayProblem("forbidden", f"a token of the role `{role.name.lower()}` is required")
+            raise GatewayProblem("forbidden", f"this endpoint needs a token with the role `{role.name.lower()}`")
         return caller
 
     async def predict(self, request: Request, *, batch: bool) -> Response:
@@ -169,7 +169,9 @@ class Gateway:
     def _admitted(self, caller: Caller) -> Iterator[None]:
         if self._in_flight[caller.name] >= self.options.limits.in_flight:
             raise GatewayProblem(
-                "too_many_requests", f"{self._in_flight[caller.name]} requests are in progress: wait for their replies"
+                "too_many_requests",
+                f"you already have {self._in_flight[caller.name]} requests in progress, which is the limit: wait for "
+                "their replies",
             )
         self._in_flight[caller.name] += 1
         try:

@@ -146,12 +146,13 @@ class Submission:
             return await _in_thread(self._from_files, form)
         raise GatewayProblem(
             "malformed_request",
-            "the parts must be `metadata` and `dataset`, or one or several named `file` with an optional `receivers`",
+            "the form has the wrong parts: send either `metadata` and `dataset`, or one or more `file` parts and "
+            "optionally `receivers`",
         )
 
     def _from_sigmf(self, metadata: bytes, dataset: bytes) -> JobMessage:
         if len(metadata) > MAX_SIGMF_HEADER_BYTES:
-            raise GatewayProblem("too_large", f"the metadata has at most {MAX_SIGMF_HEADER_BYTES} bytes")
+            raise GatewayProblem("too_large", f"the metadata exceeds the limit of {MAX_SIGMF_HEADER_BYTES} bytes")
         if self.batch and b'"heimdall:samples"' not in metadata:
             raise GatewayProblem(
                 "malformed_request", "the metadata of a batch must list its samples in heimdall:samples"
@@ -222,7 +223,11 @@ class Submission:
         if not self.caller.anonymous:
             return truth_headers(self.query.truth, self._frame(), "query/truth")
         if self.query.truth is not None:
-            raise GatewayProblem("forbidden", "query/truth: it can roll a model back, so it needs a token (--tokens)")
+            raise GatewayProblem(
+                "forbidden",
+                "query/truth needs a token, because a ground truth can trigger a model rollback: start the gateway "
+                "with --tokens",
+            )
         return {"truth": NO_TRUTH} if content_type == SIGMF_CONTENT_TYPE else {}
 
 

@@ -101,14 +101,15 @@ def read_tokens(text: str, url: str) -> Tokens:
         tokens = _TOKENS.validate_python(tomllib.loads(text))
     except tomllib.TOMLDecodeError:  # The library's message may quote a token.
         raise CaptureError(
-            "the tokens are not valid TOML: one [table] each, with role, user, password and token"
+            "the tokens file is not valid TOML: write one [table] per token, with the keys role, user, password and "
+            "token"
         ) from None
     except ValidationError as error:
         raise CaptureError(f"the tokens: {explain(error)}") from None
     if not tokens:
-        raise CaptureError("the tokens: none is given")
+        raise CaptureError("the tokens file contains no token")
     if len({token.digest for token in tokens.values()}) < len(tokens):
-        raise CaptureError("the tokens: two of them are the same")
+        raise CaptureError("the tokens file contains the same token twice")
     return Tokens({token.digest: _caller(name, token, url) for name, token in tokens.items()})
 
 

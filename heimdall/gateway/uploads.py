@@ -121,8 +121,9 @@ def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
         return load_together(paths, reading, warn=False)
     raise GatewayProblem(
         "malformed_request",
-        f"the files belong to one recording: {META_SUFFIX} and {DATA_SUFFIX}, all of a {COLLECTION_SUFFIX}, one file "
-        "of another format, or several of one channel each with an `rx` for each",
+        f"the files do not form one recording. Send a {META_SUFFIX} file with its {DATA_SUFFIX} file, or a "
+        f"{COLLECTION_SUFFIX} file with all its recordings, or one file of another format, or several single-channel "
+        "files with an `rx` for each",
     )
 
 

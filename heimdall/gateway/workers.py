@@ -17,7 +17,10 @@ from heimdall.wire.urls import MODEL_PAGES_KEY
 _PAGE_S: Final = 5.0
 RELOAD_S: Final = 60.0
 _OK: Final = 200
-_ADVICE: Final = f"Redis must let workers write {MODEL_PAGES_KEY}* and the gateway read it, or else give --worker-url"
+_ADVICE: Final = (
+    f"check that Redis lets workers write the keys {MODEL_PAGES_KEY}* and lets the gateway read them, or start the "
+    "gateway with --worker-url"
+)
 
 
 class ReloadOrder(BaseModel):
@@ -26,7 +29,10 @@ class ReloadOrder(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     expect: Annotated[str, Field(pattern=r"^[0-9]{1,12}$")] | None = Field(
-        None, description="Production version that the registry should name; a worker that finds another one refuses."
+        None,
+        description=(
+            "The version that you expect in production. A worker refuses to reload if the registry names another."
+        ),
     )
 
 
@@ -110,7 +116,9 @@ async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:
             answers = await sent.until(all_of(present), RELOAD_S) if sent else {}
     except HeimdallError as error:
         if lacks_permission(error):
-            raise GatewayProblem("forbidden", f"the broker does not let {caller.user} command workers") from error
+            raise GatewayProblem(
+                "forbidden", f"the broker does not allow the user {caller.user} to send commands to workers"
+            ) from error
         raise of_client(error) from error
     _check(present, answers)
     return [reply.model_dump() for reply in answers.values()]

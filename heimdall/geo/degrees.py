@@ -33,7 +33,7 @@ def parse_degrees(text: str, axis: Axis) -> float:
     match = _ANGLE.fullmatch(" ".join(text.replace("\N{MINUS SIGN}", "-").split()))
     if match is None or (match["before"] and match["after"]):
         raise ValueError(
-            f"is not a decimal number such as 45.044, nor an angle such as 45°2.64'{_HEMISPHERES[axis][0]}"
+            f"is neither a decimal number such as 45.044, nor an angle such as 45°2.64'{_HEMISPHERES[axis][0]}"
         )
     hemisphere = (match["before"] or match["after"] or "").upper()
     if hemisphere not in _HEMISPHERES[axis]:
@@ -43,6 +43,8 @@ def parse_degrees(text: str, axis: Axis) -> float:
         parts = list(joined.groups())
     numbers = [float(part.replace(",", ".")) for part in parts]
     if not all(map(str.isdigit, parts[:-1])) or any(number >= _SIXTY for number in numbers[1:]):
-        raise ValueError("is not an angle: minutes and seconds are below 60, and only the last part has decimals")
+        raise ValueError(
+            "is not a valid angle: minutes and seconds must be below 60, and only the last part may have decimals"
+        )
     degrees = sum(number / _SIXTY**place for place, number in enumerate(numbers))
     return float(-degrees if match["sign"] == "-" or hemisphere in {"S", "W"} else degrees)

@@ -66,7 +66,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
         MalformedIq: the body is not a whole number of samples, or a range lies outside it.
     """
     if header is None:
-        raise MalformedMetadata("the header `sigmf` is missing: it holds the recording's metadata as JSON text")
+        raise MalformedMetadata("the header `sigmf` is missing: set it to the recording's metadata as JSON text")
     if len(header) > MAX_SIGMF_HEADER_BYTES:
         raise TooLarge(f"the header `sigmf` has {len(header)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
     metadata, capture_time = _read_metadata(header)
@@ -103,8 +103,8 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
     """
     if len(body) > limit:
         raise TooLarge(
-            f"a JSON body has at most {limit} bytes, this one has {len(body)}: "
-            "publish a SigMF Recording (application/octet-stream) instead"
+            f"the JSON body has {len(body)} bytes, but the limit is {limit}: publish a SigMF Recording "
+            "(application/octet-stream) instead"
         )
     if (quick := read_json_iq(body)) is not None and not _has_arrivals(quick.document):
         with suppress(JobError):  # It is found again below, where its message can quote the real document.
@@ -125,7 +125,10 @@ def _read_iq_job(document: Any, samples: tuple[NDArray[np.complex64], ...] = ())
     batch = job.iq_samples is not None
     lists = job.iq_samples if job.iq_samples is not None else [job.iq_data]
     if (count := len(samples or lists)) > MAX_SAMPLES_PER_JOB:
-        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, this one asks for {count}")
+        raise TooLarge(
+            f"the job has {count} items in iq_samples, but the limit is {MAX_SAMPLES_PER_JOB}: split it into several "
+            "jobs"
+        )
     samples = samples or tuple(
         _complex_array(iq, f"iq_samples/{i}" if batch else "iq_data") for i, iq in enumerate(lists)
     )
@@ -267,8 +270,8 @@ def _length(n_bytes: int, datatype: Datatype, channels: int) -> int:
     length, rest = divmod(n_bytes, frame)
     if rest or not length:
         raise MalformedIq(
-            f"the body has {n_bytes} bytes, which is not a whole number of samples of {channels} channel(s) of "
-            f"{datatype.name}: {frame} bytes each"
+            f"the body has {n_bytes} bytes, but {channels} channel(s) of {datatype.name} need a multiple of {frame} "
+            "bytes"
         )
     return length
 
@@ -277,12 +280,15 @@ def _ranges(samples: Sequence[SampleRange] | None, length: int) -> tuple[tuple[i
     if samples is None:
         return ((0, length),)
     if len(samples) > MAX_SAMPLES_PER_JOB:
-        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, heimdall:samples names {len(samples)}")
+        raise TooLarge(
+            f"heimdall:samples lists {len(samples)} windows, but the limit is {MAX_SAMPLES_PER_JOB}: split it into "
+            "several jobs"
+        )
     for index, sample in enumerate(samples):
         if sample.sample_start + sample.sample_count > length:
             raise MalformedIq(
-                f"heimdall:samples[{index}] ends at {sample.sample_start + sample.sample_count}, "
-                f"but each channel has {length} samples"
+                f"heimdall:samples[{index}] ends at sample {sample.sample_start + sample.sample_count}, but each "
+                f"channel has only {length} samples"
             )
     return tuple((sample.sample_start, sample.sample_count) for sample in samples)
 
@@ -319,10 +325,13 @@ def _scalars(nested: list[Any]) -> set[type]:
 
 def _check_receivers(receivers: Sequence[Receiver] | None, channels: int) -> None:
     if channels > MAX_CHANNELS:
-        raise TooLarge(f"a job has at most {MAX_CHANNELS} receivers, this one has {channels}")
+        raise TooLarge(f"the job has {channels} receivers, but the limit is {MAX_CHANNELS}")
     if receivers is None:
         return
     if len(receivers) != channels:
-        raise MalformedMetadata(f"receivers has {len(receivers)} entries, the IQ has {channels}: give one per receiver")
+        raise MalformedMetadata(
+            f"`receivers` has {len(receivers)} entries, but the IQ has {channels} channels: give one receiver per "
+            "channel"
+        )
     if len({receiver.id for receiver in receivers}) != channels:
-        raise MalformedMetadata("two receivers share an id")
+        raise MalformedMetadata("two receivers have the same id")

@@ -89,4 +89,4 @@ def _describe(conflicts: Sequence[_Conflict]) -> str:
         return f"the timestamps of {worst.late} are {offset} late"
     if share_early and not share_late:
         return f"the timestamps of {worst.early} are {offset} early"
-    return f"the timestamps of {worst.late} are {offset} late against those of {worst.early} (either may be wrong)"
+    return f"the timestamps of {worst.late} are {offset} late relative to those of {worst.early} (either may be wrong)"

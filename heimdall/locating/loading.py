@@ -50,7 +50,10 @@ def read_contract(path: Path, session: OnnxSession, file: Path | None = None) ->
     file = file or contract_beside(path, has_embedded=bool(embedded))
     text = embedded if file is None else file.read_bytes()
     if not text:
-        raise ModelRejected(f"no contract: neither {CONTRACT_NAME} beside the model nor {METADATA_KEY} in its metadata")
+        raise ModelRejected(
+            f"the model has no contract: put {CONTRACT_NAME} beside it, or embed the contract in its metadata as "
+            f"{METADATA_KEY}. `heimdall model init` drafts one"
+        )
     return contract_from(text), text
 
 
@@ -120,6 +123,6 @@ def _mismatch(where: str, got: NDArray[np.generic], expected: list[float], toler
         return None
     worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
     return (
-        f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
-        f"(rtol {tolerance.rtol:g}, atol {tolerance.atol:g})"
+        f"{where}: got {values.flat[worst]:.6g}, expected {wanted.flat[worst]:.6g} (rtol {tolerance.rtol:g}, atol "
+        f"{tolerance.atol:g})"
     )

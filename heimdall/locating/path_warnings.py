@@ -48,9 +48,9 @@ def path_warnings(
         yield (
             "sky_wave",
             (
-                f"assumed one hop of sky wave to every receiver, {why}, reflected at {prior.height_m / 1e3:.0f} ± "
-                f"{prior.height_sigma_m / 1e3:.0f} km; if that is wrong, state the reflection's height or the "
-                "propagation `ground`"
+                f"assumed a one-hop sky wave to every receiver, reflected at a height of {prior.height_m / 1e3:.0f} ± "
+                f"{prior.height_sigma_m / 1e3:.0f} km, {why}. If that is wrong, state the reflection height, or set "
+                "the propagation to `ground`"
             ),
         )
         if far := [receiver.id for receiver, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:
@@ -62,20 +62,20 @@ def path_warnings(
                 ),
             )
     elif not prior.stated and is_short_wave(frequency_hz):
-        remedy = "state the propagation `sky`" if uses_path else "use the built-in model"
+        remedy = "set the propagation to `sky`" if uses_path else "use the built-in model"
         yield (
             "ground_wave_assumed",
             (
-                f"assumed a ground wave at {tuned}, with {apart}; a sky wave would put the fix far outside its "
-                f"ellipse: then {remedy}"
+                f"assumed a ground wave at {tuned}, with {apart}. If the signal came by sky wave, the transmitter is "
+                f"far outside the ellipse: in that case, {remedy}"
             ),
         )
     elif uses_path and not prior.stated and _may_be_short_wave(recording, prior):
         yield (
             "ground_wave_assumed",
             (
-                f"assumed a ground wave, with {apart}; state the centre frequency or the propagation, "
-                "because a short wave would come by the sky"
+                f"assumed a ground wave, with {apart}. A shortwave signal would come by sky wave instead: state the "
+                "centre frequency or the propagation"
             ),
         )
 
@@ -92,8 +92,9 @@ def _missing_altitudes(prior: PathPrior, fix: Estimate, used: Sequence[Receiver]
         yield (
             "altitudes_assumed",
             (
-                f"no altitude is given for {names}, so 0 m was assumed, with the transmitter at "
-                f"{prior.height_m:,.0f} m. The ellipse does not allow for that: give every receiver's altitude"
+                f"no altitude is given for {names}, so 0 m was assumed, while the transmitter is at "
+                f"{prior.height_m:,.0f} m. The ellipse does not include the resulting error: give every receiver's "
+                "altitude"
             ),
         )
 
@@ -110,8 +111,8 @@ def ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str
         yield (
             "transmitter_ignored",
             (
-                f"the job states the propagation {stated}, but this model takes neither a propagation nor a height; "
-                "the built-in model does"
+                f"the job states the propagation {stated}, but this model ignores propagation and height; the "
+                "built-in model uses them"
             ),
         )
     band = recording.transmitter.band_hz if recording.transmitter else None
@@ -123,6 +124,6 @@ def ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str
                 "transmitter_ignored",
                 (
                     f"the job states the band {band[0]:g} to {band[1]:g} Hz, but this model measures only {low:g} to "
-                    f"{high:g} Hz; the built-in model takes any band"
+                    f"{high:g} Hz; the built-in model accepts any band"
                 ),
             )

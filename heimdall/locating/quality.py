@@ -41,7 +41,7 @@ from heimdall.support.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
-NOTHING_TO_CHECK: Final = "heard by three receivers or fewer: too few to check the fix"
+NOTHING_TO_CHECK: Final = "detected by three receivers or fewer, which is too few to check the fix for consistency"
 WARNING_FLAGS: Final = {
     **{flag: flag for flag in get_args(CheckFlag)},
     "second_position": "poor_geometry",
@@ -55,7 +55,7 @@ WARNING_FLAGS: Final = {
 _UNHEARD: Final = "it does not hear the signal"
 _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
-_CHECK_STAMPS: Final = "Check the stamps' unit, the receivers' clocks and their positions"
+_CHECK_STAMPS: Final = "Check the timestamps' unit, and the receivers' clocks and positions"
 _TENTHS_BELOW_NS: Final = 10.0
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
@@ -179,15 +179,15 @@ class _Evidence:
         heard_by, deaf = self._names(self._heard), self._names(map(not_, self._heard))
         if self._recording.arrivals is not None:
             raise NoCommonSignal(
-                f"no position could explain the time stamps of {deaf}, and too few are left without them: they differ "
-                f"by more than the signal needs between the receivers. {_CHECK_STAMPS}"
+                f"the timestamps of {deaf} differ from the others by more than the signal's travel time between the "
+                f"receivers, and too few receivers remain without them. {_CHECK_STAMPS}"
             )
         if clock_offsets(self._row, self._names_by_row()):
-            summary = "too few receivers have the signal at the same time"
+            summary = "too few receivers detect the signal at the same time"
         elif sum(self._heard) > 1:
-            summary = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
+            summary = f"only {heard_by} detect a common signal; it is not detected by {deaf}"
         else:
-            summary = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
+            summary = f"no two of {self._names([True] * len(self._heard))} detect the same signal"
         if causes := causes_of_no_signal(self._row, self._names_by_row()):
             raise NoCommonSignal("; ".join([summary, *causes]))
         band = self.signal_members().get("signal", {}).get("band_hz")
@@ -197,8 +197,9 @@ class _Evidence:
             "that the signal lies in the model's band, {:g} to {:g} Hz from the centre".format(*band) if fixed else ""
         )
         raise NoCommonSignal(
-            f"{summary}. Check that the transmitter was on, the receivers' frequencies, antennas and time stamps"
-            f"{', and ' if where else ''}{where}; try a longer recording{'' if fixed else ', or state the band'}"
+            f"{summary}. Check that the transmitter was on, and check the receivers' frequencies, antennas and "
+            f"timestamps{', and ' if where else ''}{where}; try a longer "
+            f"recording{'' if fixed else ', or state the band'}"
         )
 
     def require_sites(self) -> None:
@@ -209,8 +210,8 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"and the job has {sites}: check their positions, and that time_sigma_ns is less than "
-                "the time that a signal takes between them"
+                f"but the job has {sites}: check their positions, and that time_sigma_ns is less than the signal's "
+                "travel time between them"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
@@ -365,7 +366,7 @@ class _Evidence:
             impossible = list(map(not_, self._heard))
             delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
             by = ", ".join(f"{delay_ns / NANOSECONDS:+.3g} s" for delay_ns in compress(delays_ns, impossible))
-            yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
+            yield f"left out {self._names(impossible)}, whose timestamp differs from the others by {by}: {_IMPOSSIBLE}"
         for name, reason in clock_offsets(self._row, self._names_by_row()).items():
             yield f"left out {name}: {reason}"
         faulty = [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]
@@ -373,8 +374,8 @@ class _Evidence:
             by = ", ".join(map(_signed_ns, compress(self._residual_ns or (), faulty)))
             amount = f" by {by}" if by else ""
             yield (
-                f"left out {self._names(faulty)}, whose arrival differs{amount} from what the others agree "
-                "on: check its clock, its position, and its antenna for echoes"
+                f"left out {self._names(faulty)}, whose time of arrival differs{amount} from what the others agree "
+                "on: check its clock and its position, and check for multipath"
             )
 
     def _other_intersection(self, fix: Estimate) -> Estimate | None:

@@ -26,7 +26,10 @@ SIGNAL_WARNING_FLAGS: Final = {
 _RECORDING_FAULTS: Final = {
     Fault.IDENTICAL: (
         "identical_recordings",
-        "the recordings of {} are identical, so their times of arrival say nothing: give each receiver its own",
+        (
+            "the recordings of {} are identical, so they give no time difference: use a separate recording for each "
+            "receiver"
+        ),
     ),
     Fault.CLIPPED: ("clipped_recording", "the samples of {} are clipped, which distorts the signal: reduce the gain"),
     Fault.MIRRORED: (
@@ -38,14 +41,16 @@ _AMBIGUOUS: Final = (
     "the correlation has several peaks at {}, as when a signal repeats or sweeps, and the fix may be at the wrong one: "
     "record a longer or less regular part of the signal"
 )
-_NOT_SEARCHED: Final = "the search ended early, because a job's windows share its budget: send fewer in one job"
+_NOT_SEARCHED: Final = (
+    "the signal search ended early, because all windows of a job share one computing budget: send fewer windows per job"
+)
 _TWO_TRANSMITTERS: Final = (
-    "the receivers seem to hear more than one transmitter, and the fix may be neither: "
-    "state the band of one, choose another time, or try `heimdall locate --all`"
+    "the receivers seem to detect more than one transmitter, so the fix may match none of them: state the band of one "
+    "transmitter, choose another time, or try `heimdall locate --all`"
 )
 _FADING_OR_TWO: Final = (
-    "either the signal comes by several paths that fade, or there is a second transmitter; the recordings do not tell "
-    "which. A fix of another time or frequency may"
+    "the recordings show either multipath fading or a second transmitter. To find out which, compare with a fix from "
+    "another time or frequency"
 )
 _COMPANY: Final = {
     Company.SECOND_TRANSMITTER: ("two_transmitters", _TWO_TRANSMITTERS),

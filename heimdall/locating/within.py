@@ -15,8 +15,7 @@ from heimdall.model.receiver_rows import centre_of
 WITHIN_WARNING_FLAGS: Final = {"within_ignored": "unfamiliar", "outside_within": "inconsistent"}
 """Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 UNUSED: Final = (
-    "the job states where the transmitter can be (within), but this model does not take that; this release's built-in "
-    "model does"
+    "the job states a search area (`within`), but this model ignores it; the built-in model of this release uses it"
 )
 _OUTSIDE_SIGMAS: Final = 2.33
 """Number of standard deviations by which a fix must lie outside the job's search area to cause a warning.
@@ -56,7 +55,7 @@ class Circle(NamedTuple):
             yield (
                 "outside_within",
                 (
-                    f"the fix lies {beyond_m:,.1f} m outside the stated radius of {self.radius_m:,.10g} m (within), "
-                    "which has drawn it inwards: check its centre, or state a larger one"
+                    f"the fix lies {beyond_m:,.1f} m outside the search area (`within`, radius {self.radius_m:,.10g} "
+                    "m), and is biased towards it: check the area's centre, or increase its radius"
                 ),
             )

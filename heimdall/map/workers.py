@@ -70,7 +70,7 @@ async def ask_workers(url: str, workers: Workers) -> None:
         except BrokerUnreachable as error:
             if "ACCESS_REFUSED" in str(error.__cause__):
                 workers.refusal = (
-                    f"the broker does not let {user_of(check_url(url)) or 'this login'} publish to {EXCHANGE}"
+                    f"the broker does not allow {user_of(check_url(url)) or 'this user'} to publish to {EXCHANGE}"
                 )
             await asyncio.sleep(ASK_EVERY_S)
         except Exception:  # Otherwise the map would never ask again.

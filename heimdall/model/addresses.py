@@ -5,7 +5,8 @@ from typing import Final
 
 MLFLOW_SCHEMES: Final = ("models:", "runs:")
 ADDRESS_HELP: Final = (
-    "An .onnx file, builtin, models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH or models:/m-ID."
+    "The model: an .onnx file, `builtin`, or an MLflow URI (models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH "
+    "or models:/m-ID)."
 )
 
 

@@ -74,11 +74,13 @@ class Admission:
     def _check_rate(self, rate: float | None) -> None:
         wanted = self._contract.sample_rate
         if rate is None and wanted is None:
-            raise MalformedMetadata("sample_rate is missing: the model accepts any, so the job must state its own")
+            raise MalformedMetadata(
+                "sample_rate is missing: this model has no default sample rate, so the job must state one"
+            )
         self._check_timing(rate)
         if rate is None or wanted is None or abs(rate - wanted) <= RATE_TOLERANCE * wanted:
             return
-        detail = f"the model takes {wanted:g} Hz (to 0.1 %), the job has {rate:g} Hz"
+        detail = f"the model needs a sample rate of {wanted:g} Hz (within 0.1 %), but the job has {rate:g} Hz"
         raise SampleRateMismatch(
             detail, [ProblemError(detail=detail, pointer="global/core:sample_rate", expected=wanted)]
         )
@@ -106,11 +108,11 @@ class Admission:
             wanted = self._required(rate)
         else:
             if transmitter and transmitter.band_hz and (refused := self._timing.refuse_band(transmitter.band_hz, rate)):
-                raise MalformedMetadata(f"transmitter/band_hz counts from the centre frequency: {refused}")
+                raise MalformedMetadata(f"transmitter/band_hz is relative to the centre frequency: {refused}")
             wanted = self._required(rate, recording.receivers, recording.center_frequency_hz, transmitter)
         for index, (_, count) in enumerate(recording.ranges):
             if count < wanted:
-                detail = f"sample {index} has {count} samples per receiver; the model needs at least {wanted}"
+                detail = f"window {index} has {count} samples per receiver; the model needs at least {wanted}"
                 raise TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
 
     def _check_frequency(self, recording: JobDataset) -> None:
@@ -121,15 +123,18 @@ class Admission:
         minimum = self._contract.receivers.min_present
         if recording.channels < minimum:
             is_json_iq = recording.datatype is None and recording.arrivals is None
-            example = f". A body for it has IQ and a position for each: {self._example()}" if is_json_iq else ""
+            example = f". Send IQ and a position for each receiver, as in {self._example()}" if is_json_iq else ""
             raise ReceiverMismatch(
-                f"the model needs at least {minimum} receivers, the job has {recording.channels}{example}"
+                f"the model needs at least {minimum} receivers, but the job has {recording.channels}{example}"
             )
         if not recording.receivers:
             if self._needs_positions:
-                raise ReceiverMismatch("the model needs the receivers: list them in heimdall:receivers")
+                raise ReceiverMismatch("the model needs the receivers' positions: list them in heimdall:receivers")
             if self._contract.level == "dbm":
-                raise ReceiverMismatch("the model works in dBm: state heimdall:receivers with their full_scale_dbm")
+                raise ReceiverMismatch(
+                    "the model uses absolute power levels: list the receivers in heimdall:receivers, each with "
+                    "full_scale_dbm"
+                )
         self._check_named(recording.receivers, with_iq=recording.arrivals is None)
 
     def _example(self) -> str:
@@ -160,8 +165,8 @@ class Admission:
         if not self._area.within(place.latitude, place.longitude, AREA_TOLERANCE_M):
             far = self._area.metres_to(place.latitude, place.longitude)
             raise ReceiverMismatch(
-                f"is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is "
-                f"{far / 1000:.0f} km from the model's area: in GeoJSON longitude comes first"
+                f"is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is {far / 1000:.0f} km from "
+                "the model's area: check the order of the coordinates (in GeoJSON, longitude comes first)"
             )
         if self._rows:
             self._check_slot(receiver)
@@ -175,21 +180,23 @@ class Admission:
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None
             if known is not None and receiver.id not in known:
-                raise ReceiverMismatch(f"is not known to the model; known are {_some(known)}")
+                raise ReceiverMismatch(f"is not known to the model, which knows {_some(known)}")
         if with_iq and self._contract.level == "dbm" and receiver.full_scale_dbm is None:
-            raise ReceiverMismatch("states no full_scale_dbm; the model works in dBm")
+            raise ReceiverMismatch(
+                "states no full_scale_dbm, which the model needs because it uses absolute power levels"
+            )
 
     def _check_slot(self, receiver: Receiver) -> None:
         row = self._rows.get(receiver.id)
         if row is None:
-            raise ReceiverMismatch(f"is not known to the model; known are {_some(self._rows)}")
+            raise ReceiverMismatch(f"is not known to the model, which knows {_some(self._rows)}")
         assert isinstance(self._contract.receivers, Slots)
         slot, place = self._contract.receivers.slots[row].geolocation, receiver.geolocation
         off = distance_m(slot.latitude, slot.longitude, place.latitude, place.longitude)
         if off > SLOT_TOLERANCE_M:
             raise ReceiverMismatch(
-                f"is {off:.0f} m from where the model was trained with it "
-                f"({slot.longitude:g}, {slot.latitude:g}); the tolerance is {SLOT_TOLERANCE_M:.0f} m"
+                f"is {off:.0f} m from its position in the training data ({slot.longitude:g}, {slot.latitude:g}); the "
+                f"tolerance is {SLOT_TOLERANCE_M:.0f} m"
             )
 
 

@@ -75,10 +75,15 @@ class FixDeviation:
 
     def __str__(self) -> str:
         max_shift, max_ratio = self._limits
-        cause = "other kernels may round differently" if self.same_version else "made by another release"
+        cause = (
+            "this processor or runtime may round differently"
+            if self.same_version
+            else "the vector was made by another release"
+        )
         return (
-            f"{cause}, so judged by its fix: {self.shift_sigmas:.2g} sigma away (limit {max_shift:g}), "
-            f"and the uncertainty differs by a factor of {self.sigma_ratio:.3g} (limit {max_ratio:.3g})"
+            f"{cause}, so the fixes are compared instead: they are {self.shift_sigmas:.2g} sigma apart (limit "
+            f"{max_shift:g}), and the uncertainty differs by a factor of {self.sigma_ratio:.3g} (limit "
+            f"{max_ratio:.3g})"
         )
 
 

@@ -56,8 +56,8 @@ def differences(inputs: Sequence[Tensor], outputs: Sequence[Tensor], contract: M
     for name in sorted(contract.inputs.keys() - graph.keys()):
         yield Difference(f"the graph has no input {name!r}; it has {names(inputs)}", f"rename inputs/{name}")
     for name in sorted(graph.keys() - contract.inputs.keys()):
-        remedy = f"bind it in inputs/{name}, or export the graph without it"
-        yield Difference(f"nothing feeds the graph's input {graph[name]}", remedy)
+        remedy = f"describe it in the contract's inputs/{name}, or export the graph without it"
+        yield Difference(f"the contract does not describe the graph's input {graph[name]}", remedy)
     for name, bound in contract.inputs.items():
         if name in graph:
             yield from _of_input(bound, graph[name], contract)
@@ -87,13 +87,13 @@ def axis_sizes(bound: Input, capacity: int) -> dict[str, int]:
 def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator[Difference]:
     where = f"inputs/{tensor.name}"
     if bound.dtype != tensor.dtype:
-        remedy = f"write {tensor.dtype!r}, or export it so"
-        yield Difference(f"{where}/dtype is {bound.dtype}, the graph takes {tensor.dtype}", remedy)
+        remedy = f"set the dtype to {tensor.dtype!r}, or export the graph with the contract's dtype"
+        yield Difference(f"{where}/dtype is {bound.dtype}, but the graph takes {tensor.dtype}", remedy)
     if tensor.shape is None:
         return
     if len(tensor.shape) != len(bound.axes):
-        found = f"{where}/axes are {len(bound.axes)} ({', '.join(bound.axes)}), the graph takes {tensor}"
-        yield Difference(found, "name the graph's axes in their order")
+        found = f"{where}/axes has {len(bound.axes)} entries ({', '.join(bound.axes)}), but the graph takes {tensor}"
+        yield Difference(found, "list the graph's axes, in their order")
         return
     sizes = axis_sizes(bound, contract.capacity)
     for axis, size in zip(bound.axes, tensor.shape, strict=True):
@@ -102,11 +102,11 @@ def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator
         if axis == "batch":
             if size == contract.max_batch == 1:
                 continue  # The contract states that the graph takes one item at a time.
-            found = f"{where} has a fixed batch of {size} in the graph: jobs could not run together"
+            found = f"{where} has a fixed batch of {size} in the graph, so jobs cannot be batched"
             remedy = "export with a dynamic batch axis (dynamic_axes or dynamic_shapes of the exporter)"
-            yield Difference(found, remedy if size != 1 else f"{remedy}, or write max_batch: 1")
+            yield Difference(found, remedy if size != 1 else f"{remedy}, or set max_batch to 1 in the contract")
         elif sizes.get(axis, size) != size:
-            found = f"{where}: the axis {axis} is {size} in the graph, {sizes[axis]} by the contract"
+            found = f"{where}: the axis {axis} is {size} in the graph, but {sizes[axis]} in the contract"
             yield Difference(found, f"correct {_SET_BY[axis]}")
 
 
@@ -129,14 +129,14 @@ def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence
     what, components = wanted
     tensor = next((tensor for tensor in outputs if tensor.name == name), None)
     if tensor is None:
-        found = f"the {what} is read from {name!r}, which the graph does not give; it gives {names(outputs)}"
+        found = f"the {what} is read from {name!r}, but the graph has no such output; its outputs are {names(outputs)}"
         yield Difference(found, f"name the right output in {what.split()[0]}/output")
         return
     if tensor.dtype not in _REAL:
         yield Difference(f"the {what} is {tensor}, which does not contain real numbers", "export it as float32")
     got = _components(tensor)
     if got is not None and got not in components:
-        found = f"the {what} is {tensor}: {got} numbers per item where {' or '.join(map(str, components))} belong"
+        found = f"the {what} is {tensor}: {got} numbers per item, but {' or '.join(map(str, components))} are expected"
         yield Difference(found, "correct the contract (uncertainty/kind, or the output), or the export")
 
 

@@ -164,8 +164,8 @@ def fit(trained: Floats, held_out: Floats, false_alarm: float) -> Check:
     """
     if len(trained) <= 2 * len(CURRENT) or len(held_out) * false_alarm < 1:
         raise ValueError(
-            f"{len(trained)} jobs for the statistics and {len(held_out)} for the threshold are too few: "
-            f"over {2 * len(CURRENT)}, and at least {np.ceil(1 / false_alarm):.0f}"
+            f"too few jobs: the statistics have {len(trained)} and need more than {2 * len(CURRENT)}; the threshold "
+            f"has {len(held_out)} and needs at least {np.ceil(1 / false_alarm):.0f}"
         )
     spread = dict(zip(STATISTICS, trained.std(axis=0), strict=True))
     names = [name for name in CURRENT if spread[name] > 0]

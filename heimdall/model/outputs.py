@@ -201,8 +201,8 @@ def check_components(contract: ModelContract, found: int) -> None:
     allowed = expected_components(contract)
     if found not in allowed:
         raise ValueError(
-            f"output {contract.uncertainty.output!r} has {found} components; "
-            f"{contract.uncertainty.kind} has {' or '.join(map(str, allowed))}"
+            f"output {contract.uncertainty.output!r} has {found} components, but the kind {contract.uncertainty.kind} "
+            f"needs {' or '.join(map(str, allowed))}"
         )
 
 
@@ -211,9 +211,9 @@ def _fault(raw: Sequence[float], fix: Estimate) -> str | None:
     latitude, longitude, covariance, confidence = fix
     if not (math.isfinite(latitude) and math.isfinite(longitude)):
         far = all(map(math.isfinite, raw))
-        return "the model's position is farther from its origin than any place on Earth" if far else NOT_FINITE
+        return "the model's position is impossibly far from its origin" if far else NOT_FINITE
     if abs(latitude) > POLE_DEG:
-        return f"the model's position is not a place on Earth (latitude {latitude:g})"
+        return f"the model's position has an invalid latitude, {latitude:g}"
     if not is_positive_definite(covariance):
         return "the model's covariance is not positive definite"
     if covariance[0][0] + covariance[1][1] > FARTHEST_M * FARTHEST_M:

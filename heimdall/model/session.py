@@ -110,9 +110,9 @@ class OnnxSession:
         # The runtime only prints this to standard error, and uses the CPU.
         if self.missing_providers:
             raise ModelRejected(
-                f"the session runs on {list(self.providers)} without {list(self.missing_providers)}: that provider "
-                "could not be started (are its libraries and its driver installed?); HEIMDALL_PROVIDER_FALLBACK=true "
-                "serves without it"
+                f"the execution provider {list(self.missing_providers)} could not be started, so the model would run "
+                f"on {list(self.providers)}: install the provider's libraries and driver, or set "
+                "HEIMDALL_PROVIDER_FALLBACK=true to serve without it"
             )
 
     def run(self, outputs: Sequence[str], feed: Tensors) -> dict[str, NDArray[np.generic]]:
@@ -180,7 +180,9 @@ def _available(options: SessionOptions) -> list[str]:
     known = ort.get_available_providers()
     missing = [name for name in options.providers if name not in known]
     if missing and not options.fallback:
-        raise ModelRejected(f"this onnxruntime has no {sorted(missing)}; it has {known}")
+        raise ModelRejected(
+            f"the installed onnxruntime lacks the execution providers {sorted(missing)}; it offers {known}"
+        )
     requested = [name for name in options.providers if name in known]
     if _CUDA in requested:
         ort.preload_dlls()

@@ -101,7 +101,7 @@ def swap_hint(fix: Fix) -> str | None:
     wet = sum(surface(at) == "sea" for at in places)
     if 2 * wet < len(places) or any(surface(at[::-1]) == "sea" for at in places):
         return None
-    return f"{wet} of {len(places)} receivers are at sea: are their latitudes and longitudes swapped?"
+    return f"{wet} of {len(places)} receivers are at sea: check whether their latitudes and longitudes are swapped"
 
 
 @cache

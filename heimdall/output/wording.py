@@ -29,7 +29,7 @@ FLAGS: Final[dict[str, str]] = {
 }
 CHECKED: Final[frozenset[Flag]] = frozenset({"inconsistent", "poor_geometry", "unfamiliar"})
 """The flags raised by quality checks, whose explanations are in `quality.notes`."""
-_BAND_SOURCES: Final = {"found": "found in the recording", "stated": "as stated", "contract": "as the model states"}
+_BAND_SOURCES: Final = {"found": "found in the recording", "stated": "as stated", "contract": "according to the model"}
 _PROPAGATIONS: Final = {"ground": "ground wave", "sky": "sky wave", "line_of_sight": "line of sight"}
 _KILOMETRE_M: Final = 1000.0
 _MS_PER_S: Final = 1000.0
@@ -73,8 +73,8 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
     if fix.path:
         rows.append(("path", _path(fix.path)))
     if fix.confidence is not None and not _is_default_confidence(fix, fix.confidence):
-        doubt = ", but a check doubts this fix: do not rely on it" if is_doubtful(fix) else ""
-        rows.append(("confidence", f"{fix.confidence:.0%} as the model states{doubt}"))
+        doubt = ", but this fix failed a quality check: do not rely on it" if is_doubtful(fix) else ""
+        rows.append(("confidence", f"{fix.confidence:.0%} according to the model{doubt}"))
     if fix.receivers_used:
         rows.append(("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
     if fix.receivers_ignored:
@@ -156,7 +156,7 @@ def format_quality(quality: Quality) -> str:
     parts = [
         f"{name} {value:.3g}{'°' if name == 'gap' else ''}" for name, value in figures.items() if value is not None
     ]
-    return ", ".join([*parts, f"{quality.receivers_heard} receivers hear it"])
+    return ", ".join([*parts, f"{quality.receivers_heard} receivers detect it"])
 
 
 def format_capture(job: JobFields) -> str | None:

@@ -48,7 +48,7 @@ class Assumptions:
     def about_positions(self, range_sigma_m: float) -> Iterator[tuple[str, str]]:
         """Yield a (code, message) warning if the table moves a receiver by clearly more than a range's sigma."""
         far = [
-            f"{name} {apart_m:,.0f} m"
+            f"{name} by {apart_m:,.0f} m"
             for name, apart_m in self.overridden_m.items()
             if apart_m > HARMFUL_SIGMAS * range_sigma_m
         ]
@@ -56,8 +56,8 @@ class Assumptions:
             yield (
                 "position_overridden",
                 (
-                    f"the receivers' table puts {', '.join(far)} from the position that the receiver itself reports. "
-                    "The table was used: correct it if the receiver has moved"
+                    "the position in the receiver table differs from the one that the receiver reports "
+                    f"({', '.join(far)}). The table was used: correct it if the receiver has moved"
                 ),
             )
 
@@ -81,8 +81,8 @@ class Assumptions:
             yield (
                 "outside_annotation",
                 (
-                    f"an annotation marks {start_s:.4g} to {end_s:.4g} s, but {first_s:.4g} to {last_s:.4g} s were "
-                    f"used, which may hold another transmitter: {advice}"
+                    f"the fix uses {first_s:.4g} to {last_s:.4g} s of the recording, but its annotation marks "
+                    f"{start_s:.4g} to {end_s:.4g} s. The rest may contain another transmitter: {advice}"
                 ),
             )
 

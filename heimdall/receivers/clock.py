@@ -44,10 +44,12 @@ class Clock:
     def __post_init__(self) -> None:
         for error_ns in (self.offset_ns, max(self.curve.wander_ns, key=abs) if self.curve else 0):
             if not abs(error_ns) < MOST_ERROR_NS:
-                raise CaptureError(f"no clock is off by {error_ns:g} ns; the limit is {MOST_ERROR_NS:.1e}")
+                raise CaptureError(
+                    f"a clock offset of {error_ns:g} ns is implausibly large; the limit is {MOST_ERROR_NS:.1e}"
+                )
         for ppm in (self.drift_ppm, self.frequency_ppm or 0):
             if not abs(ppm) < _MOST_PPM:
-                raise CaptureError(f"no oscillator is off by {ppm:g} ppm; the limit is {_MOST_PPM:,.0f}")
+                raise CaptureError(f"a clock drift of {ppm:g} ppm is implausibly large; the limit is {_MOST_PPM:,.0f}")
         if self.curve and self.curve.times_s[-1] < math.floor((self.until_ns - self.from_ns) / NANOSECONDS):
             raise CaptureError(
                 "the column clock_times_s ends before clock_until: repeat `heimdall calibrate --max-age` with a "
@@ -87,13 +89,14 @@ class Clock:
             CaptureError: the calibration does not hold at that time.
         """
         if self.until_ns < self.from_ns:
-            raise CaptureError(f"{receiver.id} has no calibration: calibrate with references that it hears")
+            raise CaptureError(f"{receiver.id} has no calibration: calibrate with references that it can detect")
         error_ns, sigma_ns = self.at(stamp_ns)
         true_ns, whose = round(stamp_ns) - round(error_ns), f"the calibration of {receiver.id}"
         if (beyond_ns := max(self.from_ns - true_ns, true_ns - self.until_ns)) > 0:
             first, last = (format_datetime_ns(time_ns)[:19] for time_ns in (self.from_ns, self.until_ns))
             raise CaptureError(
-                f"{whose} holds from {first} to {last}, and this is {beyond_ns / NANOSECONDS:,.1f} s outside: {_ADVICE}"
+                f"{whose} is valid from {first} to {last}, and this signal is {beyond_ns / NANOSECONDS:,.1f} s "
+                f"outside that period: {_ADVICE}"
             )
         if not math.isfinite(sigma_ns):
             when = format_datetime_ns(true_ns)[:19]

@@ -29,7 +29,9 @@ def clock_in(row: TableRow) -> Clock | None:
     if row.cells.keys().isdisjoint(CLOCK_COLUMNS):
         return None
     if (version := row.numbers(["clock_format"]).get("clock_format", 1)) not in {1, _FORMAT}:
-        raise CaptureError(f"{row.where}: clock_format is {version:g}, and this release reads up to {_FORMAT}: upgrade")
+        raise CaptureError(
+            f"{row.where}: clock_format is {version:g}, but this release reads only up to {_FORMAT}: upgrade Heimdall"
+        )
     curved = version == _FORMAT or row.cells.keys() & _LISTS
     row.require([*_NUMBERS[:2], *_TIMES, *(_LISTS if curved else ())])
     numbers = row.numbers([*_NUMBERS, "time_sigma_ns"])

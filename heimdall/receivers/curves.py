@@ -38,10 +38,15 @@ class Curve:
 
     def __post_init__(self) -> None:
         if not len(self.times_s) == len(self.wander_ns) == len(self.sigma_ns) > 1:
-            raise CaptureError("the clock's three lists differ in length, as when a spreadsheet has cut long cells")
+            raise CaptureError(
+                "the three lists of the clock calibration differ in length; a spreadsheet may have truncated long cells"
+            )
         finite = np.isfinite([self.times_s, self.wander_ns]).all()
         if not (finite and (np.diff(self.times_s) > 0).all() and (np.array(self.sigma_ns) >= 0).all()):
-            raise CaptureError("the clock's times must ascend, its wander must be finite, and no sigma be negative")
+            raise CaptureError(
+                "the clock calibration is not valid: its times must ascend, its wander must be finite, and its sigmas "
+                "must not be negative"
+            )
 
     @classmethod
     def through(

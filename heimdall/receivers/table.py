@@ -135,7 +135,7 @@ def _features(document: Any, where: str) -> Iterator[Receiver]:
         key for feature in features for key, value in (feature.get("properties") or {}).items() if value is not None
     )
     if ignored := dict.fromkeys(key for key in stated if RECEIVER_COLUMNS.get(key.lower()) in _ONLY_IN_TABLES):
-        logger.warning("%s: properties ignored: %s; only a CSV table can state them", where, ", ".join(ignored))
+        logger.warning("%s: properties ignored: %s; these are read only from a CSV table", where, ", ".join(ignored))
 
 
 def _feature(feature: Any, where: str) -> Receiver:
@@ -145,7 +145,7 @@ def _feature(feature: Any, where: str) -> Receiver:
     stated = (feature.get("id"), *(properties.get(key) for key in ("id", "name", "Name", "NAME")))
     names = [str(value) for value in stated if isinstance(value, str | int)]
     if not names:
-        raise CaptureError(f"{where}: give it an `id`, or a property `id` or `name`")
+        raise CaptureError(f"{where}: the feature has no name: give it an `id`, or a property `id` or `name`")
     place = read_place(feature.get("geometry"), f"{where}: geometry")
     for note in place.notes:
         logger.info("%s", note)
@@ -204,7 +204,8 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
     }
     if coarse:
         logger.warning(
-            "%s: only a locator places %s: the error of up to %.0f m (one sigma) counts as one of the clock",
+            "%s: the position of %s is only a Maidenhead locator, so its uncertainty of up to %.0f m (one sigma) is "
+            "added to the clock error",
             where,
             ", ".join(coarse),
             max(coarse.values()),

@@ -180,7 +180,7 @@ def _explained() -> Iterator[None]:
     try:
         yield
     except TimeoutError:
-        raise ReceiverLost("it is silent") from None
+        raise ReceiverLost("it does not respond") from None
     except ConnectionClosed:
         raise ReceiverLost("the connection has ended") from None
     except InvalidStatus as error:
@@ -189,4 +189,4 @@ def _explained() -> Iterator[None]:
     except OSError as error:
         raise ReceiverLost(f"it cannot be reached: {error.strerror or 'the connection has ended'}") from None
     except (HTTPException, WebSocketException, ValueError):
-        raise ReceiverLost("it does not answer as a KiwiSDR does") from None
+        raise ReceiverLost("it does not seem to be a KiwiSDR") from None

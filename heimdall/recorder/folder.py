@@ -64,7 +64,10 @@ class Folder:
         if not (new := [entry for entry in receivers if entry.id not in self.listed]):
             return
         if frame_of(self.listed.values()):
-            raise CaptureError(f"{self.table} is in local metres: add a row for {', '.join(entry.id for entry in new)}")
+            raise CaptureError(
+                f"{self.table} has local coordinates, so GNSS positions cannot be added to it: add a row for "
+                f"{', '.join(entry.id for entry in new)} yourself"
+            )
         before = self._content
         content = receivers_table(new, {}).encode() if before is None else with_rows(before, new, str(self.table))
         with self._writing():

@@ -27,7 +27,7 @@ from heimdall.wire.time import NANOSECONDS
 WEEK_NS: Final = 604_800 * NANOSECONDS
 SAMPLE_BYTES: Final = 4
 KEEPALIVE: Final = "SET keepalive"
-REFERRAL: Final = "it refers us to another receiver, which was not named"
+REFERRAL: Final = "it redirects to another receiver, which you did not list"
 _HEADER: Final = struct.Struct("<3sB6xBxII")
 _STAMP: Final = slice(10, _HEADER.size)
 _OVERLOAD: Final = 0x02
@@ -57,10 +57,10 @@ _COARSE_DEG: Final = 0.01
 _BUSY: Final = "all its channels are in use"
 _DOWN: Final = "it is out of service"
 _REFUSALS: Final = {
-    "too_busy": f"{_BUSY}, or those for programs are",
+    "too_busy": f"{_BUSY}, or all those that its owner allows programs to use",
     "down": _DOWN,
     "redirect": REFERRAL,
-    "ip_limit": "this address has used up its minutes for the day",
+    "ip_limit": "your IP address has used up its daily time limit",
     "inactivity_timeout": "its time limit for a connection is reached",
     "kiwi_kick": "its owner has ended the connection",
     "exclusive_use": "it is reserved for another user",
@@ -69,7 +69,7 @@ _REFUSALS: Final = {
 }
 _BAD_LOGINS: Final = {
     "1": "it needs another password, or its open channels are in use",
-    "5": "it allows only one connection from this address",
+    "5": "it allows only one connection from your IP address",
 }
 
 Position = tuple[float, float]
@@ -149,7 +149,7 @@ class Block:
             return None
         count, rest = divmod(len(frame) - _HEADER.size, SAMPLE_BYTES)
         if rest or count not in _BLOCK_SAMPLES:
-            raise ReceiverLost(f"it sent a block of {len(frame):,} bytes, as no KiwiSDR does")
+            raise ReceiverLost(f"it sent an invalid block of {len(frame):,} bytes")
         _, flags, age_s, seconds, nanoseconds = _HEADER.unpack_from(frame)
         week_ns = seconds * NANOSECONDS + nanoseconds
         samples = np.frombuffer(frame, "<i2" if flags & _LITTLE_ENDIAN else ">i2", offset=_HEADER.size).astype("<i2")
@@ -188,7 +188,7 @@ class Dialogue:
         if refusals := [reason for name, reason in _REFUSALS.items() if name in stated]:
             raise ReceiverLost(refusals[0])
         if stated.get("badp", "0") != "0":
-            raise ReceiverLost(_BAD_LOGINS.get(stated["badp"], "it refuses the login"))
+            raise ReceiverLost(_BAD_LOGINS.get(stated["badp"], "it rejects the credentials"))
         if "load_cfg" in stated:
             self._settings(stated["load_cfg"])
         if "audio_rate" in stated:
@@ -240,7 +240,7 @@ def _number(text: str) -> float:
 
 def _rate_hz(text: str) -> float:
     if not _RATES_HZ[0] <= (rate_hz := _number(text)) <= _RATES_HZ[1]:
-        raise ReceiverLost(f"it states a sample rate of {rate_hz:g}, as no KiwiSDR does")
+        raise ReceiverLost(f"it states an invalid sample rate, {rate_hz:g}")
     return rate_hz
 
 

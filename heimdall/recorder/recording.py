@@ -102,7 +102,7 @@ class Recorder:
             try:
                 await asyncio.wait_for(step(kiwi), within_s)
             except TimeoutError:
-                await self._leave_out(kiwi, "its samples come too slowly")
+                await self._leave_out(kiwi, "its samples arrive too slowly")
             except ReceiverLost as error:
                 await self._leave_out(kiwi, str(error))
 
@@ -151,7 +151,7 @@ class Recorder:
         )
         for kiwi, time_ns in times_ns.items():
             if abs(apart_s := after_s(time_ns, middle_ns)) > MOST_APART_S:
-                await self._leave_out(kiwi, f"its GNSS time is {apart_s:+,.0f} s from that of the others")
+                await self._leave_out(kiwi, f"its GNSS time differs from the other receivers' by {apart_s:+,.0f} s")
         return max((times_ns[kiwi] for kiwi in self._kiwis), key=lambda at_ns: after_s(at_ns, middle_ns))
 
     def _list(self) -> None:
@@ -164,7 +164,9 @@ class Recorder:
             listed = self._folder.listed[kiwi.name].geolocation
             apart_m = float(path_length_m((*position, 0), (listed.latitude, listed.longitude, 0)))
             if apart_m > _SAME_PLACE_M:
-                self._warn(f"{kiwi} states a position {apart_m / 1000:,.1f} km from that in {self._folder.table}")
+                self._warn(
+                    f"{kiwi} reports a position that is {apart_m / 1000:,.1f} km from the one in {self._folder.table}"
+                )
 
     async def _round(self, start_ns: int, began_s: float) -> None:
         duration_s = self._plan.duration_s
@@ -186,7 +188,7 @@ class Recorder:
 
     def _store(self, kiwi: _Kiwi, blocks: list[Block], began_s: float) -> Path:
         if gaps := kiwi.takes.gaps(blocks):
-            self._warn(f"{kiwi} has lost samples at {gaps} place(s)")
+            self._warn(f"{kiwi} has lost samples {gaps} time(s)")
         if sum(block.overloaded for block in blocks) > _OVERLOADED_SHARE * len(blocks):
-            self._warn(f"{kiwi} is overloaded")
+            self._warn(f"{kiwi} is overloaded by a strong signal")
         return self._folder.store(kiwi.name, began_s, kiwi.takes.rate_hz, blocks)

@@ -96,7 +96,10 @@ class Columns:
             self.receivers.append("other_receiver")
         self._stamp_at, self._is_hexadecimal = self.at[self.stamp], False
         if self.has_pairs and "other_receiver" not in self.at:
-            raise CaptureError(f"{where}: {self.stamp} needs the column other_receiver, whose arrival it subtracts")
+            raise CaptureError(
+                f"{where}: {self.stamp} is a difference between two receivers: add the column other_receiver, which "
+                "names the second one"
+            )
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
         unused = STAMP_COLUMNS.keys() - {self.stamp}  # Their units must not be checked.
         self.header = replace(self.header, fields=[None if name in unused else name for name in self.header.fields])
@@ -119,7 +122,11 @@ class Columns:
                 return
             indices = [self.at.pop(name) for name in ignored]
             written = ", ".join(printable(self.header.written[index]) for index in indices)
-            logger.warning("%s: columns ignored: %s; they do not describe the transmitter", self.header.where, written)
+            logger.warning(
+                "%s: the columns %s are ignored, because they do not describe the transmitter",
+                self.header.where,
+                written,
+            )
             if ignored == heights:
                 self._height = self._first_of(_HEIGHTS)
             self._select_shared_columns()
@@ -131,7 +138,7 @@ class Columns:
         if self._with_height.get("height_m") is not None:
             why = "a height is stated"
         elif any(map(self._is_no_height, transmissions)):
-            why = "it does not hold one height of the transmitter for each transmission"
+            why = "it does not give exactly one transmitter height per transmission"
         else:
             return
         logger.warning("%s: the column altitude is ignored: %s", self.header.where, why)
@@ -252,8 +259,8 @@ class Columns:
         for name, number in self.numbers(row, names).items():
             if shared.setdefault(name, number) != number:
                 raise CaptureError(
-                    f"{self.where(row[0])}: {name} is {number:g}, but {shared[name]:g} in an earlier row; "
-                    "it describes the transmitter, not the receiver"
+                    f"{self.where(row[0])}: {name} is {number:g}, but {shared[name]:g} in an earlier row of the same "
+                    "transmission; this column describes the transmitter, so the rows must agree"
                 )
 
     def _transmitter(self, height_m: float) -> Transmitter:
@@ -261,7 +268,7 @@ class Columns:
 
     def _place(self, shared: dict[str, float], height_m: float | None, line: int) -> Point:
         if len(shared) < len(self._axes):
-            raise CaptureError(f"{self.where(line)}: a known place needs both {' and '.join(self._axes)}")
+            raise CaptureError(f"{self.where(line)}: a known position needs both {' and '.join(self._axes)}")
         first, second = (shared[name] for name in self._axes)
         latitude, longitude = self._frame.degrees(first, second) if self._frame else (first, second)
         return Point(coordinates=(longitude, latitude) if height_m is None else (longitude, latitude, height_m))

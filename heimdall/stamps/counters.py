@@ -87,13 +87,15 @@ def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool 
     if hexadecimal and (is_hexadecimal or hexadecimal["prefix"]):
         return int(hexadecimal["sign"] + hexadecimal["digits"], 16)
     if is_hexadecimal:
-        raise ValueError(f"{column}: {printable(text[:32])!r} is not hexadecimal, as the other stamps are")
+        raise ValueError(f"{column}: {printable(text[:32])!r} is not hexadecimal, as the other timestamps are")
     if grouped := _GROUPED.fullmatch(number):
         mark, digits = grouped["mark"], grouped["whole"].replace(grouped["mark"], "")
         if grouped["decimals"] or number.count(mark) > 1 or mark not in ",.":
             return Decimal(f"{digits}.{grouped['decimals'] or ''}")
         if mark != ("," if delimiter == ";" else "."):
-            raise ValueError(f"{column}: {text!r}: its mark may separate thousands or decimals: write {digits}")
+            raise ValueError(
+                f"{column}: {text!r}: it is unclear whether the separator marks thousands or decimals: write {digits}"
+            )
     if _STAMP.fullmatch(number) is None:
         raise ValueError(f"{column}: {printable(text[:32])!r} is not {STAMP_COLUMNS[column]}")
     return Decimal(number.replace(",", "."))

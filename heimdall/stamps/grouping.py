@@ -64,8 +64,8 @@ class Grouping:
         self.rule = self._repeats().choose([heard for rows in names if (heard := self._heard(rows))])
         if not (self.rule.by_source or self.ignores_sources):
             logger.warning(
-                "%s: the column source does not tell transmissions apart: it differs within them, so each takes that "
-                "of its first row",
+                "%s: the column `source` varies within a transmission; using the value in each transmission's first "
+                "row",
                 self._columns.header.where,
             )
         self.ignores_sources = not self.rule.by_source

@@ -39,7 +39,9 @@ _CHOICES_PER_ROW: Final = 16
 After a choice based on n rows, the next choice waits for n/16 new rows. Each row is thus analysed about 16 times at
 most, even if no rule fits.
 """
-_LATE: Final = f"it came more than {_QUIET_S:g} s after the others, when its transmission had been answered"
+_LATE: Final = (
+    f"its row arrived more than {_QUIET_S:g} s after the others, when the transmission had already been located"
+)
 
 
 class LiveTable:

@@ -68,7 +68,7 @@ class PairReader:
         unlinked = [name for name in rows if name not in fitted.stamps]
         for name in unlinked:
             where, shown = self.columns.where(rows[name][0]), printable(name[:64])
-            reason = f"{where}: no difference links {shown!r} to the others"
+            reason = f"{where}: no time difference connects {shown!r} to the other receivers"
             remarks.ignored.append(IgnoredReceiver(id=shown, reason=reason))
         remarks.unused_pairs += [
             f"{self.columns.where(line)}: no {self.columns.stamp}"
@@ -102,14 +102,15 @@ class PairReader:
 
     def _note_disagreement(self, fitted: Fitted, remarks: Remarks) -> None:
         outliers = [
-            f"{self.columns.where(pair.line)}: the pair is {self._duration(error)} from what the others imply"
+            f"{self.columns.where(pair.line)}: this time difference deviates by {self._duration(error)} from what the "
+            "other pairs imply"
             for pair, error in fitted.outliers.items()
         ]
         remarks.unused_pairs += outliers
         if fitted.disputed:
             pair, error = max(fitted.disputed.items(), key=lambda item: abs(item[1]))
             remarks.doubts["pairs_disagree"] = (
-                f"{self.columns.where(pair.line)}: the differences around a loop of pairs add up to "
+                f"{self.columns.where(pair.line)}: the time differences around a closed loop of receivers add up to "
                 f"{self._duration(error)} instead of 0, so the ellipse is widened: check their signs and sigmas"
             )
         elif outliers:

@@ -71,8 +71,8 @@ def _best_of_each(receptions: Sequence[Reception], ignored: list[IgnoredReceiver
     stamps = [[reception["arrival_ns"] for reception in candidates] for candidates in by_receiver.values()]
     if sum(max(times_ns) - min(times_ns) > APART_NS for times_ns in stamps) > 1:
         raise CaptureError(
-            f"{where}: several receivers have more than one arrival, far apart: put the rows into the order of time, "
-            "or give each transmission its own name"
+            f"{where}: several receivers have more than one arrival, far apart: sort the rows by time, or give each "
+            "transmission its own name"
         )
     middle_ns = median_low(reception["arrival_ns"] for reception in receptions)
 
@@ -84,7 +84,9 @@ def _best_of_each(receptions: Sequence[Reception], ignored: list[IgnoredReceiver
         )
 
     ignored += [
-        IgnoredReceiver(id=name, reason=f"{where}: receiver {name!r} has more than one arrival; only one counts")
+        IgnoredReceiver(
+            id=name, reason=f"{where}: receiver {name!r} has more than one time of arrival; only one is used"
+        )
         for name, candidates in by_receiver.items()
         if len(candidates) > 1
     ]

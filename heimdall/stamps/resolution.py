@@ -79,8 +79,8 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
     crossing_ns = crossing_time_ns(listed, by_receiver) or math.inf
     if step_ns > crossing_ns:
         raise CaptureError(
-            f"{where}: {counter.column} has steps of {duration(step_ns)}, such as {max(pooled)}, and a signal crosses "
-            f"the receivers in {duration(crossing_ns)}: no position is left in it{cause}"
+            f"{where}: {counter.column} is too coarse for locating: its resolution is {duration(step_ns)} (for "
+            f"example {max(pooled)}), but a signal crosses the whole network in {duration(crossing_ns)}{cause}"
         )
     steps_ns = dict.fromkeys(listed, step_ns)
     for name, receiver_stamps in by_receiver.items():
@@ -206,7 +206,13 @@ def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
     if step == float_step:
         return step, "; it was stored as floating point: keep the column as text or 64-bit integers"
     if last_digit > 0 or largest.adjusted() - round(math.log10(step)) == _SPREADSHEET_DIGITS - 1:
-        return step, "; a spreadsheet may have rounded it: import the column as text, or count from a nearer origin"
+        return (
+            step,
+            (
+                "; a spreadsheet may have rounded it: import the column as text, or subtract a recent start time to "
+                "shorten the numbers"
+            ),
+        )
     return step, ""
 
 
@@ -237,10 +243,10 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
         return None
     step_ns = max(steps_ns.values())
     names = [name for name, own_ns in steps_ns.items() if own_ns == step_ns]
-    whose = "the stamps" if len(names) == len(heard) else f"the stamps of {', '.join(names)}"
+    whose = "the stamps" if len(names) == len(heard) else f"the timestamps of {', '.join(names)}"
     return (
         f"{whose} have a resolution of {duration(step_ns)}, which adds {duration(step_ns / STEPS_PER_SIGMA, 2)} to "
-        f"their sigma{cause}"
+        f"their standard deviation{cause}"
     )
 
 
@@ -265,7 +271,7 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed
     if 2 * close <= len(judged):
         return None
     unit, column = _COARSER_UNITS[counter.column]
-    doubt = f"the stamps differ far less than the receivers' distances allow: {counter.column} may hold {unit}"
+    doubt = f"the time differences are far too small for the receivers' distances: {counter.column} may be in {unit}"
     if column:
         doubt += f"; if so, name the column {column}"
     if _UNIX_TIME_S[0] < float(max(judged[0].values())) * unit_ns / 1e9 < _UNIX_TIME_S[1]:

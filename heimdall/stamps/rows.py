@@ -184,7 +184,11 @@ class RowReader:
         time_ns = self._timeline.time_ns(stamp_ns(job), next(logged_ns, None))
         if self._timeline.is_contradicted and not was_contradicted:
             where = self.columns.where(rows[0][0])
-            logger.warning("%s: the column time is ignored: by the counters, it does not count seconds", where)
+            logger.warning(
+                "%s: the column `time` is ignored, because a comparison with the timestamps shows that it is not in "
+                "seconds",
+                where,
+            )
         return time_ns
 
     def _receptions(self, rows: Sequence[Row], remarks: Remarks) -> tuple[list[Reception], list[Exact]]:
@@ -226,7 +230,7 @@ class RowReader:
             empty.append("receiver")
         if stamp is None:
             empty.append(self._counter.column)
-        why = f"no {' and no '.join(empty)}" if empty else f"the receiver {name!r} is not in the receivers' table"
+        why = f"no {' and no '.join(empty)}" if empty else f"the receiver {name!r} is not in the receiver table"
         return IgnoredReceiver(id=name, reason=f"{self.columns.where(line)}: {why}")
 
     def _set_stamps(self, receptions: Sequence[Reception], stamps: Sequence[Exact]) -> None:

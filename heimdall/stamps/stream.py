@@ -114,7 +114,7 @@ class ArrivalsStream:
             head += islice(non_blank, 1)  # The stream may start in the middle of a line.
         if JSON_LINE.match(head[-1].text or ""):
             if len(head) > 1:
-                logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
+                logger.warning("%s: skipping line %d, which is incomplete", self._where, head[0].number)
             reader = JsonReader(self._where, self._given)
             yield from _json_batches(chain(head[-1:], self._events), reader, self._where)
         else:

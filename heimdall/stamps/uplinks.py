@@ -42,12 +42,12 @@ _RECENT_EVENTS: Final = 64
 """Number of recent uplinks kept to detect duplicates. Several servers of The Things Stack may report each one."""
 _OTHER_LINES: Final = "lines without an uplink"
 _REPEATED: Final = "another event has reported them already"
-_FEW_GATEWAYS: Final = "fewer than three gateways heard them"
-_RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
-_OF_RELAY: Final = "only the retransmission of a mesh relay, whose stamp tells where the relay is"
-_NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
-_ENCRYPTED: Final = "an encrypted fine time stamp"
-_COARSE: Final = "a time stamp in whole milliseconds, in which no position is left"
+_FEW_GATEWAYS: Final = "fewer than three gateways received them"
+_RELAYED: Final = "a relay forwarded them, so their timestamps would locate the relay"
+_OF_RELAY: Final = "only the retransmission of a mesh relay, whose timestamp would locate the relay"
+_NO_STAMP: Final = "no fine timestamp, which needs GNSS and a packet forwarder that sends it"
+_ENCRYPTED: Final = "an encrypted fine timestamp"
+_COARSE: Final = "a timestamp in whole milliseconds, which is too coarse for locating"
 _MILLISECOND_NS: Final = NANOSECONDS // 1000
 _FAR_NS: Final = 100_000
 """The largest plausible difference between two gateways' timestamps. It equals 30 km, about LoRa's range."""
@@ -243,7 +243,7 @@ class JsonReader:
         elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
         if self._count_skipped(why, where):  # Said at once, because a live stream has no end.
-            logger.warning("%s: this uplink and its like are not located: %s", where, why)
+            logger.warning("%s: skipping this uplink and others like it: %s", where, why)
 
 
 def _object_in(text: str, where: str) -> dict[str, Any]:

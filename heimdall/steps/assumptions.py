@@ -97,7 +97,7 @@ def _clock_drift(
         (
             f"the receivers' frequencies differ by {apart_ppm:.2g} ppm, and their timestamps are up to "
             f"{times_s.max():.3g} s old. If their sample clocks drift alike, the ranges are about "
-            f"{max(np.ptp(errors_m), staggered_m):,.0f} m off, which the ellipse does not allow for: use the first "
+            f"{max(np.ptp(errors_m), staggered_m):,.0f} m off, which the ellipse does not include: use the first "
             "samples of recordings that start together, or measure the drift with `heimdall calibrate`"
         ),
     )

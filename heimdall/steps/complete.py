@@ -20,8 +20,8 @@ Answer = Result | HeimdallError | Members
 
 _IF_STATED: Final = ("source", "within", "pooled")
 _MOVED: Final = (
-    "{} has moved: its times of arrival no longer fit the earlier ones, so pooling has begun anew. Its last one or two "
-    "fixes may still show the old position"
+    "{} has moved: its times of arrival no longer fit the earlier ones, so pooling has restarted. Its last one or "
+    "two fixes may still show the old position"
 )
 _OMITTED: Final = {
     name: field.default for name, field in LocalizationResult.model_fields.items() if name not in _IF_STATED

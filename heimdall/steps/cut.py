@@ -31,7 +31,7 @@ def track_window_s(recordings: Sequence[Transmission]) -> float | None:
     if len(recordings) > 1 or not isinstance(first, Capture) or first.windows:
         return None
     window_s = min(_TRACK_WINDOW_S, first.duration_s / _LEAST_TRACK_FIXES)
-    logger.info("a fix for every %.4g ms of the recording; --window-ms sets another length", 1000 * window_s)
+    logger.info("locating every %.4g ms of the recording; choose another length with --window-ms", 1000 * window_s)
     return window_s
 
 
@@ -40,7 +40,10 @@ def count_windows(recording: Transmission, window_s: float) -> int:
     assert isinstance(recording.job, Capture)
     count = Windows(window_s).count(covered_s(recording.job))
     if not count:
-        raise CaptureError(f"{recording.name}: its {1000 * recording.job.duration_s:g} ms are less than --window-ms")
+        raise CaptureError(
+            f"{recording.name}: the recording lasts only {1000 * recording.job.duration_s:g} ms, which is shorter "
+            "than one window: reduce --window-ms"
+        )
     return count
 
 

@@ -17,7 +17,10 @@ from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
 from heimdall.wire.transmitter import Within
 
-SHARED_JOB_ID: Final = "job_id names one job: use `locate`, or give each job as a Transmission with its own job_id"
+SHARED_JOB_ID: Final = (
+    "several jobs cannot share one job_id: pass Transmission objects that each have their own job_id, or call "
+    "`locate` for each job"
+)
 
 
 class Request(NamedTuple):

@@ -17,17 +17,20 @@ from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.validation import explain
 
-NOT_FOR_IQ: Final = "stationary applies only to times of arrival: pooling gains nothing on IQ, whose multipath is fixed"
+NOT_FOR_IQ: Final = (
+    "`stationary` applies only to times of arrival: omit it for IQ recordings, whose multipath error does not average "
+    "out"
+)
 _NEEDS_POOL: Final = (
-    "stationary=True pools the transmissions of one call of locate_many: to pool single calls, pass the same "
-    "stationary=heimdall.Pool() to each"
+    "stationary=True works only with locate_many. To pool across separate calls, create one heimdall.Pool(), and pass "
+    "it as `stationary` to each call"
 )
 _SURPLUS: Final = "the pooled transmissions have too many receivers: those with a good geometry were kept"
 _UNNAMED: Final = (
-    "transmissions without a source were pooled as those of one transmitter: if there are several, name them in the "
-    "column source"
+    "transmissions without a source were assumed to come from one transmitter, and pooled: if there are several "
+    "transmitters, name them in the column `source`"
 )
-_CROWDED: Final = "more sources are active than can be remembered, so some were pooled anew"
+_CROWDED: Final = "too many sources are active at once, so pooling has restarted for some of them"
 
 
 def with_pool(options: JobOptions) -> JobOptions:
@@ -62,7 +65,7 @@ def _pooled(transmission: Transmission, pool: Pool, session: str | None, report:
     try:
         result = add_to(pool, source, job)
     except ValidationError as error:  # Absurd stamps can add up to more than a job can hold.
-        return as_faulty_row(transmission, CaptureError(f"the pooled stamps are not valid: {explain(error)}"))
+        return as_faulty_row(transmission, CaptureError(f"the pooled timestamps are not valid: {explain(error)}"))
     if source is None and result.has_moved:
         report.warn("source_unnamed", _UNNAMED)
     ignored = (*transmission.ignored, *(IgnoredReceiver(id=name, reason=_SURPLUS) for name in result.surplus))

@@ -85,7 +85,7 @@ class QueueTransport:
         if unused := [name for name in unused_statements(job, result) if name not in self._warned_of]:
             self._warned_of.update(unused)
             logger.warning(
-                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model has no use for that",
+                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model does not use that",
                 " and ".join(unused),
             )
         return result

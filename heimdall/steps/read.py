@@ -85,7 +85,9 @@ class Recordings:
         finally:
             log_notes(logger, notes, self.report)
         if self.job_id is not None and len(transmissions) > 1:
-            raise CaptureError("--job-id names one job: give one FILE with it")
+            raise CaptureError(
+                "--job-id names a single job, but there are several recordings: give only one FILE, or omit --job-id"
+            )
         return transmissions
 
     def watch(self, journal: Journal, wait_s: float) -> Iterator[Transmission]:
@@ -102,7 +104,7 @@ class Recordings:
         return self._watched(watcher, journal, Pace(wait_s))
 
     def _watched(self, watcher: SceneWatcher, journal: Journal, pace: Pace) -> Iterator[Transmission]:
-        logger.info("watching %s; Ctrl-C ends", ", ".join(self.files))
+        logger.info("watching %s; press Ctrl-C to stop", ", ".join(self.files))
         while True:
             for scene in watcher.look():
                 try:
@@ -172,7 +174,9 @@ def read_recording(
     scenes = load_scenes([Path(path) for path in paths], options, limit_bytes=None, as_one=True)
     loaded = next(scenes)
     if (other := next(scenes, None)) is not None:
-        remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"
+        remedy = (
+            "locate them one at a time" if options.receivers else "to combine one file per receiver, give `receivers`"
+        )
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
     for note in loaded.notes:
         logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
@@ -204,7 +208,7 @@ class Stamps:
         self.count = None if isinstance(self._source, ArrivalsStream) else len(self._source)
         if job_id is not None and self.count != 1:
             has = "is a stream" if self.count is None else f"has {self.count} transmissions"
-            raise CaptureError(f"--job-id names one job, and {path} {has}")
+            raise CaptureError(f"--job-id names a single job, but {path} {has}: omit --job-id")
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
         self.sources: set[str] = set()
 

@@ -46,7 +46,7 @@ def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Reques
     assert isinstance(refusal, LocalizationError)
     assert isinstance(capture, Capture)
     assert rate is not None
-    mismatch = f"the model takes {rate:.12g} S/s, not {capture.sample_rate:.12g}"
+    mismatch = f"the model needs {rate:.12g} S/s, not {capture.sample_rate:.12g}"
     if not for_workers:
         logger.info("%s: resampled", mismatch)
         retry = replace(transmission, job=capture.resampled(rate))

@@ -65,7 +65,7 @@ class Search:
             from heimdall.band.search import BandSearch  # noqa: PLC0415
         capture = job_of(recording)
         if not isinstance(capture, Capture):
-            raise TypeError("all transmitters are searched in a recording; times of arrival have no band")
+            raise TypeError("locating all transmitters needs an IQ recording, not times of arrival")
         if options.get("stationary"):
             raise CaptureError(NOT_FOR_IQ)
         capture, lapsed = calibrated_channels(capture, options.get("report"))

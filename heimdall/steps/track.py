@@ -33,14 +33,14 @@ The few late fixes of a normal live stream stay below these thresholds. If the t
 clock, at least half of the fixes appear to be out of order.
 """
 _UNTIMELY: Final = (
-    "warning: the tracks may be wrong, because the stamps do not advance: --tracks needs the transmissions in order of "
-    "time, and stamps of a running clock or a column time; for a clock that wraps, give --counter-period"
+    "warning: the tracks may be wrong, because the timestamps do not increase from one transmission to the next. Sort "
+    "the transmissions by time, or add a column `time`. If the clock wraps around, give --counter-period"
 )
-_CROWDED: Final = f"warning: more than {_MOST_TRACKS:,} sources are active at once, so some tracks begin again"
+_CROWDED: Final = f"warning: more than {_MOST_TRACKS:,} sources are active at once, so some tracks restart"
 _NO_SESSION: Final = "fixes without a session have no track: publish them with --session"
 _UNDATED: Final = (
-    "warning: fixes without a capture time are dated by when they were located: their tracks are right only if they "
-    "were published as they happened"
+    "warning: some fixes have no capture time, so their tracks use the time at which they were located. That is "
+    "correct only for jobs that were published live"
 )
 
 

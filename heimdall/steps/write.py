@@ -37,7 +37,9 @@ EXPORTS: Final[dict[str, type[Export]]] = {
     "cot": CotEvents,
 }
 """The export formats, keyed by the name of the command-line option that selects each."""
-_NOT_ON_EARTH: Final = "the receivers have local coordinates: for formats in degrees, their frame lies at 0° N 0° E"
+_NOT_ON_EARTH: Final = (
+    "the receivers have local coordinates, but this format needs degrees, so their origin is placed at 0° N 0° E"
+)
 _PAGE_PAUSE_S: Final = 1.0
 _PAGE_PAUSES: Final = 4.0
 """Pause between updates of a live HTML report, as a multiple of the time that the last update took.

@@ -277,7 +277,7 @@ class _ClusterClient(RedisClient):
             if isinstance(error.__cause__, redis.exceptions.AuthenticationError):
                 raise error.__cause__ from None
             # redis-py says this for any refusal of CLUSTER SLOTS.
-            both = "this is not a Redis Cluster, or the login lacks the permission cluster|slots"
+            both = "this is not a Redis Cluster, or the user lacks the permission cluster|slots"
             message = str(error).replace("Cluster mode is not enabled on this node", both)
             raise redis.exceptions.ConnectionError(message) from error
         except AttributeError as error:  # redis-py does not know a new primary until its first slot has arrived.

@@ -60,7 +60,9 @@ class Sentinels(Sentinel):
         errors = [error for question in questions if (error := question.exception())]
         listed = "; ".join(sorted(map(str, errors)))
         cause = next((error.__cause__ for error in errors if error.__cause__), None)
-        raise MasterNotFoundError(f"no Sentinel names the primary of {service_name!r} ({listed})") from cause
+        raise MasterNotFoundError(
+            f"no Sentinel reports the primary of the service {service_name!r} ({listed})"
+        ) from cause
 
     async def faults(self, service_name: str) -> list[str]:
         """Ask every Sentinel for the primary, and describe each that names none, or another than the majority."""
@@ -108,7 +110,7 @@ async def _ask_for_primary(sentinel: Redis, service_name: str) -> Address:
     try:
         address = await sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service_name)  # type: ignore[no-untyped-call]
     except AuthenticationError:
-        reason = "it refuses the login: check sentinel_username and sentinel_password after the URL's ?"
+        reason = "it rejects the credentials: check the URL's query parameters sentinel_username and sentinel_password"
         raise MasterNotFoundError(f"{where}: {reason}") from None
     except (RedisError, OSError, RuntimeError) as error:  # uvloop raises the last for a connection that just closed.
         reason = "it is not a Sentinel" if "unknown command" in str(error) else str(error)

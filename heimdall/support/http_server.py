@@ -92,7 +92,9 @@ def listening(host: str, port: int) -> Iterator[socket.socket]:
         listener = socket.create_server(address[:2], family=family, backlog=BACKLOG)
     except (OSError, UnicodeError) as error:
         reason = getattr(error, "strerror", None) or error
-        raise PortUnavailable(f"--host {host} --port {port}: {reason}; --port 0 takes a free one") from None
+        raise PortUnavailable(
+            f"--host {host} --port {port}: {reason}; choose another port, or give --port 0 for any free one"
+        ) from None
     with listener:
         yield listener
 

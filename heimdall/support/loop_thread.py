@@ -38,7 +38,9 @@ class LoopThread:
         """
         if os.getpid() != self._process_id:  # A fork copies no threads, so the call would wait for ever.
             coroutine.close()
-            raise HeimdallError("the client was opened before this process was forked: open one in each process")
+            raise HeimdallError(
+                "the client was opened before this process was forked: open a new client in each process"
+            )
         with self._submitting:
             if self._is_closed:
                 coroutine.close()

@@ -146,7 +146,9 @@ def _position(value: Mapping[str, Any], where: str) -> list[Any]:
     kind, coordinates = value.get("type"), value.get("coordinates")
     if kind == "MultiPoint" and isinstance(coordinates, list):
         if len(coordinates) != 1:
-            raise CaptureError(f"{where}: a MultiPoint of {len(coordinates)} positions; an antenna is in one place")
+            raise CaptureError(
+                f"{where}: this MultiPoint has {len(coordinates)} positions, but a receiver must have exactly one"
+            )
         kind, coordinates = "Point", coordinates[0]
     if kind != "Point":
         raise CaptureError(f"{where}: type is {str(kind)[:32]!r}; it must be a GeoJSON Point; longitude comes first")
@@ -160,5 +162,5 @@ def _left_out(value: Mapping[str, Any], position: list[Any], where: str) -> list
     foreign = sorted(str(name) for name in value if name not in _READ)
     notes = [f"{where}: ignored: {', '.join(foreign)}"] if foreign else []
     if len(position) > _AXES:
-        notes.append(f"{where}: ignored: coordinates after longitude, latitude and altitude")
+        notes.append(f"{where}: only longitude, latitude and altitude are used; further coordinates are ignored")
     return notes

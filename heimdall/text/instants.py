@@ -50,7 +50,7 @@ def write_instant(instant_ns: int, where: str) -> str:
         parse_datetime_ns(text)
     except (ValueError, OverflowError, OSError):
         raise CaptureError(
-            f"{where}: a time {instant_ns / NANOSECONDS:.4g} s from 1970, outside the calendar"
+            f"{where}: the time is {instant_ns / NANOSECONDS:.4g} s from 1970, which is outside the years 1 to 9999"
         ) from None
     return text
 

@@ -101,7 +101,8 @@ class TableRow:
         cells = {field: self.cells[field] for field in fields if field in self.cells}
         if all(any(mark in cell for cell in cells.values()) for mark in ",."):
             raise CaptureError(
-                f"{self.where}: some numbers have a comma, others a point: write 1234.5, without separators"
+                f"{self.where}: some numbers contain a comma and others a point: write them all like 1234.5, without "
+                "thousands separators"
             )
         mark, name = (".", "point") if self.delimiter == ";" else (",", "comma")
         marked = {field: cell for field, cell in cells.items() if mark in cell}
@@ -109,8 +110,8 @@ class TableRow:
         if marked and marked.keys().isdisjoint(_DEGREES) and all(map(_THOUSANDS.fullmatch, marked.values())):
             field, cell = next(iter(marked.items()))
             raise CaptureError(
-                f"{self.where}: {field}: the {name} in {cell} may separate thousands or decimals: "
-                "write it without separators, or with another number of decimals"
+                f"{self.where}: {field}: it is unclear whether the {name} in {cell} marks thousands or decimals: "
+                "remove it if it marks thousands, or else append a 0"
             )
         return {field: _number(cell, field, self.units.get(field), self.where) for field, cell in cells.items()}
 
@@ -176,7 +177,9 @@ class Header:
         where, cells, width = f"{self.where}: line {line}", [cell.strip() for cell in written], len(self.fields)
         if any(cells[width:]):
             cause = (
-                "decimal commas: write 45.04" if self.delimiter == "," else f"a {self.delimiter!r} in a cell: quote it"
+                "because of decimal commas: write numbers like 45.04"
+                if self.delimiter == ","
+                else f"because a cell contains {self.delimiter!r}: put that cell in quotes"
             )
             count = max(index for index, cell in enumerate(cells, 1) if cell)
             raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
@@ -207,9 +210,11 @@ def read_text(path: Path, where: str, if_too_large: str = "") -> str:
 def refuse_binary(start: bytes, where: str) -> None:
     """Raise CaptureError if a table starts like a workbook or a compressed file."""
     if start.startswith(_WORKBOOK):
-        raise CaptureError(f"{where}: a workbook: save its sheet as CSV UTF-8")
+        raise CaptureError(f"{where}: this is a spreadsheet workbook: save its sheet as CSV UTF-8")
     if start.startswith(_COMPRESSED):
-        raise CaptureError(f"{where}: a compressed file: unpack it; a table may have {MAX_TABLE_BYTES >> 20} MiB")
+        raise CaptureError(
+            f"{where}: this file is compressed: unpack it first (a table may have up to {MAX_TABLE_BYTES >> 20} MiB)"
+        )
 
 
 def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Iterator[TableRow]:

@@ -154,7 +154,9 @@ class Track:
 
     def __init__(self, *, shared_error: float = 0.5, max_gap_s: float = GAP_S, imm: ImmFilter | None = None) -> None:
         if not (0 <= shared_error <= 1 and max_gap_s > 0):
-            raise CaptureError(f"shared_error must be 0 to 1 and max_gap_s above 0, not {shared_error}, {max_gap_s}")
+            raise CaptureError(
+                f"shared_error must be from 0 to 1, and max_gap_s above 0, but they are {shared_error} and {max_gap_s}"
+            )
         self._shared_error = shared_error
         self._max_gap_s = max_gap_s
         self._imm = imm or ImmFilter()
@@ -306,7 +308,7 @@ def _seen_from(origin: TrackPoint, latitude: float, longitude: float) -> tuple[A
 
 def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> _Observation:
     if not (math.isfinite(time_s) and abs(latitude) <= 90 and abs(longitude) <= 180):  # noqa: PLR2004 - degrees
-        raise CaptureError(f"no time and place on Earth: {time_s} s, latitude {latitude}, longitude {longitude}")
+        raise CaptureError(f"invalid time or coordinates: time {time_s} s, latitude {latitude}, longitude {longitude}")
     try:
         covariance = np.array(covariance_m2, np.float64)
     except (TypeError, ValueError):

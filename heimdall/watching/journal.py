@@ -154,7 +154,7 @@ class Journal:
         except CaptureError as error:
             raise CaptureError(f"--journal {path}: {error}") from None
         except (ValueError, KeyError, TypeError):
-            raise CaptureError(f"--journal {path}: not a journal: name a file that does not exist yet") from None
+            raise CaptureError(f"--journal {path}: this file is not a journal: give the name of a new file") from None
         for line in lines:
             key, _, index = line.rstrip("\n").partition(" ")
             if line.endswith("\n") and index.isdecimal():  # Ignore a line truncated by a crash.
@@ -164,6 +164,8 @@ class Journal:
 def _run_of(head: dict[str, str]) -> str:
     if head["format"] not in _FORMATS:
         if str(head["format"]).startswith(_NAME):
-            raise CaptureError("a later release wrote it, in a format that this one cannot read: update this one")
+            raise CaptureError(
+                "the journal was written by a later release, in a format that this one cannot read: upgrade Heimdall"
+            )
         raise ValueError(head)
     return head["run"]

@@ -39,7 +39,7 @@ class Pace:
             if waited_s > max(allowed_s, 2 * self._warned_delay_s):
                 self._warned_delay_s = waited_s
                 logger.warning(
-                    "warning: falling behind: %s has waited %.0f s for its turn. Nothing is skipped; a narrower "
+                    "warning: falling behind: %s has waited %.0f s to be processed. Nothing is skipped; a narrower "
                     "--band or more workers would help",
                     files[0].name,
                     waited_s,

@@ -118,8 +118,8 @@ class SceneWatcher:
         if named is None and not first.receivers:
             if path not in self._unnamed:
                 _warn(
-                    f"{first.title}: not used until its receiver is known: its name must contain that of a receiver "
-                    f"in --receivers, or in the folder's {TABLE}"
+                    f"{first.title}: not used until its receiver is known: the file name must contain the name of a "
+                    f"receiver from --receivers, or from the folder's {TABLE}"
                 )
                 self._report.hold(_UNNAMED, path, first.title)
             self._unnamed.add(path)
@@ -161,11 +161,11 @@ class SceneWatcher:
         for number, (since, held) in list(self._partial.items()):
             if now - since >= self._patience_s:
                 del self._partial[number]
-                why = "used before; since then, files of that time have changed or gone"
+                why = "it was already used, and other files of the same time have since changed or been removed"
                 self._report.skip("files", f"{_names(held)}: {why}", len(held))
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
-                why = "the other files of its time were used without it; see --wait"
+                why = "it arrived after the other receivers' files had been used; increase --wait"
                 self._report.skip("files", f"{file.path.name}: {why}")
 
     def _of_group(self, group: Group) -> Scene:
@@ -176,11 +176,11 @@ class SceneWatcher:
                 f"frequency, and a fix needs {UNAMBIGUOUS_RECEIVERS}"
             )
         if stubs := [file for file in group.files.values() if file not in files]:
-            text = f"{_names(stubs)}: left out, being much shorter than the other files of that time"
+            text = f"{_names(stubs)}: left out, because it is much shorter than the other files of the same time"
             self._report.add("files", text, len(stubs))
             _warn(text)
         if missing := [receiver.id for receiver in self._receivers if receiver.id in self._seen - group.receivers]:
-            _warn(f"{files[0].path.name} and {len(files) - 1} more: going on without {', '.join(missing)}")
+            _warn(f"{files[0].path.name} and {len(files) - 1} more: continuing without {', '.join(missing)}")
         return self._combined(files, None)
 
     def _combined(self, files: Sequence[Delivery], journal_number: int | None) -> Scene:
@@ -240,4 +240,4 @@ def _warn(text: str) -> None:
 def check_folders(paths: Iterable[Path]) -> None:
     """Raise CaptureError unless all paths are folders."""
     if others := [str(path) for path in paths if not path.is_dir()]:
-        raise CaptureError(f"--watch accepts folders only, and only existing ones: {', '.join(others)}")
+        raise CaptureError(f"--watch needs existing folders, but these are not: {', '.join(others)}")

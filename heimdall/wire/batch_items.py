@@ -11,7 +11,9 @@ from heimdall.wire.time import DateTime
 
 
 def _repeated(name: str) -> Any:
-    return Field(description=f"In an item of a batch result: the result's `{name}`.", exclude_if=_is_absent)
+    return Field(
+        description=f"A copy of the batch result's `{name}`, present in each of its items.", exclude_if=_is_absent
+    )
 
 
 def _is_absent(value: object) -> bool:

@@ -36,11 +36,17 @@ class Claim(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     url: Url = Field(
-        description="`s3://bucket/key`, or `file:///path` on a file system that publisher and workers share. A worker "
-        "only reads places that its operator allows."
+        description=(
+            "`s3://bucket/key`, or `file:///path` on a file system that publisher and workers share. A worker reads "
+            "only from the locations in its HEIMDALL_CLAIM_SOURCES."
+        )
     )
     size: Annotated[int, Field(ge=1)] | None = Field(
-        None, description="Size of the dataset, bytes. May be omitted, with `sha256`, where datasets never change."
+        None,
+        description=(
+            "Size of the dataset, in bytes. Size and `sha256` may both be omitted if the workers treat the location "
+            "as immutable."
+        ),
     )
     sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = Field(
         None, description="SHA-256 of the dataset, hexadecimal."

@@ -39,7 +39,10 @@ class Reload(_Command):
 
     command: Literal["reload"]
     expect: Annotated[str, Field(pattern=r"^[0-9]{1,12}$")] | None = Field(
-        None, description="The expected production version; a worker that finds another one refuses."
+        None,
+        description=(
+            "The version that you expect in production. A worker refuses to reload if the registry names another."
+        ),
     )
 
 
@@ -93,7 +96,9 @@ class Rollback(BaseModel):
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     version: str
-    at: str | None = Field(description="When, as RFC 3339; null if an older release rolled it back.")
+    at: str | None = Field(
+        description="When the version was rolled back, as RFC 3339. Null if an older release did it."
+    )
     reason: str
 
     @property
@@ -119,15 +124,21 @@ class ComparisonFigures(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    production: str = Field(description="The version that it was compared with.")
-    fixes: int = Field(description="Samples that both versions located.")
-    no_fixes: int = Field(description="Samples that only production located, when they were repeated for comparison.")
-    places: int = Field(description="Distinct transmitter positions among the whole fleet's comparisons.")
+    production: str = Field(description="The production version that this version was compared with.")
+    fixes: int = Field(description="Number of samples that both versions located.")
+    no_fixes: int = Field(description="Number of compared samples that production located, but this version did not.")
+    places: int = Field(description="Number of distinct transmitter positions in the comparisons of all workers.")
     distances_m: Distribution
-    distances_sigmas: Distribution = Field(description="The distances, by the sum of both fixes' covariances.")
-    width_ratios: Distribution = Field(description="Mean radius of its ellipse, relative to production's.")
-    contradictions: int = Field(description="Fixes in `distances_m` that are too far apart for both to be right.")
-    offset_sigmas: tuple[float, float] = Field(description="Sum of those fixes' offsets to the east and the north.")
+    distances_sigmas: Distribution = Field(
+        description="Mahalanobis distances between the two versions' fixes, using the sum of their covariances."
+    )
+    width_ratios: Distribution = Field(description="Ratios of this version's mean ellipse radius to production's.")
+    contradictions: int = Field(
+        description="Number of compared fixes that are too far from production's for both to be right."
+    )
+    offset_sigmas: tuple[float, float] = Field(
+        description="Sum of the compared fixes' offsets from production's, to the east and to the north."
+    )
 
 
 class VersionFigures(BaseModel):
@@ -135,16 +146,18 @@ class VersionFigures(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    jobs: int = Field(description="Jobs that were assigned to this version.")
-    errors: int = Field(description="Jobs that ended with an error.")
-    rescued: int = Field(description="Jobs that production had to answer in place of this canary.")
-    samples: int = Field(description="Samples that it has located.")
+    jobs: int = Field(description="Number of jobs that were assigned to this version.")
+    errors: int = Field(description="Number of jobs that ended with an error.")
+    rescued: int = Field(description="Number of jobs that production had to answer in place of this canary.")
+    samples: int = Field(description="Number of samples that this version has located.")
     latencies_s: Distribution
-    truth_fixes: int = Field(description="Samples with a ground truth that it has located.")
-    truth_no_fixes: int = Field(description="Samples with a ground truth that it could not locate.")
+    truth_fixes: int = Field(description="Number of samples with a ground truth that this version has located.")
+    truth_no_fixes: int = Field(description="Number of samples with a ground truth that this version could not locate.")
     truth_errors_m: Distribution
-    truth_covered: int = Field(description="Fixes in `truth_errors_m` whose 95 % ellipse contains the ground truth.")
-    comparison: ComparisonFigures | None = Field(None, description="Only for a canary or a shadow.")
+    truth_covered: int = Field(description="Number of fixes whose 95 % ellipse contains the ground truth.")
+    comparison: ComparisonFigures | None = Field(
+        None, description="The comparison with production. Present only for a canary or a shadow."
+    )
 
 
 class ReceiverFigures(BaseModel):
@@ -152,13 +165,22 @@ class ReceiverFigures(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    jobs: int = Field(description="Sampled jobs in which it has taken part, since the process started.")
-    takes_part: float | None = Field(description="Share of the jobs within its reach that include it.")
-    detects: float | None = Field(description="Share of its jobs in which it detects the signal.")
-    excluded: float | None = Field(description="Share of its jobs whose fix was made without it.")
-    level_db: float | None = Field(description="Its level above what the other receivers and its distance suggest.")
-    residual_ns: float | None = Field(description="How much later than predicted the signal reaches it; the median.")
-    faults: dict[str, str] = Field(description="Kind → how it departs from its own past.")
+    jobs: int = Field(description="Number of sampled jobs that have included this receiver since the process started.")
+    takes_part: float | None = Field(description="Fraction of the jobs within this receiver's range that include it.")
+    detects: float | None = Field(description="Fraction of this receiver's jobs in which it detects the signal.")
+    excluded: float | None = Field(
+        description="Fraction of this receiver's jobs in which it was excluded from the fix."
+    )
+    level_db: float | None = Field(
+        description=(
+            "This receiver's signal level minus the expected level, in decibels. The expectation comes from its "
+            "distance and the other receivers' levels."
+        )
+    )
+    residual_ns: float | None = Field(description="Median of this receiver's measured minus predicted time of arrival.")
+    faults: dict[str, str] = Field(
+        description="This receiver's departures from its usual behaviour: a description for each kind."
+    )
 
 
 class CommandReply(BaseModel):
@@ -169,18 +191,29 @@ class CommandReply(BaseModel):
     command_id: str | None
     command: str | None
     instance: str
-    process: str | None = Field(None, description="Random id of the process, to detect several with the same name.")
+    process: str | None = Field(
+        None, description="Random id of the worker process. It tells apart workers that have the same name."
+    )
     ok: bool
-    detail: str = Field(description="What was done, or why not.")
+    detail: str = Field(description="What the worker did, or why it did not execute the command.")
     state: str = Field(description="`serving`, or why the worker takes no jobs.")
     serving: list[ServedVersion]
     named: dict[str, str] | None = Field(
-        None, description="Role → version that the registry named when last read; null before that."
+        None,
+        description=(
+            "The model version for each role, as last read from the registry. Null until the registry has been read."
+        ),
     )
     rollbacks: list[Rollback] = Field(
         default_factory=list, description="Versions that have an alias, but were rolled back."
     )
     figures: dict[str, VersionFigures] | None = Field(
-        None, description="By version, including the last that served; only in the reply to `info`."
+        None,
+        description=(
+            "Statistics for each model version, including the one that served before. Present only in the reply to "
+            "`info`."
+        ),
     )
-    receivers: dict[str, ReceiverFigures] | None = Field(None, description="By id; only in the reply to `info`.")
+    receivers: dict[str, ReceiverFigures] | None = Field(
+        None, description="Health figures for each receiver id. Present only in the reply to `info`."
+    )

@@ -23,7 +23,7 @@ class CompleteEvent(BaseModel):
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     event: Literal["localization.complete"] = Field(description="The event's name, which is also its routing key.")
-    timestamp: DateTime = Field(description="When the event was published, ISO 8601 in UTC.")
+    timestamp: DateTime = Field(description="When the event was published, as ISO 8601 in UTC.")
     data: LocalizationResult | SampleResult = Field(description="The fix.")
 
 
@@ -33,5 +33,5 @@ class FailedEvent(BaseModel):
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     event: Literal["localization.failed"] = Field(description="The event's name, which is also its routing key.")
-    timestamp: DateTime = Field(description="When the event was published, ISO 8601 in UTC.")
+    timestamp: DateTime = Field(description="When the event was published, as ISO 8601 in UTC.")
     data: Problem = Field(description="Why there is no fix.")

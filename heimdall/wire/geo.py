@@ -49,14 +49,16 @@ class Receiver(BaseModel):
     geolocation: Point = Field(description="The position of the receiver's antenna.")
     time_error_ns: Annotated[float, Field(allow_inf_nan=False)] | None = Field(
         None,
-        description="Known error of the receiver's time stamps, nanoseconds: true time = stamp - error, so positive = "
-        "its stamps are late.",
+        description=(
+            "Known offset of the receiver's clock, in nanoseconds. It is subtracted from the timestamps, so a "
+            "positive value means that they are late."
+        ),
     )
     time_sigma_ns: Annotated[float, Field(ge=0, le=1e12, allow_inf_nan=False)] | None = Field(
-        None, description="Standard deviation of the remaining clock error, nanoseconds."
+        None, description="Standard deviation of the remaining clock error, in nanoseconds."
     )
     full_scale_dbm: Annotated[float, Field(ge=-200, le=100)] | None = Field(
-        None, description="Power at the antenna of a full-scale complex tone, dBm."
+        None, description="Power at the antenna, in dBm, that gives a full-scale complex tone."
     )
 
     def __hash__(self) -> int:

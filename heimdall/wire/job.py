@@ -72,32 +72,44 @@ class JobHeaders(BaseModel):
     # The name of a new header must start with `heimdall-`, because publishers may use any other for themselves.
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    session_id: SessionId | None = Field(None, description="Groups the fixes of one source.")
-    capture_time: DateTime | None = Field(None, description="Used if the capture has no core:datetime.")
+    session_id: SessionId | None = Field(None, description="A label that groups the fixes of one transmitter.")
+    capture_time: DateTime | None = Field(
+        None, description="When the signal was recorded. Used only if the SigMF metadata has no core:datetime."
+    )
     deadline_ms: Annotated[int, Field(ge=0)] | None = Field(
-        None, description="Expires at this Unix time, milliseconds."
+        None, description="The job expires at this Unix time, in milliseconds."
     )
     confidence: ConfidenceLevel | Annotated[list[ConfidenceLevel], Field(min_length=1, max_length=MAX_CONFIDENCES)] = (
         Field(DEFAULT_CONFIDENCE, description="One or several confidence levels of the ellipses.")  # type: ignore[assignment]
     )  # pydantic copies a list for each job, and no tuple.
     cache_enabled: bool = Field(True, description="Whether cached model output may be used.")
-    continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
+    continue_on_error: bool = Field(True, description="For batch jobs: if false, the first error fails the whole job.")
     answer: Literal["full", "compact"] = Field(
-        "full", description="compact = `geojson` has no features, which make most of an answer's bytes."
+        "full",
+        description="With `compact`, the result's `geojson` has no features, which makes the result much smaller.",
     )
     frame: Json[tuple[Metres, Metres]] | None = Field(
-        None, description="For `local_position`: [x, y] of 0° N 0° E in the receivers' local metres, as JSON text."
+        None,
+        description=(
+            "For receivers in local coordinates: the [x, y], in metres, that corresponds to 0° N 0° E, as JSON text. "
+            "The result then has a `local_position`."
+        ),
     )
     # These two are headers, because released workers refuse unknown fields of a body.
-    within: Json[Within] | None = Field(None, description="Where the transmitter can be, as JSON text.")
+    within: Json[Within] | None = Field(
+        None, description="The search area, a circle that contains the transmitter, as JSON text."
+    )
     # These two are not checked here, because they never fail a job.
     truth: SkipValidation[str | None] = Field(
-        None, description="Where the transmitter really is, as JSON text: a GeoJSON Point or null. Changes no answer."
+        None,
+        description=(
+            "The transmitter's true position, as JSON text: a GeoJSON Point or null. It does not affect the result."
+        ),
     )
     truth_sigma_m: SkipValidation[float | str | None] = Field(
         None,
         alias=TRUTH_SIGMA_HEADER,
-        description="Standard deviation of `truth` along each axis, metres, as a number or as text; default 0.",
+        description="Standard deviation of `truth` along each axis, in metres, as a number or as text. Default: 0.",
     )
     sigmf: str | None = Field(None, description="SigMF metadata as JSON text, at most 64 KiB.")
     claim: Json[ClaimHeader] | None = Field(
@@ -125,26 +137,31 @@ class JsonJob(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    iq_data: IqList | None = Field(None, description="[N][2] or [receiver][N][2], full scale = 1.")
+    iq_data: IqList | None = Field(
+        None, description="The samples as [I, Q] pairs, with the shape [N][2] or [receiver][N][2]. Full scale is 1."
+    )
     iq_samples: Annotated[list[IqList], Field(min_length=1)] | None = Field(
         None,
-        description=f"Batch job: up to {MAX_SAMPLES_PER_JOB} of these.",
+        description=f"For a batch job: a list of up to {MAX_SAMPLES_PER_JOB} arrays, each in the form of `iq_data`.",
         json_schema_extra={"maxItems": MAX_SAMPLES_PER_JOB},
     )
     sample_rate: Annotated[float, Field(gt=0, le=1e12)] | None = Field(
-        None, description="Sample rate, hertz; default: the model's."
+        None, description="Sample rate, in hertz. Default: the model's sample rate."
     )
     center_frequency: float | None = Field(
-        None, allow_inf_nan=False, description="Centre frequency of the receivers, hertz."
+        None, allow_inf_nan=False, description="Centre frequency of the receivers, in hertz."
     )
     receivers: Annotated[list[Receiver], Field(min_length=1, max_length=MAX_CHANNELS)] | None = Field(
         None, description="One receiver for each channel."
     )
     session_id: SessionId | None = Field(
-        None, description="Groups the fixes of one source. A header of this name replaces it."
+        None,
+        description=(
+            "A label that groups the fixes of one transmitter. The message header of the same name overrides it."
+        ),
     )
     cache_enabled: bool | None = Field(
-        None, description="Whether cached model output may be used. It replaces a header of this name."
+        None, description="Whether cached model output may be used. It overrides the message header of the same name."
     )
     transmitter: Transmitter | None = Field(None, description="What is known of the signal and its propagation.")
 
@@ -155,11 +172,14 @@ class Arrival(Receiver):
     arrival_ns: (
         Annotated[int, Field(gt=-(2**63), lt=2**63)] | Annotated[float, Field(gt=-_EXACT_FLOAT_NS, lt=_EXACT_FLOAT_NS)]
     ) = Field(
-        description="Nanoseconds from any origin that the job's receivers share. Unix time must be an integer, "
-        "because a float would round it to 256 ns."
+        description=(
+            "Time of arrival, in nanoseconds from any origin that all receivers of the job share. Write Unix time as "
+            "an integer, because a float would round it to 256 ns."
+        )
     )
     arrival_sigma_ns: Annotated[float, Field(ge=0, le=MAX_SIGMA_NS)] | None = Field(
-        None, description="Standard deviation of this timestamp, excluding clock error, nanoseconds; default 0."
+        None,
+        description="Standard deviation of this timestamp, in nanoseconds, not counting the clock error. Default: 0.",
     )
 
     @field_validator("arrival_ns", mode="before")
@@ -172,7 +192,7 @@ class Arrival(Receiver):
         if isinstance(value, Integral):  # pydantic would take numpy's integers for floats.
             return int(value)
         if isinstance(value, Real) and _EXACT_FLOAT_NS <= abs(float(value)) < math.inf:
-            raise ValueError(f"{value:g} has been rounded as a float: write a stamp this large as an integer")
+            raise ValueError(f"{value:g} is too large for a float to hold exactly: write it as an integer")
         return value
 
     @field_validator("time_error_ns")
@@ -192,15 +212,18 @@ class Arrivals(BaseModel):
         description="Each receiver that detected the transmission, with its time of arrival."
     )
     transmitter: Transmitter | None = Field(None, description="What is known of the signal and its propagation.")
-    capture_time: DateTime | None = Field(None, description="When the transmission was received, ISO 8601.")
+    capture_time: DateTime | None = Field(None, description="When the transmission was received, as ISO 8601.")
     center_frequency: float | None = Field(
-        None, allow_inf_nan=False, description="Centre frequency of the receivers, hertz."
+        None, allow_inf_nan=False, description="Centre frequency of the receivers, in hertz."
     )
     session_id: SessionId | None = Field(
-        None, description="Groups the fixes of one source. A header of this name replaces it."
+        None,
+        description=(
+            "A label that groups the fixes of one transmitter. The message header of the same name overrides it."
+        ),
     )
     cache_enabled: bool | None = Field(
-        None, description="Whether cached model output may be used. It replaces a header of this name."
+        None, description="Whether cached model output may be used. It overrides the message header of the same name."
     )
 
     @model_validator(mode="after")
@@ -208,5 +231,5 @@ class Arrivals(BaseModel):
         ids = [receiver.id for receiver in self.receivers]
         if len(set(ids)) < len(ids):
             twice = next(name for name in ids if ids.count(name) > 1)
-            raise ValueError(f"receiver {twice!r} has more than one arrival")
+            raise ValueError(f"receiver {twice!r} has more than one time of arrival")
         return self

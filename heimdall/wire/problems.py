@@ -87,7 +87,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.MALFORMED_ENVELOPE,
             "The message properties or headers are not valid",
-            "Set message_id (1-128 of A-Z a-z 0-9 . _ -), a content_type of the wire contract and valid headers.",
+            "Set message_id to the job id (1 to 128 letters, digits, dots, underscores or hyphens), and use a "
+            "supported content_type and valid headers.",
         ),
         ErrorRow(
             ErrorCode.MALFORMED_METADATA,
@@ -127,8 +128,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.RECEIVER_MISMATCH,
             "The model does not accept these receivers",
-            "Correct or add what the error names. The model's contract says which receivers it takes, and what each "
-            "must state.",
+            "Correct or add the receiver data that the error mentions. The model's contract lists which receivers it "
+            "accepts, and which fields each needs.",
         ),
         ErrorRow(
             ErrorCode.JOB_ID_CONFLICT,
@@ -137,8 +138,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ),
         ErrorRow(
             ErrorCode.CLAIM_REFUSED,
-            "The claim refers to a place that this worker may not read",
-            "Store the dataset below a prefix in the worker's HEIMDALL_CLAIM_SOURCES, in a path without links.",
+            "The claim refers to a location that this worker may not read",
+            "Store the dataset under one of the worker's HEIMDALL_CLAIM_SOURCES, in a path without symbolic links.",
         ),
         ErrorRow(
             ErrorCode.CLAIM_MISSING,
@@ -159,8 +160,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.EXPIRED,
             "The deadline passed before the job was computed",
-            "Compare the publisher's clock with the worker's, which `errors` gives. If they agree, publish again under "
-            "a new message_id with a later deadline_ms, or add workers.",
+            "Check that the publisher's clock agrees with the worker's time, which is given in `errors`. If it does, "
+            "publish again under a new message_id with a later deadline_ms, or add workers.",
             retriable=True,
             disposition=Disposition.ANSWERED,
         ),
@@ -185,9 +186,9 @@ _ROWS: Final = {str(code): row for code, row in ERROR_TABLE.items()}
 REASON_TABLE: Final[dict[str, ErrorRow]] = {
     Reason.NO_COMMON_SIGNAL: ErrorRow(
         ErrorCode.RECEIVER_MISMATCH,
-        "Fewer than three receivers hear a common signal",
-        "Check that the transmitter was on, and each receiver's frequency and clock. State the signal's band, record "
-        "longer, or add receivers.",
+        "Fewer than three receivers detect a common signal",
+        "Check that the transmitter was on, and check each receiver's frequency and clock. State the signal's band, "
+        "record longer, or add receivers.",
         disposition=Disposition.ANSWERED,
     ),
     Reason.NEEDS_IQ: ErrorRow(
@@ -225,7 +226,7 @@ class ProblemError(BaseModel):
 
     detail: str = Field(description="What is wrong, in words.")
     pointer: str | None = Field(None, description="Where in the input: a path such as `global/core:datatype`.")
-    expected: float | int | str | None = Field(None, description="What would be right, in machine-readable form.")
+    expected: float | int | str | None = Field(None, description="The expected value, in machine-readable form.")
 
 
 class Problem(BaseModel):
@@ -241,13 +242,15 @@ class Problem(BaseModel):
     code: Annotated[ErrorCode, WithJsonSchema({"type": "string", "examples": list(_ROWS)})] = Field(
         description="The stable error code. Programs should use it instead of the texts."
     )
-    reason: str | None = Field(None, description="A more exact cause than `code`. Accept unknown ones.")
+    reason: str | None = Field(None, description="A more specific cause than `code`. Later releases may add values.")
     job_id: str | None = Field(description="The job's id; null if the message had no valid one.")
     session_id: str | None = Field(None, description="The job's session; null if it has none or could not be read.")
     retriable: bool = Field(description="Whether the same input may succeed later.")
-    errors: list[ProblemError] | None = Field(None, description="The single faults, each with its place in the input.")
+    errors: list[ProblemError] | None = Field(
+        None, description="The individual errors, each with its path in the input."
+    )
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
-    input_digest: str | None = Field(None, description="Digest of publisher and input.")
+    input_digest: str | None = Field(None, description="Digest of the publisher's name and the job's input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
     model_version: RepeatedVersion = None
     inference_time_ms: RepeatedInferenceTime = None
@@ -257,7 +260,11 @@ class Problem(BaseModel):
     def remedy(self) -> str:
         """Advice on how to resolve the error."""
         row = error_row(self.code, self.reason)
-        return row.remedy if row else "This error is newer than the client: follow its detail, or update the client."
+        return (
+            row.remedy
+            if row
+            else "This client does not know this error yet: follow the error's detail, or upgrade the client."
+        )
 
 
 RATE_POINTER: Final = "global/core:sample_rate"

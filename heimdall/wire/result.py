@@ -22,12 +22,12 @@ Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsisten
 """The quality flags of a fix. Older clients reject unknown flags, so new conditions use `FixWarning` instead."""
 Covariance = Annotated[
     tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
-    Field(description="Covariance of the position, east and north: `[[ee, en], [en, nn]]`, square metres."),
+    Field(description="Covariance of the position, east and north: `[[ee, en], [en, nn]]`, in square metres."),
 ]
 Cell = str | float | None
 """The value of one cell when a result is flattened to a table row."""
 InputDigest = Annotated[
-    str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of publisher, metadata and body of the job.")
+    str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of the job's publisher, metadata and body.")
 ]
 
 
@@ -46,18 +46,18 @@ class Coordinates(_Wire):
 class LocalPosition(_Wire):
     """A position in the frame in which the receivers were given, metres."""
 
-    x_m: Finite = Field(description="Along the x axis of the receivers' table, metres.")
-    y_m: Finite = Field(description="Along its y axis, metres.")
-    z_m: Finite | None = Field(None, description="Height, metres; null if it was not estimated.")
+    x_m: Finite = Field(description="Position along the x axis of the receivers' local coordinates, in metres.")
+    y_m: Finite = Field(description="Position along the y axis of the receivers' local coordinates, in metres.")
+    z_m: Finite | None = Field(None, description="Height, in metres; null if it was not estimated.")
 
 
 class SigmaUncertainty(_Wire):
     """East and north standard deviations, kept for older clients. To draw the uncertainty, use `ellipses`."""
 
-    sigma_x: NonNegative = Field(description="1 sigma towards east, metres.")
-    sigma_y: NonNegative = Field(description="1 sigma towards north, metres.")
+    sigma_x: NonNegative = Field(description="Standard deviation towards the east, in metres.")
+    sigma_y: NonNegative = Field(description="Standard deviation towards the north, in metres.")
     theta: Annotated[float, Field(gt=-90, le=90)] = Field(
-        description="Angle of the major axis, degrees counter-clockwise from east."
+        description="Angle of the major axis, in degrees counter-clockwise from east."
     )
     confidence_interval: Annotated[float, Field(gt=0, lt=1)] = Field(
         description="The confidence level of the first ellipse. The sigmas do not depend on it."
@@ -67,24 +67,24 @@ class SigmaUncertainty(_Wire):
 class Ellipse(_Wire):
     """An error ellipse for one confidence level."""
 
-    semi_major_m: NonNegative = Field(description="Half the length of the longer axis, metres.")
-    semi_minor_m: NonNegative = Field(description="Half the length of the shorter axis, metres.")
+    semi_major_m: NonNegative = Field(description="Half the length of the longer axis, in metres.")
+    semi_minor_m: NonNegative = Field(description="Half the length of the shorter axis, in metres.")
     azimuth_deg: Annotated[float, Field(ge=0, lt=180)] = Field(
-        description="Direction of the major axis, degrees clockwise from true north."
+        description="Direction of the major axis, in degrees clockwise from true north."
     )
     confidence: Annotated[float, Field(gt=0, le=MAX_CONFIDENCE)] = Field(
         description="Probability that the ellipse contains the transmitter."
     )
-    area_m2: NonNegative = Field(description="Area of the ellipse, square metres.")
+    area_m2: NonNegative = Field(description="Area of the ellipse, in square metres.")
 
 
 class ModelReference(_Wire):
     """The model version that computed the fix, and its alias."""
 
-    name: str = Field(description="The model's name in the registry, or that of its file.")
-    version: str = Field(description="Its version in the registry; `local` without a worker.")
+    name: str = Field(description="The model's name in the registry, or its file name.")
+    version: str = Field(description="The model's version in the registry, or `local` if no worker was used.")
     digest: str = Field(description="SHA-256 digest of the ONNX file.")
-    alias: str = Field(description="The role in which it answered: `production`, `canary` or `local`.")
+    alias: str = Field(description="The role in which the model answered: `production`, `canary` or `local`.")
 
 
 class UsedReceiver(_Wire):
@@ -98,39 +98,46 @@ class IgnoredReceiver(_Wire):
     """A receiver that was not used, and the reason."""
 
     id: str = Field(description="The receiver's id, as the job gives it.")
-    reason: str = Field(description="Why it was not used, in words.")
+    reason: str = Field(description="Why the receiver was not used, in words.")
 
 
 class Timings(_Wire):
     """Durations of the stages, milliseconds."""
 
-    queue: NonNegative = Field(description="From delivery to the start of the micro-batch, milliseconds.")
-    decode: NonNegative = Field(description="Decoding this job's samples, milliseconds.")
-    features: NonNegative = Field(description="Computing this job's model inputs, milliseconds.")
-    inference: NonNegative = Field(description="Duration of the ONNX runs that the job was part of, milliseconds.")
-    geometry: NonNegative = Field(description="Computing the fixes, ellipses and GeoJSON of its batch, milliseconds.")
-    total: NonNegative = Field(description="From delivery to the encoded result, milliseconds.")
+    queue: NonNegative = Field(description="Time from delivery to the start of the micro-batch, in milliseconds.")
+    decode: NonNegative = Field(description="Time to decode this job's samples, in milliseconds.")
+    features: NonNegative = Field(description="Time to compute this job's model inputs, in milliseconds.")
+    inference: NonNegative = Field(description="Duration of the ONNX runs that the job was part of, in milliseconds.")
+    geometry: NonNegative = Field(
+        description="Time to compute the fixes, ellipses and GeoJSON of the job's batch, in milliseconds."
+    )
+    total: NonNegative = Field(description="Time from delivery to the encoded result, in milliseconds.")
 
 
 class Quality(_Wire):
     """Quality metrics of a fix, reported whether or not it is flagged. Unknown values are null."""
 
-    dop: NonNegative | None = Field(description="Dilution of precision: sigma of the fix over that of one distance.")
+    dop: NonNegative | None = Field(
+        description="Dilution of precision: the fix's standard deviation divided by that of a single range measurement."
+    )
     gap_deg: Annotated[float, Field(ge=0, le=360)] | None = Field(
-        description="Largest angle without a receiver, seen from the fix, degrees."
+        description="Largest angle without a receiver, seen from the fix, in degrees."
     )
     consistency: NonNegative | None = Field(
-        description="Probability that correctly working receivers disagree as much."
+        description=(
+            "P-value of the consistency test: the probability that fault-free receivers would disagree at least this "
+            "much."
+        )
     )
     unfamiliarity: NonNegative | None = Field(description="Squared Mahalanobis distance from the training data.")
     receivers_heard: int = Field(ge=0, description="Number of receivers that detected the transmission.")
-    notes: list[str] = Field(description="Reasons of the flags in words, and what could not be checked.")
+    notes: list[str] = Field(description="Explanations of the flags, and notes on what could not be checked.")
 
 
 class FixWarning(_Wire):
     """A warning about a fix, or about an assumption behind it. The most closely related flag is also set."""
 
-    code: str = Field(description="Stable name, such as `sky_wave`. Later releases add codes.")
+    code: str = Field(description="The warning's stable code, such as `sky_wave`. Later releases may add codes.")
     detail: str = Field(description="A readable explanation, with the relevant values.")
 
 
@@ -142,22 +149,31 @@ class MeasuredArrival(_Wire):
     heard: bool = Field(description="Whether the signal was detected at this receiver.")
     coherence: NonNegative | None = Field(None, description="Coherence with the reference receiver, 0 to 1.")
     delay_ns: Finite | None = Field(
-        None, description="Time of arrival minus the mean of all detections, after clock corrections, nanoseconds."
+        None,
+        description=(
+            "Time of arrival relative to the mean of all receivers that detected the signal, in nanoseconds, after "
+            "clock corrections."
+        ),
     )
-    offset_hz: Finite | None = Field(None, description="Frequency offset from the mean, hertz.")
+    offset_hz: Finite | None = Field(None, description="Frequency offset from the receivers' mean, in hertz.")
     residual_ns: Finite | None = Field(
-        None, description="Measured delay minus the delay that the fix predicts, nanoseconds."
+        None, description="Measured delay minus the delay that the fix predicts, in nanoseconds."
     )
 
 
 class Signal(_Wire):
     """The part of the recording that was located."""
 
-    band_hz: tuple[Finite, Finite] = Field(description="[low, high], hertz from the centre frequency.")
-    start_s: NonNegative = Field(description="Start of the part, seconds from the first sample.")
-    duration_s: NonNegative = Field(description="Length of the part, seconds.")
+    band_hz: tuple[Finite, Finite] = Field(
+        description="Edges of the band as [low, high], in hertz from the centre frequency."
+    )
+    start_s: NonNegative = Field(description="Start of the part that was used, in seconds from the first sample.")
+    duration_s: NonNegative = Field(description="Length of the part that was used, in seconds.")
     source: str = Field(
-        description="Where the band comes from: `found` in the recording, `stated` by the job, or the `contract`."
+        description=(
+            "Where the band comes from: `found` in the recording, `stated` by the job, or taken from the model's "
+            "`contract`."
+        )
     )
 
 
@@ -166,9 +182,9 @@ class SignalPath(_Wire):
 
     propagation: str = Field(description="`ground`, `sky` or `line_of_sight`.")
     height_m: Finite | None = Field(
-        None, description="Estimated height of the transmitter, or of the reflection for `sky`, metres."
+        None, description="Estimated height of the transmitter, in metres. For a sky wave, the reflection height."
     )
-    height_sigma_m: NonNegative | None = Field(None, description="Standard deviation of that height, metres.")
+    height_sigma_m: NonNegative | None = Field(None, description="Standard deviation of that height, in metres.")
 
 
 class SecondPosition(_Wire):
@@ -176,7 +192,9 @@ class SecondPosition(_Wire):
 
     position: Coordinates = Field(description="The other position.")
     covariance_m2: Covariance
-    ellipses: list[Ellipse] = Field(min_length=1, description="Its error ellipses, one per requested confidence level.")
+    ellipses: list[Ellipse] = Field(
+        min_length=1, description="The error ellipses of this position, one per requested confidence level."
+    )
 
 
 class Fix(_Wire):
@@ -192,10 +210,14 @@ class Fix(_Wire):
         min_length=1, description="The error ellipses, one per requested confidence level, in that order."
     )
     confidence: Annotated[float, Field(ge=0, le=1)] | None = Field(
-        description="The model's own confidence, 0 to 1. If it states none: the probability, by the covariance, that "
-        "the transmitter is within 1 km."
+        description=(
+            "The model's own confidence, 0 to 1. If the model gives none, this is the probability that the "
+            "transmitter is within 1 km of the fix."
+        )
     )
-    geojson: dict[str, Any] = Field(description="An RFC 7946 FeatureCollection: ellipses, largest first, then the fix.")
+    geojson: dict[str, Any] = Field(
+        description="A GeoJSON FeatureCollection (RFC 7946) with the ellipses, largest first, followed by the fix."
+    )
     receivers_used: list[UsedReceiver] = Field(
         description="The receivers that the model was given, in the order of its inputs."
     )
@@ -203,9 +225,11 @@ class Fix(_Wire):
         description="The receivers that were left out, each with the reason."
     )
     flags: list[Annotated[str, Field(examples=list(get_args(Flag)))]] = Field(
-        description="Short names of what may be wrong with the fix, such as `poor_geometry`. Accept unknown ones."
+        description="Quality flags, such as `poor_geometry`. Be prepared for unknown flags."
     )
-    warnings: list[FixWarning] = Field([], description="What may be wrong with the fix or was assumed, with figures.")
+    warnings: list[FixWarning] = Field(
+        [], description="Warnings about possible problems with the fix, and about assumptions that were made."
+    )
     quality: Quality | None = Field(
         None, description="Figures on geometry and consistency; null if the model's contract has no checks."
     )
@@ -224,13 +248,15 @@ class Fix(_Wire):
     )
     within: Within | None = Field(
         None,
-        description="The job's header `within` with its centre, if the model has used it.",
+        description=(
+            "The search area that the model used, including its centre. It comes from the job's header `within`."
+        ),
         exclude_if=lambda within: within is None,
     )
     local_position: LocalPosition | None = Field(
         None,
         exclude_if=lambda position: position is None,
-        description="The position in local metres, if the receivers were given in those (header `frame`).",
+        description="The position in local coordinates, in metres. Present if the job has the header `frame`.",
     )
 
     @property
@@ -260,18 +286,20 @@ class JobFields(_Wire):
 
     job_id: str = Field(description="The job's id, under which its outcome is stored.")
     session_id: str | None = Field(
-        description="The label that groups the fixes of one source; null if the job has none."
+        description="The label that groups the fixes of one transmitter; null if the job has none."
     )
     capture_time: DateTime | None = Field(
-        description="When the signal was recorded, ISO 8601; null if the job does not say."
+        description="When the signal was recorded, as ISO 8601; null if the job does not say."
     )
-    timestamp: DateTime = Field(description="When the result was computed, ISO 8601 in UTC.")
+    timestamp: DateTime = Field(description="When the result was computed, as ISO 8601 in UTC.")
     age_ms: float | None = Field(
-        description="`timestamp` minus `capture_time`, milliseconds; null without a capture time."
+        description="`timestamp` minus `capture_time`, in milliseconds; null without a capture time."
     )
     model: ModelReference = Field(description="The model that computed the result.")
     model_version: str = Field(description="The same as `model.version`.")
-    center_frequency_hz: float | None = Field(description="The job's centre frequency, hertz; null if it states none.")
+    center_frequency_hz: float | None = Field(
+        description="The job's centre frequency, in hertz; null if it states none."
+    )
     input_digest: InputDigest
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
 
@@ -343,10 +371,12 @@ class LocalizationResult(PresentableFix, JobFields, Fix):
     pooled: int | None = Field(
         None,
         exclude_if=lambda pooled: pooled is None,
-        description="The number of transmissions behind this fix. The client adds it if the source is stationary.",
+        description=(
+            "Number of transmissions that were pooled for this fix. The client adds it for a stationary transmitter."
+        ),
     )
     inference_time_ms: NonNegative = Field(
-        description="Duration of the ONNX runs that the job was part of, milliseconds."
+        description="Duration of the ONNX runs that the job was part of, in milliseconds."
     )
     timings_ms: Timings = Field(description="Where the job's time went, stage by stage.")
 
@@ -370,10 +400,12 @@ class BatchResult(Presentable, JobFields):
     predictions: list[Prediction | Problem] = Field(
         min_length=1, description="A fix or a problem for each sample, in the order of the job."
     )
-    total_time_ms: NonNegative = Field(description="From delivery to the encoded result, milliseconds.")
-    samples_per_second: NonNegative = Field(description="The number of predictions divided by that time in seconds.")
+    total_time_ms: NonNegative = Field(description="Time from delivery to the encoded result, in milliseconds.")
+    samples_per_second: NonNegative = Field(
+        description="Throughput: the number of predictions per second of processing time."
+    )
     inference_time_ms: NonNegative = Field(
-        description="Duration of the ONNX runs that the job was part of, milliseconds."
+        description="Duration of the ONNX runs that the job was part of, in milliseconds."
     )
     timings_ms: Timings = Field(description="Where the job's time went, stage by stage.")
 

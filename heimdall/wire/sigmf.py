@@ -72,17 +72,19 @@ class Datatype:
         match = _DATATYPE.fullmatch(name)
         if match is None:
             raise DatatypeError(
-                f"unknown datatype {name[:32]!r}; known are cf32_le, cf64_le, ci32_le, ci16_le, "
-                "cu32_le, cu16_le (or _be), ci8 and cu8"
+                f"unknown datatype {name[:32]!r}; the datatypes are cf32_le, cf64_le, ci32_le, ci16_le, cu32_le, "
+                "cu16_le (or _be), ci8 and cu8"
             )
         if match["kind"] == "r":
-            raise DatatypeError(f"datatype {name!r} is real-valued; localisation needs complex samples (c…)")
+            raise DatatypeError(
+                f"datatype {name!r} is real-valued; localisation needs complex samples, such as cf32_le"
+            )
         size = int(match["number"][1:]) // 8
         if (size == 1) != (match["endian"] is None):
             raise DatatypeError(
                 f"datatype {name!r}: "
                 + (
-                    "one-byte types have no _le or _be"
+                    "one-byte datatypes have no byte order: remove _le or _be"
                     if size == 1
                     else f"state the byte order: {name}_le or {name}_be"
                 )
@@ -107,8 +109,8 @@ class SampleRange(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    sample_start: int = Field(ge=0, description="Index of its first IQ sample in each channel.")
-    sample_count: int = Field(ge=1, description="Number of its IQ samples in each channel.")
+    sample_start: int = Field(ge=0, description="Index of the window's first IQ sample in each channel.")
+    sample_count: int = Field(ge=1, description="Number of the window's IQ samples in each channel.")
 
 
 class Extension(BaseModel):
@@ -158,7 +160,9 @@ class SigmfGlobal(BaseModel):
             if not extension.optional and extension.name != EXTENSION_NAME:
                 raise ValueError(f"extension {extension.name!r} is not optional, and this worker does not know it")
             if extension.name == EXTENSION_NAME and extension.version.split(".")[0] != EXTENSION_VERSION.split(".")[0]:
-                raise ValueError(f"extension heimdall is version {EXTENSION_VERSION}, not {extension.version!r}")
+                raise ValueError(
+                    f"the extension heimdall must have the version {EXTENSION_VERSION}, not {extension.version!r}"
+                )
         return self
 
     @model_validator(mode="after")
@@ -167,11 +171,12 @@ class SigmfGlobal(BaseModel):
             return self
         if len(self.receivers) != self.num_channels:
             raise ValueError(
-                f"heimdall:receivers has {len(self.receivers)} entries for {self.num_channels} channels, not one each"
+                f"heimdall:receivers has {len(self.receivers)} entries for {self.num_channels} channels: give one per "
+                "channel"
             )
         ids = [receiver.id for receiver in self.receivers]
         if len(set(ids)) != len(ids):
-            raise ValueError("two entries of heimdall:receivers share an id")
+            raise ValueError("two entries of heimdall:receivers have the same id")
         return self
 
     @cached_property
@@ -234,8 +239,8 @@ class SigmfMetadata(BaseModel):
             return self
         if self.global_.samples is None:
             raise ValueError(
-                f"{len(self.captures)} captures are a retune or a gap within one recording: publish one job per "
-                "capture, or name the samples in heimdall:samples"
+                f"the recording has {len(self.captures)} captures, which means that it was retuned or interrupted: "
+                "publish one job per capture, or list the windows to locate in heimdall:samples"
             )
         if len({capture.frequency for capture in self.captures}) > 1:
             raise ValueError("the captures differ in core:frequency: publish one job per frequency")

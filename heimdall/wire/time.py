@@ -34,7 +34,7 @@ def parse_datetime_ns(text: str) -> int:
     """
     match = _ISO_8601.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text[:64]!r} is not an ISO 8601 instant such as 2020-01-09T15:00:02.123456789Z")
+        raise ValueError(f"{text[:64]!r} is not an ISO 8601 date and time such as 2020-01-09T15:00:02.123456789Z")
     seconds = _parse_seconds(match[1], match[3] or "Z")
     if not _FIRST_S <= seconds <= _LAST_S:  # Its zone moves it out of the calendar, so it could not be formatted.
         raise ValueError(f"{text[:64]!r} is outside the years 1 to 9999 in UTC")

@@ -19,8 +19,10 @@ class Within(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    radius_m: Annotated[float, Field(ge=0.01, le=10_000_000)] = Field(description="Radius of the circle, metres.")
-    centre: Point | None = Field(None, description="Centre of the circle; default: the middle of the job's receivers.")
+    radius_m: Annotated[float, Field(ge=0.01, le=10_000_000)] = Field(description="Radius of the circle, in metres.")
+    centre: Point | None = Field(
+        None, description="Centre of the circle; default: the centroid of the job's receivers."
+    )
 
 
 class Transmitter(BaseModel):
@@ -28,15 +30,21 @@ class Transmitter(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    band_hz: tuple[_Hertz, _Hertz] | None = Field(None, description="[low, high], hertz from the centre frequency.")
-    propagation: Propagation | None = Field(None, description="Ground wave, one hop of sky wave, or line of sight.")
+    band_hz: tuple[_Hertz, _Hertz] | None = Field(
+        None, description="Edges of the signal's band as [low, high], in hertz from the centre frequency."
+    )
+    propagation: Propagation | None = Field(
+        None, description="How the signal travels: by ground wave, by one-hop sky wave, or by line of sight."
+    )
     height_m: Annotated[float, Field(ge=-500, le=REFLECTION_RANGE_M[1])] | None = Field(
         None,
-        description="Expected height above the ellipsoid, metres: of the reflection with `sky`, else of a transmitter "
-        "in line of sight.",
+        description=(
+            "Expected height of the transmitter above the ellipsoid, in metres. With the propagation `sky`, the "
+            "reflection height."
+        ),
     )
     height_sigma_m: Annotated[float, Field(gt=0, le=100_000)] | None = Field(
-        None, description="Standard deviation of `height_m`, metres."
+        None, description="Standard deviation of `height_m`, in metres."
     )
 
     @model_validator(mode="after")
@@ -51,9 +59,12 @@ class Transmitter(BaseModel):
             raise ValueError("height_m applies to line_of_sight and sky, not to the propagation ground")
         lowest_km, highest_km = REFLECTION_RANGE_M[0] // 1000, MAX_HEIGHT_M // 1000
         if self.propagation == "sky" and self.height_m < REFLECTION_RANGE_M[0]:
-            raise ValueError(f"with the propagation sky, height_m is that of the reflection, at least {lowest_km} km")
+            raise ValueError(
+                f"with the propagation `sky`, height_m is the reflection height, which must be at least {lowest_km} km"
+            )
         if self.propagation != "sky" and self.height_m > MAX_HEIGHT_M:
             raise ValueError(
-                f"height_m is at most {highest_km} km; for that of a reflection, state the propagation sky"
+                f"a transmitter's height_m may be at most {highest_km} km; if you mean a reflection height, set the "
+                "propagation to `sky`"
             )
         return self

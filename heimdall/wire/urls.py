@@ -20,7 +20,10 @@ _SEVERAL_NODES: Final = re.compile(
 )
 _DEFAULT_PORTS: Final = {"sentinel": 26379, "cluster": 6379}
 _DATABASE: Final = re.compile(r"(/[0-9]*)?")
-_INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : in user and password percent-encoded"
+_INVALID: Final = (
+    "is not a valid URL: its port must be a number, and any of / # ? @ : in the user name or password must be "
+    "percent-encoded"
+)
 _AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
 _FILE_PARAMETER: Final = re.compile(r"[?&]\w+=/[^&#]*$")
 _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
@@ -61,7 +64,7 @@ def split_urls(text: str) -> list[str]:
     """
     urls = _BEFORE_NEXT_URL.split(text.strip())
     if any(map(_SECOND_LOGIN.search, urls)):
-        raise ValueError("may be several URLs, but each must be complete, and white space must separate them")
+        raise ValueError("seems to list several nodes: write a complete URL for each, and separate them with spaces")
     return urls
 
 
@@ -72,7 +75,7 @@ def parse_url(text: str) -> URL:
         ValueError: it is not valid, or a part of its password would be read as host, port or path, and so be shown.
     """
     if _login_is_cut(text):
-        raise ValueError(f"{_INVALID}; so must be an @ after the host (%40)")
+        raise ValueError(f"{_INVALID}. An @ after the host must be written as %40")
     try:
         return URL(text)
     except ValueError:  # The library's message may quote part of the password.

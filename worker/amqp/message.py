@@ -82,10 +82,10 @@ def read_short_string(value: bytes) -> tuple[int, str]:
         Number of bytes read, and the text.
     """
     if not value:
-        raise ValueError("a short string without its length")
+        raise ValueError("a short string lacks its length byte")
     length = value[0]
     if len(value) <= length:
-        raise ValueError(f"a short string of {length} bytes, of which {len(value) - 1} came")
+        raise ValueError(f"a short string announces {length} bytes, but has only {len(value) - 1}")
     return length + 1, value[1 : length + 1].decode(errors="replace").replace("\ufffd", "?")
 
 

@@ -39,7 +39,7 @@ def missing_priorities(version: str) -> str | None:
     """Return a warning for users if this RabbitMQ version has no priorities in its queues, or else None."""
     if not version.startswith(_WITHOUT_PRIORITIES):
         return None
-    return "urgent jobs wait behind a backlog, because queues have priorities only from RabbitMQ 4"
+    return "urgent jobs wait behind a backlog, because quorum queues support priorities only in RabbitMQ 4 and later"
 
 
 async def priority_note(urls: str) -> str | None:

@@ -158,21 +158,21 @@ class FrameReader(asyncio.StreamReader):
         """Process a complete method frame or content header frame."""
         if kind == METHOD:
             if self._method:
-                raise InvalidFrameError("a method within the content of another")
+                raise InvalidFrameError("a method frame interrupts the content of a message")
             if payload[:ID_BYTES] in _WITH_CONTENT:
                 self._method, self._header = payload, b""
             else:
                 self._dispatch(payload, b"", b"")
             return
         if len(payload) < _BODY_SIZE.size:
-            raise InvalidFrameError(f"a content header of {len(payload)} bytes")
+            raise InvalidFrameError(f"a content header is too short ({len(payload)} bytes)")
         self._header = payload
         (self._missing,) = _BODY_SIZE.unpack_from(payload)
         self._complete()
 
     def _expect(self, length: int) -> None:
         if length > self._missing:
-            raise InvalidFrameError(f"a body's frame of {length} bytes, where {self._missing} were to come")
+            raise InvalidFrameError(f"a body frame has {length} bytes, but only {self._missing} were expected")
         self._missing -= length
         self._body_frame = length + 1
 

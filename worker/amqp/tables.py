@@ -90,7 +90,7 @@ def _value(data: bytes, start: int, limit: int, depth: int) -> _Read:
     else:
         raise ValueError(f"unknown type {bytes([tag])!r}")
     if end > limit:
-        raise ValueError("a value is longer than what it stands in")
+        raise ValueError("a value extends beyond its table or array")
     return value, end
 
 
@@ -99,7 +99,7 @@ def _span(data: bytes, start: int, limit: int) -> tuple[int, int]:
     (length,) = _LENGTH.unpack_from(data, start)
     first = start + _LENGTH.size
     if first + length > limit:
-        raise ValueError("a length is longer than what it stands in")
+        raise ValueError("a length field extends beyond its table or array")
     return first, first + length
 
 

@@ -198,6 +198,6 @@ def _check_overlap(recording: JobDataset, limit: float) -> None:
     covered = sum(count for _, count in recording.ranges) * frame / len(recording.body)
     if covered > limit:
         raise TooLarge(
-            f"the samples of heimdall:samples overlap too much: in total, they are {covered:.1f} times as long as the "
+            f"the windows in heimdall:samples overlap too much: in total, they are {covered:.1f} times as long as the "
             f"dataset; the limit is {limit:g} (HEIMDALL_MAX_OVERLAP)"
         )

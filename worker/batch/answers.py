@@ -204,10 +204,13 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
         document = orjson.loads(body)
         digest = document.get("input_digest")
     except (ValueError, AttributeError):
-        conflict = "the value stored under this job id is not an outcome: another program writes to Redis"
+        conflict = (
+            "the value stored in Redis under this job id is not an outcome: check whether another program writes to "
+            "these keys"
+        )
         return error_answer(job, JobIdConflict(conflict))
     if digest != job.identity.input_digest and not _was_sent_by_earlier_release(job.delivery, digest):
-        conflict = "this job id was already used, with another body, other metadata or by another user"
+        conflict = "this job id was already used with a different body, different metadata, or by another user"
         return error_answer(job, JobIdConflict(conflict))
     code, detail, reason = document.get("code"), document.get("detail", ""), document.get("reason")
     outcome = Outcome(body, code, detail, reason, fresh=False, batch="predictions" in document)

@@ -115,7 +115,7 @@ class Canary:
             self._fail(version, f"{lane.timeout.detail} for a job that production then located")
         elif reason is not None and errors:
             last = errors[-1]
-            self._fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
+            self._fail(version, f"{reason}; the last error was {last.reason or last.code}: {last.detail}")
 
 
 class Fallback:

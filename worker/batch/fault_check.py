@@ -69,5 +69,7 @@ class FaultCheck:
             for result, answer in zip(job.results, job_answers, strict=True)
             if isinstance(result, InferenceFailed)
         ]
-        finding = f"version {previous.label} locates {sum(located)} of the last {len(located)}"
+        finding = (
+            f"the previous version, {previous.label}, locates {sum(located)} of the last {len(located)} failed samples"
+        )
         return sum(located) > MOSTLY * len(located), finding

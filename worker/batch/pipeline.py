@@ -297,7 +297,7 @@ class Pipeline:
         for run in group.runs:
             async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
-                    raise Unavailable("the session was lost; the broker delivers the job again")
+                    raise Unavailable("the connection to the broker was lost; the broker delivers the job again")
                 await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.fallback.lanes)
 
     def _geometry_lane(self, batch: _Batch, group: JobGroup) -> Lane:

@@ -139,7 +139,10 @@ class Settler:
             return answer
         size, limit = len(answer.outcome.body), self.policy.max_outcome_bytes
         if size > limit:
-            detail = f"the result has {size} bytes; the limit is {limit}: ask for fewer samples or confidences"
+            detail = (
+                f"the result has {size} bytes; the limit is {limit}: send fewer windows per job, or request fewer "
+                "confidence levels"
+            )
             return error_answer(answer, TooLarge(detail))
         if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):
             detail = f"this publisher's quota in Redis is used up: a result of {size} bytes is refused for now"

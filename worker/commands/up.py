@@ -48,7 +48,10 @@ Model = Annotated[
     str | None,
     typer.Option(
         metavar="FILE.onnx",
-        help="Put this model into production, or `builtin`. Default: the last run's, at first the built-in one.",
+        help=(
+            "The model to put into production: an .onnx file, or `builtin`. Default: the same model as last time, or "
+            "the built-in one on the first run."
+        ),
     ),
 ]
 Temporary = Annotated[bool, option("--temporary", "Start with an empty registry, and keep nothing.")]
@@ -56,7 +59,10 @@ Servers = Annotated[
     Source | None,
     typer.Option(
         metavar="installed|containers|conda-forge",
-        help="Where RabbitMQ and Redis come from. Default: the last run's, or the first that is available.",
+        help=(
+            "Where RabbitMQ and Redis come from. Default: the same source as last time, or the first one that is "
+            "available."
+        ),
     ),
 ]
 
@@ -64,11 +70,13 @@ app = command_app()
 
 
 @app.command(
-    epilog="Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password; gateway, map and worker have no "
-    "login. Your other heimdall commands find it when no URL "
-    f"is given. Registry, queues and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. "
-    "Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual "
-    "settings from the environment, and has one process per core unless HEIMDALL_PROCESSES is set."
+    epilog=(
+        "Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password; the gateway, the map and the worker "
+        "have no authentication. Other heimdall commands use these servers if you give them no URL. Registry, queues "
+        f"and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. Servers that are "
+        "missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual settings from the "
+        "environment, and has one process per core unless HEIMDALL_PROCESSES is set."
+    )
 )
 def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = None) -> None:
     """Run RabbitMQ, Redis, a model registry, a worker, the gateway and the map on this machine, until Ctrl-C."""

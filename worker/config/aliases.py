@@ -73,8 +73,9 @@ def variables_of(setting: str, environment: Mapping[str, str]) -> str:
 def _check_stage(stage: str | None) -> None:
     if stage and stage.lower() != "production":
         raise ValueError(
-            f"{STAGE} {stage!r}: a worker serves the version with the alias `production`, or, where no alias is, the "
-            "stage Production; for trials of another version see canary and shadow"
+            f"{STAGE} {stage!r} is not supported: a worker serves the version with the alias `production`, or else "
+            "the one in the stage Production. To try another version, use `heimdall ctl canary` or `heimdall ctl "
+            "shadow`"
         )
 
 
@@ -84,7 +85,7 @@ def _url(setting: str, names: tuple[str, ...], environment: Mapping[str, str]) -
     if port.startswith(_KUBERNETES):
         port = ""
     if port and not port.isdecimal():
-        raise ValueError(f"{names[1]} {port[:32]!r}: it must be the number of a port")
+        raise ValueError(f"{names[1]} {port[:32]!r}: it must be a port number")
     credentials = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
     address = f"[{host}]" if ":" in host else host
     if port:

@@ -140,9 +140,10 @@ class Settings(BaseSettings):
     max_wait_ms: float = Field(
         5.0,
         ge=0,
-        description="Batching window: the longest time that a job waits for its batch to fill, in milliseconds. The "
-        "window is off by default. Setting this variable turns it on, unless HEIMDALL_EAGER is set to "
-        "true. The default of 5 applies only if HEIMDALL_EAGER is false and this variable is not set.",
+        description=(
+            "Batching window: the longest time that a job waits for its batch to fill, in milliseconds. It applies "
+            "only while HEIMDALL_EAGER is false. Setting this variable makes that the default."
+        ),
     )
     eager: bool = Field(
         True,
@@ -330,7 +331,7 @@ class Settings(BaseSettings):
     @classmethod
     def _is_store(cls, value: str) -> str:
         if USER in value:
-            raise ValueError(f"must not contain {USER}: no name comes from a job")
+            raise ValueError(f"must not contain {USER}, which is not replaced in this setting")
         return _usable_prefix(value) if value else ""
 
     @model_validator(mode="after")
@@ -339,13 +340,14 @@ class Settings(BaseSettings):
             return self
         if self.claim_max_bytes > self.claim_memory_bytes:
             raise ValueError(
-                f"HEIMDALL_CLAIM_MAX_BYTES {self.claim_max_bytes} is over HEIMDALL_CLAIM_MEMORY_BYTES "
-                f"{self.claim_memory_bytes}: the largest dataset would never be fetched"
+                f"HEIMDALL_CLAIM_MAX_BYTES {self.claim_max_bytes} exceeds HEIMDALL_CLAIM_MEMORY_BYTES "
+                f"{self.claim_memory_bytes}, so the largest datasets could never be fetched: lower the first, or "
+                "raise the second"
             )
         if self.claim_timeout_s >= self.live_timeout_s:
             raise ValueError(
-                f"HEIMDALL_CLAIM_TIMEOUT_S {self.claim_timeout_s:g} is not below HEIMDALL_LIVE_TIMEOUT_S "
-                f"{self.live_timeout_s:g}: a slow store would make the worker look dead"
+                f"HEIMDALL_CLAIM_TIMEOUT_S {self.claim_timeout_s:g} must be below HEIMDALL_LIVE_TIMEOUT_S "
+                f"{self.live_timeout_s:g}, or a slow store would fail the worker's liveness probe"
             )
         return self
 
@@ -354,17 +356,17 @@ class Settings(BaseSettings):
         if self.prefetch_count < _BATCHES_PREFETCHED * self.max_batch_size:
             raise ValueError(
                 f"HEIMDALL_PREFETCH_COUNT {self.prefetch_count} is less than {_BATCHES_PREFETCHED} x "
-                f"HEIMDALL_MAX_BATCH_SIZE {self.max_batch_size}: the stages (filling, features, session, settling) "
-                "would starve"
+                f"HEIMDALL_MAX_BATCH_SIZE {self.max_batch_size}, which is too few jobs to keep the worker busy: raise "
+                "the prefetch count, or lower the batch size"
             )
         held = (self.prefetch_count + _DECODED * self.max_batch_size) * self.max_body_bytes
         fetched = (1 + _DECODED) * self.claim_memory_bytes if self.claim_sources else 0
         if held + fetched > self.memory_budget_bytes:
             more = f" and {1 + _DECODED} x HEIMDALL_CLAIM_MEMORY_BYTES {fetched} bytes" if fetched else ""
             raise ValueError(
-                f"(HEIMDALL_PREFETCH_COUNT + {_DECODED} x HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES is {held} "
-                f"bytes{more}, over HEIMDALL_MEMORY_BUDGET_BYTES {self.memory_budget_bytes}: lower one of them, or "
-                "raise the budget"
+                f"HEIMDALL_MEMORY_BUDGET_BYTES {self.memory_budget_bytes} is too small for these settings: raise it, "
+                f"or lower one of the others. Jobs in progress can take (HEIMDALL_PREFETCH_COUNT + {_DECODED} x "
+                f"HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES = {held} bytes{more}"
             )
         return self
 

@@ -30,15 +30,15 @@ def check_redis_url(url: str) -> None:
         connect(url, timeout=1.0)  # Creates the client without connecting.
     except ValueError as error:
         names = ", ".join(parsed.query)
-        raise ValueError(f"the Redis client does not take its parameters ({names}): {error}") from None
+        raise ValueError(f"has query parameters that the Redis client does not accept ({names}): {error}") from None
 
 
 def check_registry_uri(uri: str) -> None:
     """Reject a URI unless MLflow supports it for both tracking and the model registry."""
     if uri.startswith("databricks"):
         raise ValueError(
-            "cannot be Databricks: its workspace registry has no aliases, and Unity Catalog takes no plain ONNX file. "
-            "Download the model, and register it in an MLflow server or in sqlite:///FILE"
+            "cannot be Databricks: its workspace registry has no aliases, and Unity Catalog does not accept a plain "
+            "ONNX file. Download the model, and register it in an MLflow server or in sqlite:///FILE"
         )
     if not _REGISTRY_URI.fullmatch(uri):
         raise ValueError(

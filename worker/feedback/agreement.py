@@ -246,6 +246,6 @@ def _add(differences: Sequence[Difference], stored: bytes) -> tuple[bytes, Contr
 
 def _verdict(finding: str, version: str) -> str:
     return (
-        f"{finding}, too far apart for both ellipses to be right; if it is meant to correct production, "
-        f"run `heimdall ctl canary {version} --expect-change` with a --weight"
+        f"{finding}, by more than their ellipses allow. If this version is meant to give different fixes, run "
+        f"`heimdall ctl canary {version} --expect-change` with a --weight"
     )

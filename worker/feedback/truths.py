@@ -51,5 +51,8 @@ def _of_sample(truths: Sequence[Annotation], start: int, count: int) -> Annotati
     sample = SampleRange(sample_start=start, sample_count=count)
     by_position = {annotation.truth: annotation for annotation in truths if annotation.covers(sample)}
     if len(by_position) != 1:
-        raise ValueError(f"the sample from {start} on has {len(by_position)} truths; it must have one")
+        raise ValueError(
+            f"the window that starts at sample {start} has {len(by_position)} different ground truths; it must have "
+            "exactly one"
+        )
     return by_position.popitem()[1]

@@ -42,8 +42,8 @@ def joined(datasets: Sequence[bytes], urls: Sequence[str], sigmf: str) -> bytes:
     for channel, url in zip(channels, urls, strict=True):
         if channel.size != channels[0].size:
             raise ClaimMismatch(
-                f"{url} has {channel.size} samples, {urls[0]} {channels[0].size}: the files of a job must have the "
-                "same length"
+                f"{url} has {channel.size} samples, but {urls[0]} has {channels[0].size}: the files of a job must "
+                "have the same length"
             )
     return np.stack(channels, axis=1).tobytes()
 
@@ -56,7 +56,7 @@ def _datatype(sigmf: str, files: int) -> Datatype:
         raise MalformedMetadata("the header `sigmf` must be SigMF metadata with global/core:datatype") from None
     if channels != files:
         raise MalformedMetadata(
-            f"the metadata has {channels} channels, the claim {files} files: give one file per channel"
+            f"the metadata has {channels} channels, but the claim has {files} files: give one file per channel"
         )
     try:
         return Datatype.parse(name)
@@ -69,7 +69,7 @@ def _channel(dataset: bytes, url: str, datatype: Datatype) -> NDArray[np.void]:
     if dataset.startswith(npy.MAGIC_PREFIX):
         name, dataset = _array(dataset, url)
         if name != datatype.name:
-            raise MalformedIq(f"{url} is an array of {name}, the metadata says {datatype.name}")
+            raise MalformedIq(f"{url} is an array of {name}, but the metadata says {datatype.name}")
     if len(dataset) % datatype.sample_bytes:
         raise MalformedIq(
             f"{url} has {len(dataset)} bytes, which is not a whole number of samples of {datatype.sample_bytes} bytes"
@@ -94,7 +94,7 @@ def _array(dataset: bytes, url: str) -> tuple[str, bytes]:
             f"{url} is an array of {dtype} {shape}; it must be (N,) complex64 or complex128, or (N, 2) int16 in C order"
         )
     if math.prod(shape) * dtype.itemsize != len(samples):
-        raise MalformedIq(f"{url} has {len(samples)} bytes of samples, its header says {shape} of {dtype}")
+        raise MalformedIq(f"{url} has {len(samples)} bytes of samples, but its header says {shape} of {dtype}")
     return name, samples
 
 

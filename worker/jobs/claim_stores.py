@@ -231,8 +231,8 @@ class ClaimStores:
         self.check(claim.url, user)
         if claim.size is None and not plain_url(claim.url).startswith(_of_user(self.immutable, user)):
             raise ClaimRefused(
-                f"{claim.url:.200}: give its size and sha256; they may be omitted only where the operator declares "
-                "that files never change (HEIMDALL_CLAIM_IMMUTABLE_SOURCES)"
+                f"{claim.url:.200}: the claim needs size and sha256, because this location is not in the worker's "
+                "HEIMDALL_CLAIM_IMMUTABLE_SOURCES"
             )
 
     def sized(self, claim: Claim, user: str | None) -> Claim:
@@ -260,7 +260,7 @@ class ClaimStores:
         if "\0" in plain or any(part in _NO_SEGMENTS for part in parts):
             raise ClaimRefused(f"{url:.200}: a reference must not have empty, `.` or `..` segments")
         if not plain.startswith(_of_user(self.prefixes, user)):
-            raise ClaimRefused(f"{url:.200}: this worker's operator does not allow references to this place")
+            raise ClaimRefused(f"{url:.200}: this location is not in the worker's HEIMDALL_CLAIM_SOURCES")
         return self.stores[scheme]
 
     def read(self, claim: Claim, user: str | None, ends: float) -> bytes:
@@ -294,7 +294,9 @@ def _verified(claim: Claim, size: int, chunks: Chunks, ends: float) -> bytes:
     digest, body = hashlib.sha256(), bytearray()
     for chunk in chunks:
         if time.monotonic() > ends:
-            raise ClaimUnavailable(f"{claim.url} arrived too slowly: {len(body)} of {size} bytes in time")
+            raise ClaimUnavailable(
+                f"{claim.url} arrived too slowly: only {len(body)} of {size} bytes came before the timeout"
+            )
         digest.update(chunk)
         body += chunk
         if len(body) > size:

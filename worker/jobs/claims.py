@@ -146,7 +146,7 @@ class Claims:
         await self._thread_free.acquire()
         if not delivery.held:
             self._thread_free.release()
-            raise ClaimUnavailable(f"{claims[0].url} was not fetched: the delivery was lost with its connection")
+            raise ClaimUnavailable(f"{claims[0].url} was not fetched, because the connection to the broker was lost")
         ends = time.monotonic() + self._timeout_s
         reading = asyncio.get_running_loop().run_in_executor(self._threads, ask, ends)
         reading.add_done_callback(self._end_read)
@@ -174,13 +174,10 @@ class Claims:
         """Validate a job's dataset references as far as possible without contacting the store."""
         if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.message.body:
             raise MalformedEnvelope(
-                f"a claim replaces the body of a SigMF Recording: content_type must be {SIGMF_CONTENT_TYPE}, and the "
-                "body empty"
+                f"a job with a claim must have the content_type {SIGMF_CONTENT_TYPE}, and an empty body"
             )
         if not self._stores.prefixes:
-            raise ClaimRefused(
-                "this worker accepts no claims: its operator allows no references (HEIMDALL_CLAIM_SOURCES)"
-            )
+            raise ClaimRefused("this worker accepts no claims, because its HEIMDALL_CLAIM_SOURCES is empty")
         for claim in claims:
             self._stores.check_claim(claim, delivery.publisher)
         self._size(claims)

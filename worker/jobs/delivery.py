@@ -182,13 +182,16 @@ def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float)
     causes apart, so the text may mention both.
     """
     if published is None:
-        return ", and before it arrived: the publisher's clock is behind the worker's, or the job waited in the queue"
+        return (
+            ". It had already expired when it arrived: either it waited in the queue, or the publisher's clock is "
+            "behind the worker's"
+        )
     published_ms = 1000 * published.timestamp()
     if published_ms > deadline_ms:
-        return ": by its timestamp, it was published after its deadline"
+        return ". According to its timestamp, it was published after its deadline"
     return (
-        f"; by its timestamp, it was published {(delivered_ms - published_ms) / 1000:.0f} s before it arrived: unless "
-        "it waited so long in the queue, the publisher's clock is that far behind the worker's"
+        f". According to its timestamp, it was published {(delivered_ms - published_ms) / 1000:.0f} s before it "
+        "arrived: either it waited that long in the queue, or the publisher's clock is behind the worker's"
     )
 
 
@@ -233,12 +236,13 @@ def earlier_deliveries(message: Message) -> int:
 
 def _check_properties(message: Message, job_id: str | None) -> None:
     if message.message_type == _AMQP_1_0:
-        raise MalformedEnvelope("the body is an AMQP 1.0 value or sequence; it must be one data section: bytes")
+        raise MalformedEnvelope("the body is an AMQP 1.0 value or sequence; send it as a single binary data section")
     if message.message_id is None and _BINARY_MESSAGE_ID in message.headers:
         raise MalformedEnvelope("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
     if job_id is None:
         raise MalformedEnvelope(
-            f"message_id is {message.message_id!r:.140}; it must be the job id, 1-128 of A-Z a-z 0-9 . _ -"
+            f"message_id is {message.message_id!r:.140}; it must be the job id: 1 to 128 letters, digits, dots, "
+            "underscores or hyphens"
         )
     if media_type(message.content_type) not in TYPES:
         raise MalformedEnvelope(f"content_type is {message.content_type!r:.140}; it must be {' or '.join(TYPES)}")

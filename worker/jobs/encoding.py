@@ -66,12 +66,12 @@ def decode_body(body: bytes, encoding: str, limit: int) -> bytes:
         decoded = stream.decompress(body, limit + 1)
     except zlib.error as error:
         raise MalformedEnvelope(
-            f"content_encoding is {encoding}, but the body is not a valid stream of it: {error}"
+            f"content_encoding is {encoding}, but the body cannot be decompressed: {error}"
         ) from None
     if len(decoded) > limit:
         raise _too_large(encoding, limit)
     if not stream.eof:
-        raise MalformedEnvelope(f"content_encoding is {encoding}, but the body ends within the stream")
+        raise MalformedEnvelope(f"content_encoding is {encoding}, but the compressed body is truncated")
     if stream.unused_data:  # With many members, each would copy all those after it.
         extra = len(stream.unused_data)
         raise MalformedEnvelope(
@@ -88,5 +88,5 @@ def _bits(stream: bytes, encoding: str) -> int:
 
 
 def _too_large(encoding: str, limit: int) -> TooLarge:
-    detail = f"the body, decoded from {encoding}, has more than {limit} bytes, which is the limit"
+    detail = f"after {encoding} decompression, the body exceeds the limit of {limit} bytes"
     return TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=limit)])

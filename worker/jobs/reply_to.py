@@ -25,8 +25,9 @@ def refuse_reply_to(reply_to: str | None, user_id: str | None) -> MalformedEnvel
     if own and reply_to.startswith(own) and _NAME.fullmatch(reply_to, len(own)) and len(reply_to) <= _MAX_QUEUE_NAME:
         return None
     return MalformedEnvelope(
-        f"reply_to {reply_to!r:.140} is refused: use direct reply-to, a queue the broker named (amq.gen-…, "
-        f"amq.dyn-…), or {_USER_QUEUE}<user>.<name> with user_id set to <user>, and no dot in <name>"
+        f"reply_to {reply_to!r:.140} is not allowed. Use direct reply-to, a server-named queue (amq.gen-…, "
+        f"amq.dyn-…), or a queue {_USER_QUEUE}<user>.<name>. For the last, user_id must be <user>, and <name> must "
+        "not contain a dot"
     )
 
 

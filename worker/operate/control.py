@@ -46,7 +46,7 @@ log = structlog.get_logger(__name__)
 MAX_COMMAND_BYTES: Final = 4096
 _REMEMBERED: Final = 1000
 _NO_USER: Final = (
-    "a message without the AMQP property user_id may not command this worker: set it to the name of your login, "
+    "the command lacks the AMQP property user_id, so it may not command this worker: set user_id to your user name, "
     "which must be in HEIMDALL_CONTROL_USERS"
 )
 
@@ -158,7 +158,7 @@ class Control:
         if message.user_id not in self._users:
             return self._reply(None, ok=False, detail=f"user {message.user_id!r} may not command this worker")
         if len(message.body) > MAX_COMMAND_BYTES:
-            return self._reply(None, ok=False, detail=f"a command has at most {MAX_COMMAND_BYTES} bytes")
+            return self._reply(None, ok=False, detail=f"the command exceeds the limit of {MAX_COMMAND_BYTES} bytes")
         try:
             command = COMMAND.validate_json(message.body)
         except ValidationError as error:

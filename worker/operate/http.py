@@ -91,8 +91,8 @@ class HttpServer:
             self._server = await self._listen(host, port)
         except (OSError, UnicodeError) as error:  # UnicodeError: the host is not a valid host name.
             raise SettingRefused(
-                f"HEIMDALL_HTTP_HOST {host!r}, HEIMDALL_HTTP_PORT {port}: {error}; "
-                "they must be an address of this machine and a free port"
+                f"cannot listen on HEIMDALL_HTTP_HOST {host!r}, HEIMDALL_HTTP_PORT {port} ({error}): choose an "
+                "address of this machine, and a free port"
             ) from error
         bound_port = int(self._server.sockets[0].getsockname()[1])
         log.info("http.listening", host=host, port=bound_port)

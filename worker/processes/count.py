@@ -54,7 +54,7 @@ def count_processes(settings: Settings) -> int:
     if count > 1 and needed > limit:
         raise SettingRefused(
             f"HEIMDALL_PROCESSES {count} x HEIMDALL_MEMORY_BUDGET_BYTES {settings.memory_budget_bytes}, plus the "
-            f"worker's own memory, is {needed} bytes; {limit} are available: lower one of them"
+            f"worker's own memory, is {needed} bytes; only {limit} are available: lower one of these settings"
         )
     if count > (cores := usable_cores()):
         log.warning("processes.more_than_cores", processes=count, cores=cores)

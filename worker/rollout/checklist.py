@@ -87,9 +87,12 @@ def check(evidence: Evidence) -> list[Point]:
     agreement = list(_agreement(figures))
     is_proven = all(point.state == "pass" for point in beacons)
     if is_proven and (evidence.expects_change or _is_more_accurate(figures, production)):
-        agreement = [_excused(point, "skipped", "the beacons overrule this") for point in agreement]
+        agreement = [
+            _excused(point, "skipped", "ignored, because the beacons show that this version is accurate")
+            for point in agreement
+        ]
     elif evidence.expects_change:
-        remark = f"a change is expected, so only {BEACON_FIXES} beacon fixes can decide"
+        remark = f"different fixes are expected, so deciding needs {BEACON_FIXES} fixes of beacons"
         agreement = [_excused(point, "unknown", remark) for point in agreement]
     elif is_proven:
         agreement = [point._replace(state="skipped") if point.state == "unknown" else point for point in agreement]
@@ -123,12 +126,14 @@ def _state(*, fails: bool) -> State:
 def _samples(figures: Figures) -> Point:
     compared = figures["compared_count"] + figures["compared_no_fix_count"] + figures["rescued_count"]
     count = max(compared, figures["inference_count"])
-    return Point("samples", "pass" if count >= SAMPLES else "unknown", f"it has run on {count:,}; {SAMPLES} are needed")
+    return Point(
+        "samples", "pass" if count >= SAMPLES else "unknown", f"it has run on {count:,} samples; {SAMPLES} are needed"
+    )
 
 
 def _failures(figures: Figures) -> Point:
     count = figures["rescued_count"] + figures["compared_no_fix_count"]
-    return Point("failures", _state(fails=count > 0), f"it gave no fix {count:,} times where production did")
+    return Point("failures", _state(fails=count > 0), f"it failed on {count:,} samples that production located")
 
 
 def _errors(figures: Figures, production: Figures) -> Point:
@@ -155,7 +160,11 @@ def _agreement(figures: Figures) -> Iterator[Point]:
     """Yield the points that compare the version's fixes with production's."""
     places, rate, median = figures["compared_places"], figures["contradiction_rate"], figures["distance_p50_sigmas"]
     has_places = places >= PLACES
-    yield Point("places", "pass" if has_places else "unknown", f"compared at {places:,}; {PLACES} are needed")
+    yield Point(
+        "places",
+        "pass" if has_places else "unknown",
+        f"compared at {places:,} transmitter positions; {PLACES} are needed",
+    )
     if rate is None:
         return
     offset, width = figures["mean_offset_sigmas"], figures["width_ratio_p50"]
@@ -163,10 +172,14 @@ def _agreement(figures: Figures) -> Iterator[Point]:
     is_too_narrow = width < 1 / WIDER and median < _CREDIBLE * least_sigmas
     contradictions = f"{_percent(rate)} of its fixes contradict production's; the limit is {_percent(CONTRADICTIONS)}"
     distance = (
-        f"its fixes are {figures['distance_p50_m']:,.0f} m or {median:.2f} sigmas from production's (limit "
-        f"{MEDIAN_SIGMAS:g}), and {offset:.2f} sigmas to one side (limit {MEAN_OFFSET_SIGMAS:g})"
+        f"the median distance from production's fixes is {figures['distance_p50_m']:,.0f} m, or {median:.2f} sigmas "
+        f"(limit {MEDIAN_SIGMAS:g}); the systematic offset is {offset:.2f} sigmas (limit {MEAN_OFFSET_SIGMAS:g})"
     )
-    remark = ", for nearly the same fixes" if is_too_narrow else f"; the limit is {WIDER:g}"
+    remark = (
+        ", which is overconfident, because the fixes are nearly the same"
+        if is_too_narrow
+        else f"; the limit is {WIDER:g}"
+    )
     findings = {
         "contradictions": (rate > CONTRADICTIONS, contradictions),
         "distance": (median > MEDIAN_SIGMAS or offset > MEAN_OFFSET_SIGMAS, distance),
@@ -197,14 +210,14 @@ def _beacon_coverage(figures: Figures) -> Point:
     count, coverage = figures["truth_count"], figures["truth_coverage95"]
     if coverage is None:
         return Point("beacon coverage", "skipped", "no beacons")
-    detail = f"{_percent(coverage)} of its 95 % ellipses hold the beacon; {_percent(COVERAGE)} are needed"
+    detail = f"{_percent(coverage)} of its 95 % ellipses contain the beacon; {_percent(COVERAGE)} are needed"
     if count >= BEACON_FIXES:
         return Point("beacon coverage", _state(fails=coverage < COVERAGE), detail)
     return _of_few_beacons("beacon coverage", detail, fails=bdtr(round(coverage * count), count, COVERAGE) < _UNLIKELY)
 
 
 def _of_few_beacons(name: str, detail: str, *, fails: bool) -> Point:
-    return Point(name, "fail", detail) if fails else Point(name, "skipped", f"{detail}; too few fixes to pass on")
+    return Point(name, "fail", detail) if fails else Point(name, "skipped", f"{detail}; too few fixes to decide")
 
 
 def _percent(share: float) -> str:

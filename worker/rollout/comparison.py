@@ -180,13 +180,13 @@ _CHECKS: Final = (
         _ellipse_too_small,
         0.7,
         per_place=True,
-        findings={"its 95 % ellipse missed the truth and production's did not": _covers_less},
+        findings={"its 95 % ellipse missed the ground truth, while production's contained it,": _covers_less},
     ),
     _Check(
         _ellipse_too_large,
         0.6,
         per_place=True,
-        findings={"its ellipse was far larger than its error and than production's": lambda _: True},
+        findings={"its ellipse was far larger than both its error and production's ellipse": lambda _: True},
     ),
     _Check(
         _gross_error,
@@ -194,7 +194,7 @@ _CHECKS: Final = (
         per_place=False,
         findings={
             "its error clearly exceeded production's": _errs_more,
-            "its ellipse missed the truth by far": _covers_less_without_erring_less,
+            "the ground truth was far outside its ellipse": _covers_less_without_erring_less,
         },
     ),
 )
@@ -257,7 +257,7 @@ class Comparison:
         finding = next((text for text, supported in check.findings.items() if supported(self)), None)
         if finding is None:
             return None
-        count = f"at {losses} of {self.places} places" if check.per_place else f"in {losses} of {self.pairs} fixes"
+        count = f"at {losses} of {self.places} positions" if check.per_place else f"in {losses} of {self.pairs} fixes"
         return f"{finding} {count}; {self.totals}"
 
     @property
@@ -265,8 +265,9 @@ class Comparison:
         """Both versions' mean error and coverage, as text for a verdict."""
         canary_m, production_m = (round(total / max(self.pairs, 1), 1) for total in self.errors_m)
         return (
-            f"over {self.pairs} fixes with a truth, its mean error is {canary_m} m (production: {production_m} m), "
-            f"and its 95 % ellipse held {self.covered[0]} (production: {self.covered[1]})"
+            f"over {self.pairs} fixes with a ground truth, its mean error is {canary_m} m (production: {production_m} "
+            f"m), and its 95 % ellipse contained the ground truth {self.covered[0]} times (production: "
+            f"{self.covered[1]})"
         )
 
 
@@ -301,6 +302,6 @@ class Blunders:
         if self.capital < math.log(ODDS):
             return None
         return (
-            f"it missed the truth by far in {self.canary} of {self.pairs} fixes, "
-            f"and production did so in {self.production}"
+            f"the ground truth was far outside its ellipse in {self.canary} of {self.pairs} fixes (production: "
+            f"{self.production})"
         )

@@ -60,7 +60,7 @@ def _rate(old: ModelContract, new: ModelContract) -> Iterator[str]:
         if new.timing is not None and (reason := new.timing.refuse_rate(before)):
             yield f"all jobs with the sample rate {before:g} Hz ({reason})"
     elif before is not None and after is not None and abs(before - after) > RATE_TOLERANCE * after:
-        yield f"all jobs with the sample rate {before:g} Hz (it takes {after:g} Hz)"
+        yield f"all jobs with the sample rate {before:g} Hz (it needs {after:g} Hz)"
 
 
 def _length(old: ModelContract, new: ModelContract) -> Iterator[str]:

@@ -123,4 +123,4 @@ class Contradictions:
         contradicted = sum(share > _MOST for _, _, share in self.places)
         if contradicted < max(CONTRADICTED_PLACES, CONTRADICTED_SHARE * len(self.places)):
             return None
-        return f"its fixes contradict production's at {contradicted} of {len(self.places)} places"
+        return f"its fixes contradict production's at {contradicted} of {len(self.places)} positions"

@@ -69,11 +69,16 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
             f"register it with `heimdall model register models:/{record.name}/{record.version}`"
         )
     if digest != record.digest:
-        raise ModelRejected(f"the digest of {MODEL_NAME} is {digest}, the registry says {record.digest}")
+        raise ModelRejected(
+            f"the digest of {MODEL_NAME} is {digest}, but the registry records {record.digest}: register the file again"
+        )
     model, contract_bytes = load_model(path, options.session)
     contract = model.contract
     if options.require_golden and not contract.golden:
-        raise ModelRejected("the contract contains no golden vectors: nothing shows that the model computes correctly")
+        raise ModelRejected(
+            "the contract contains no golden vectors, so the model cannot be validated: add some with `heimdall model "
+            "golden`"
+        )
     feeds = check_golden(model)
     max_batch_size = contract.limited(options.max_batch_size)
     warm_up(model, max_batch_size)

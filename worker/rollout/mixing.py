@@ -83,10 +83,12 @@ def _run(model: Model, items: list[Tensors], size: int) -> list[Outputs]:
     try:
         outputs = model.session.run(model.contract.outputs, feed)
     except RuntimeError as error:
-        raise ModelRejected(f"a batch of {size} of the golden vectors' items fails: {error}") from error
+        raise ModelRejected(f"the model fails on a batch of {size} golden items: {error}") from error
     if any(values.shape[:1] != (size,) for values in outputs.values()):
         shapes = {name: list(values.shape) for name, values in outputs.items()}
-        raise ModelRejected(f"a batch of {size} is answered with the shapes {shapes}: a row per item is needed")
+        raise ModelRejected(
+            f"for a batch of {size}, the outputs have the shapes {shapes}, but each must have one row per item"
+        )
     return [{name: values[row] for name, values in outputs.items()} for row in range(size)]
 
 
@@ -99,9 +101,9 @@ def _compare(model: Model, alone: Outputs, batched: Outputs, size: int) -> None:
         if not np.all(excess <= 1.0):  # NaN must fail, too.
             raise ModelRejected(
                 f"the model mixes the items of a batch: output {name!r} of a golden vector's item is "
-                f"{expected.ravel()[:3].tolist()} alone and {got.ravel()[:3].tolist()} in a batch of {size}; export it "
-                "in eval mode with a dynamic batch axis, without a reshape to a fixed batch, and with static instead "
-                "of dynamic quantisation; or write max_batch: 1 into its contract"
+                f"{expected.ravel()[:3].tolist()} alone and {got.ravel()[:3].tolist()} in a batch of {size}. Export "
+                "it in eval mode with a dynamic batch axis, and avoid dynamic quantisation and reshapes to a fixed "
+                "batch size. Alternatively, set max_batch to 1 in its contract"
             )
 
 

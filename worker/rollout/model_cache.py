@@ -114,13 +114,14 @@ class ModelCache:
             Unavailable: no readable rollout is saved.
         """
         if self._home is None:
-            raise Unavailable("no last-known roll-out is kept: HEIMDALL_STATE_DIR is not set")
+            raise Unavailable("no model is cached, because HEIMDALL_STATE_DIR is not set")
         try:
             document = dict(orjson.loads((self._home / _ROLLOUT).read_bytes()))
             if (version := document.get("format_version", 1)) > _FORMAT_VERSION:
                 raise Unavailable(
-                    f"no last-known roll-out: {self._home / _ROLLOUT} has format version {version}, from a later "
-                    f"release; this one reads up to {_FORMAT_VERSION}, and needs the registry to start"
+                    f"the cached models cannot be used: {self._home / _ROLLOUT} has format version {version}, from a "
+                    f"later release. This release reads up to version {_FORMAT_VERSION}, so it needs the registry to "
+                    "start"
                 )
             canary, shadow = (
                 VersionRecord(**part) if part else None for part in (document["canary"], document["shadow"])
@@ -128,7 +129,7 @@ class ModelCache:
             weight, expects_change = float(document["canary_weight"]), is_change_expected(canary)
             return Rollout(VersionRecord(**document["primary"]), canary, weight, shadow, expects_change)
         except (OSError, ValueError, TypeError, LookupError) as error:
-            raise Unavailable(f"no last-known roll-out: {type(error).__name__}: {error}") from error
+            raise Unavailable(f"no cached model can be used: {type(error).__name__}: {error}") from error
 
     def _cache_path(self, record: VersionRecord) -> Path | None:
         if self._home is None or record.digest is None:

@@ -209,14 +209,16 @@ def describe(rollout: Rollout[VersionRecord]) -> str:
 def _primary(view: RegistryView) -> VersionRecord:
     record = view.records.get(view.aliases.get(PRODUCTION, ""))
     if record is None:
-        raise ModelRejected(f"the registry names no version for {PRODUCTION}: point that alias to the one to serve")
+        raise ModelRejected(
+            f"no model version has the alias `{PRODUCTION}`: set it with `heimdall ctl promote VERSION`"
+        )
     if not record.failed:
         return record
     previous = version_before(view)
     if previous is None:
         raise ModelRejected(
-            f"version {record.version} of production has failed ({record.tags[FAILED_TAG]}), "
-            "and no version before it can take its place"
+            f"the production version {record.version} has failed ({record.tags[FAILED_TAG]}), and no earlier version "
+            "can replace it: promote a working version"
         )
     return previous
 

@@ -74,7 +74,7 @@ class Installer:
         optional = [await self._load_optional(plan.canary, failed), await self._load_optional(plan.shadow, failed)]
         # Loading can take minutes. The plan must not reinstate a version that has failed in the meantime.
         if (reason := self._failures.reason(primary.label)) is not None:
-            raise ModelRejected(f"version {primary.label} of production failed during the change: {reason}")
+            raise ModelRejected(f"the production version {primary.label} failed during the change: {reason}")
         if self.at_fault:  # Failures are counted per object, so a copy gives a retried version a clean record.
             primary = replace(primary)
         canary, shadow = (
@@ -300,7 +300,7 @@ class Swapper:
             self._source.forget_refusals()
             record = await asyncio.to_thread(self._source.registry.find, version)
             await self._source.prepare(replace(record, alias=PRODUCTION), self._models.current)
-        return f"version {version} is proven and ready"
+        return f"version {version} is validated and ready"
 
     async def load_previous(self) -> ModelVersion | None:
         """Load the version that a rollback would restore. Return None if there is none or it cannot be loaded."""

@@ -79,7 +79,7 @@ class Installation:
         for resource, raised in self.stack.broker.alarm_changes():
             alarm = f"RabbitMQ's {resource} alarm"
             self.tell(
-                f"{alarm} is on: it takes no jobs until more {_FREE[resource]} is free"
+                f"{alarm} is on, so it accepts no jobs until more {_FREE[resource]} is free"
                 if raised
                 else f"{alarm} is over"
             )
@@ -92,8 +92,8 @@ class Installation:
         if time.monotonic() < self._restarted_at.get(name, -math.inf) + _STAYS_UP_S:
             home = self.stack.directory / name.lower()
             where = f"; its log is below {home}" if any(home.rglob("*.log")) else ""
-            raise LocalStackError(f"{name} has ended twice within {_STAYS_UP_S:g} s{where}")
-        self.tell(f"{name} has ended, and is started again")
+            raise LocalStackError(f"{name} has stopped twice within {_STAYS_UP_S:g} s{where}")
+        self.tell(f"{name} has stopped, and is being restarted")
         server.start()
         self._restarted_at[name] = time.monotonic()
         self.tell(f"{name} is running again")
@@ -127,7 +127,7 @@ def running(
         if password is None:
             say(
                 "note: this folder is from Heimdall 0.3.0, so its servers have no password, and other users of this "
-                f"machine can use them. A new folder gets one: to begin anew, move {data} aside."
+                f"machine can use them. To start afresh with a password, move {data} aside."
             )
 
         def home(name: str) -> Home | None:
@@ -257,7 +257,7 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 def _describe_other(folder: Path) -> str:
-    text = f"one is already running, as process {(folder / LOCK).read_text().strip()}"
+    text = f"`heimdall up` is already running, as process {(folder / LOCK).read_text().strip()}"
     with suppress(OSError, ValueError, LookupError):
         text += f", with its map at {json.loads((folder / STATE).read_bytes())['urls']['map']}"
     return f"{text}; use it, or stop it first"

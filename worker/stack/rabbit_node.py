@@ -76,7 +76,7 @@ class Programs:
         )
         if found := re.search(r"^\d+\.\d+\S*", printed.stdout, re.MULTILINE):
             return found[0]
-        raise LocalStackError(f"the RabbitMQ in {self.scripts} does not tell its version; try --servers conda-forge")
+        raise LocalStackError(f"the RabbitMQ in {self.scripts} does not report its version; try --servers conda-forge")
 
 
 class RabbitNode(SignalledProcess):

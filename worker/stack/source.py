@@ -40,7 +40,7 @@ def choose(package: str, *, installed: bool, forced: Source | None = None, prefe
     if forced is Source.INSTALLED and not installed:
         raise MissingProgram(f"installed servers were asked for, but {package} is not installed")
     if forced is Source.CONTAINERS and not containers.engine_answers():
-        raise MissingProgram("containers were asked for, but no Docker engine answers this user")
+        raise MissingProgram("containers were asked for, but Docker is not running, or this user may not access it")
     return forced
 
 

@@ -38,14 +38,17 @@ _PROBE_INTERVAL = 0.5
 _NO_EVICTION: Final = "noeviction"
 _NO_CLUSTER: Final = "this is a Redis Cluster: its URL must start with redis+cluster://"
 _REMEDIES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
-    (AuthenticationError, "correct user and password in HEIMDALL_REDIS_URL, or the login in Redis"),
-    ("max number of clients", "raise its maxclients, or close unused connections (see `CLIENT LIST`)"),
+    (AuthenticationError, "correct the user name and the password in HEIMDALL_REDIS_URL, or create that user in Redis"),
+    ("max number of clients", "raise Redis's maxclients, or close unused connections (see `CLIENT LIST`)"),
     (ClusterError, "the Redis Cluster does not serve all its slots: see `CLUSTER INFO`"),
     (MovedError, _NO_CLUSTER),
     (ClusterCrossSlotError, _NO_CLUSTER),
-    ("NOREPLICAS", "the primary has no replica in step, which min-replicas-to-write demands: start one"),
-    (ReadOnlyError, "this is a replica: the URL must be that of the primary, or start with redis+sentinel://"),
-    (NoPermissionError, "grant the login the permissions of `worker` in deploy/redis/users.acl"),
+    (
+        "NOREPLICAS",
+        "the primary rejects writes, because too few replicas are in sync (min-replicas-to-write): start a replica",
+    ),
+    (ReadOnlyError, "this server is a read-only replica: use the primary's URL, or a redis+sentinel:// URL"),
+    (NoPermissionError, "grant this user the permissions of `worker`, as listed in deploy/redis/users.acl"),
     (OutOfMemoryError, "Redis is full: raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"),
 )
 """Suggested fixes for known Redis errors. Each error is matched by its exception type or by part of its message."""

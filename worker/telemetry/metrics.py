@@ -220,28 +220,38 @@ class Metrics:
     )
     receiver_participation = gauge(
         "heimdall_receiver_participation_ratio",
-        "Share of the recent jobs within its reach that include it.",
+        "Fraction of the recent jobs within a receiver's range that include it.",
         "receiver",
     )
     receiver_detection = gauge(
-        "heimdall_receiver_detection_ratio", "Share of its recent jobs in which it detects the signal.", "receiver"
+        "heimdall_receiver_detection_ratio",
+        "Fraction of a receiver's recent jobs in which it detects the signal.",
+        "receiver",
     )
     receiver_exclusion = gauge(
-        "heimdall_receiver_exclusion_ratio", "Share of its recent jobs whose fix was made without it.", "receiver"
+        "heimdall_receiver_exclusion_ratio",
+        "Fraction of a receiver's recent jobs in which it was excluded from the fix.",
+        "receiver",
     )
     receiver_level = gauge(
         "heimdall_receiver_level_decibels",
-        "Its recent level above what the other receivers and its distance from the fix suggest.",
+        "A receiver's recent signal level minus the level expected from its distance and the other receivers.",
         "receiver",
     )
     receiver_residual = gauge(
-        "heimdall_receiver_residual_seconds", "Median of its recent timing residuals. Positive means late.", "receiver"
+        "heimdall_receiver_residual_seconds",
+        "Median of a receiver's recent timing residuals. Positive means late.",
+        "receiver",
     )
     receiver_fault = gauge(
-        "heimdall_receiver_fault", "1 while a receiver is dead, or departs from its own past.", "receiver", "kind"
+        "heimdall_receiver_fault",
+        "1 while a receiver is dead, or deviates from its usual behaviour.",
+        "receiver",
+        "kind",
     )
     receivers_unfollowed = counter(
-        "heimdall_unfollowed_readings", "Readings that were left out because too many receivers are followed already."
+        "heimdall_unfollowed_readings",
+        "Receiver measurements that were dropped because the limit of tracked receivers is reached.",
     )
     model = gauge("heimdall_model_info", "1 for each serving model version.", "name", "version", "alias")
     providers = gauge(

@@ -26,40 +26,103 @@ _OF_RECORDINGS: Final = (
     "--time --band --capture --each-capture --start --duration --samples --part"
 )
 RULES: Final = (
-    Rule("locate calibrate", _OF_RECORDINGS, "it is for recordings", not_with="--arrivals", is_harmless=True),
-    Rule("locate", "--window-ms", "it is for recordings", not_with="--arrivals"),
-    Rule("locate", "--all", "a table of times of arrival has no band", not_with="--arrivals"),
-    Rule("locate", "--stationary", "it pools time stamps, and gains nothing on IQ", needs="--arrivals"),
+    Rule(
+        "locate calibrate", _OF_RECORDINGS, "it applies only to IQ recordings", not_with="--arrivals", is_harmless=True
+    ),
+    Rule("locate", "--window-ms", "it applies only to IQ recordings", not_with="--arrivals"),
+    Rule("locate", "--all", "it searches a band, which needs IQ recordings", not_with="--arrivals"),
+    Rule("locate", "--stationary", "it pools timestamps, and cannot improve a fix from IQ", needs="--arrivals"),
     Rule("locate", "--stationary", "tracks are for transmitters that move", not_with="--tracks"),
-    Rule("locate", "--watch", "for a stream of time stamps, give --arrivals -", not_with="--arrivals"),
-    Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", "--arrivals", is_harmless=True),
-    Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),
-    Rule("locate publish", "--height-sigma", "give both, such as --height 10km", needs="--height --arrivals"),
+    Rule("locate", "--watch", "to follow a stream of timestamps, pipe it into --arrivals -", not_with="--arrivals"),
+    Rule(
+        "locate calibrate",
+        "--tick-rate --counter-period",
+        "it applies only to tables of timestamps",
+        "--arrivals",
+        is_harmless=True,
+    ),
+    Rule("locate publish", "--min-snr", "it sets the threshold of the search for all transmitters", needs="--all"),
+    Rule(
+        "locate publish", "--height-sigma", "also give the height, such as --height 10km", needs="--height --arrivals"
+    ),
     Rule("locate", "--window-ms", "choose one", not_with="--all"),
-    Rule("locate publish", "--truth", "it is the place of one transmitter", not_with="--all"),
-    Rule("locate", "--job-id", "it names one job", not_with="--watch"),
-    Rule("locate", "--each-capture", "that takes one capture of a recording", not_with="--capture --job-id --watch"),
-    Rule("locate", "--journal", "it records the groups of a watched folder", needs="--watch"),
+    Rule("locate publish", "--truth", "a ground truth is the position of a single transmitter", not_with="--all"),
+    Rule("locate", "--job-id", "a job id names a single job", not_with="--watch"),
+    Rule(
+        "locate",
+        "--each-capture",
+        "that option uses only one capture of a recording",
+        not_with="--capture --job-id --watch",
+    ),
+    Rule(
+        "locate", "--journal", "the journal records which files of a watched folder have been located", needs="--watch"
+    ),
     Rule("locate", "--duration", "choose one", not_with="--samples"),
-    Rule("calibrate", "--height --height-sigma --propagation", "give the height in --at", is_harmless=True),
-    Rule("locate", "--wait --together", "it is for watched folders", needs="--watch", is_harmless=True),
-    Rule("publish", "--wait", "it is for files that are combined", needs="--together", is_harmless=True),
-    Rule("publish", "--claims-above", "there is no store", needs="--claims", is_harmless=True),
-    Rule("locate publish", "--ci16 --ask", "each emission is a small job", not_with="--all", is_harmless=True),
+    Rule(
+        "calibrate",
+        "--height --height-sigma --propagation",
+        "give the reference's height as the third value of --at",
+        is_harmless=True,
+    ),
+    Rule("locate", "--wait --together", "it applies only to watched folders", needs="--watch", is_harmless=True),
+    Rule(
+        "publish",
+        "--wait",
+        "it sets how long to wait for the other receivers' files",
+        needs="--together",
+        is_harmless=True,
+    ),
+    Rule(
+        "publish",
+        "--claims-above",
+        "it sets the size above which jobs go to the claim-check store",
+        needs="--claims",
+        is_harmless=True,
+    ),
+    Rule(
+        "locate publish",
+        "--ci16 --ask",
+        "each emission is sent as a small job of its own",
+        not_with="--all",
+        is_harmless=True,
+    ),
     Rule(
         "locate evaluate",
         "--amqp-url --timeout --concurrency --priority",
-        "no worker is asked",
+        "this process locates, without a broker or a worker",
         "",
         "--local --model",
         True,
     ),
-    Rule("locate evaluate", "--routing-key", "it chooses the workers of a model", not_with="--local --model"),
-    Rule("evaluate", "--contract", "workers use the contract of their version", needs="--model --local"),
-    Rule("evaluate", "--tracking-uri", "it is for a model in MLflow", needs="--model", is_harmless=True),
-    Rule("locate", "--truth", "it is for workers; --mark shows a fix's distance", "", "--local --model", True),
-    Rule("locate follow result", "--stale", "it is for Cursor on Target", needs="--cot", is_harmless=True),
-    Rule("locate follow result", "--shared-error", "it is for tracks", needs="--tracks", is_harmless=True),
+    Rule(
+        "locate evaluate",
+        "--routing-key",
+        "it selects workers, but this process locates without them",
+        not_with="--local --model",
+    ),
+    Rule(
+        "evaluate",
+        "--contract",
+        "workers use the contract of the model version that they serve",
+        needs="--model --local",
+    ),
+    Rule("evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True),
+    Rule(
+        "locate",
+        "--truth",
+        "only workers use a ground truth; to see a fix's distance from a known position, give --mark",
+        "",
+        "--local --model",
+        True,
+    ),
+    Rule(
+        "locate follow result",
+        "--stale",
+        "it sets the lifetime of Cursor on Target events",
+        needs="--cot",
+        is_harmless=True,
+    ),
+    Rule("locate follow result", "--shared-error", "it applies only to tracks", needs="--tracks", is_harmless=True),
 )
 
 
@@ -83,7 +146,7 @@ def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool
             continue
         else:
             where = "here"
-        verdict = "has no effect" if rule.is_harmless else "does not apply"
+        verdict = "has no effect" if rule.is_harmless else "cannot be used"
         for name in rule.options.split():
             if name in given and name not in named:
                 named.add(name)

@@ -26,7 +26,7 @@ class BackendOptions:
     local: Annotated[bool, option("--local", "Locate without a broker; needs the extra `local`.")] = False
     model: Annotated[
         Path | None,
-        option("--model FILE", "An ONNX model with a contract; default: the built-in one. Implies --local."),
+        option("--model FILE", "An ONNX model file with its contract. Default: the built-in model. Implies --local."),
     ] = None
 
     @property

@@ -19,4 +19,7 @@ class BandOptions:
             "Locate every transmitter, not only the strongest. --band limits the search; --watch monitors a band.",
         ),
     ] = False
-    min_snr_db: Annotated[float | None, _option("--min-snr DB", "With --all: leave out weaker emissions.")] = None
+    min_snr_db: Annotated[
+        float | None,
+        _option("--min-snr DB", "With --all: ignore emissions whose signal-to-noise ratio is below this, in dB."),
+    ] = None

@@ -29,17 +29,22 @@ _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
 class FileOptions:
     """Unparsed command-line options that supply metadata which the recordings lack."""
 
-    rx: Annotated[list[str] | None, _receivers("--rx ID=LAT,LON[,ALT]", "A receiver; repeatable, one per channel.")] = (
-        None
-    )
+    rx: Annotated[
+        list[str] | None,
+        _receivers("--rx ID=LAT,LON[,ALT]", "A receiver's name and position. Repeat it for each channel."),
+    ] = None
     receivers: Annotated[
-        Path | None, _receivers("--receivers FILE", "CSV with the columns name, latitude and longitude, or GeoJSON.")
+        Path | None,
+        _receivers(
+            "--receivers FILE",
+            "Receiver table: a CSV file with the columns name, latitude and longitude, or a GeoJSON file.",
+        ),
     ] = None
     time_sigma: Annotated[
         str | None,
         _receivers(
             "--time-sigma DURATION",
-            "Standard deviation of the clock error, such as 100ns, for receivers without their own.",
+            "Standard deviation of the clock error, such as 100ns. Used for receivers that do not state one.",
         ),
     ] = None
     rate: Annotated[str | None, _raw("--rate --sample-rate RATE", "Sample rate: 2.4M, 50k.")] = None
@@ -48,32 +53,44 @@ class FileOptions:
     channels: Annotated[
         int | None, _raw("--channels N", "Number of interleaved channels; default: one per receiver.", min=1)
     ] = None
-    time: Annotated[str | None, _raw("--time TIME", "Time of the first sample, RFC 3339, up to nanoseconds.")] = None
+    time: Annotated[
+        str | None, _raw("--time TIME", "Time of the first sample, such as 2026-01-01T12:00:00.123456789Z.")
+    ] = None
     bits: Annotated[
         int | None,
-        _raw("--bits N", "Significant bits of integer samples: 12 for sc16_q11; default: all.", min=2, max=32),
+        _raw(
+            "--bits N",
+            "Number of significant bits in integer samples, such as 12 for sc16_q11. Default: all.",
+            min=2,
+            max=32,
+        ),
     ] = None
     verify: Annotated[bool, _raw("--verify", "Require valid SHA-512 hashes of SigMF datasets.")] = False
     band: Annotated[
         str | None,
         _transmitter(
-            "--band LOW:HIGH", "Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: detected."
+            "--band LOW:HIGH",
+            "The signal's band, as frequencies (145.506M:145.519M) or as offsets from the centre frequency (-5k:+5k). "
+            "Default: detected automatically.",
         ),
     ] = None
     propagation: Annotated[
         str | None,
         _transmitter(
-            "--propagation PATH", "ground, sky or line_of_sight; default: by frequency, distances and heights."
+            "--propagation PATH",
+            "How the signal travels: ground, sky or line_of_sight. Default: chosen from the frequency, distances and "
+            "heights.",
         ),
     ] = None
     height: Annotated[
         str | None,
         _transmitter(
-            "--height LENGTH", "Height above the ellipsoid, such as 10km. For a sky wave, the reflection height."
+            "--height LENGTH",
+            "The transmitter's height above the ellipsoid, such as 10km. For a sky wave, the reflection height.",
         ),
     ] = None
     height_sigma: Annotated[
-        str | None, _transmitter("--height-sigma LENGTH", "Standard deviation of the height: 3km.")
+        str | None, _transmitter("--height-sigma LENGTH", "Standard deviation of the height, such as 3km.")
     ] = None
 
     def reading(self) -> ReadOptions:
@@ -100,7 +117,7 @@ class FileOptions:
         """Parse `--rx`, or read `--receivers`. Raises CaptureError if they are not valid."""
         receivers = given_receivers(self.rx or [], self.receivers)
         if self.time_sigma and receivers and all(receiver.time_sigma_ns is not None for receiver in receivers):
-            logger.warning("warning: --time-sigma has no effect: every receiver's own time_sigma_ns comes first")
+            logger.warning("warning: --time-sigma has no effect, because every receiver states its own time_sigma_ns")
         return receivers
 
     def transmitter(self) -> Transmitter | None:

@@ -94,7 +94,7 @@ class LazyCommands(typer.core.TyperGroup):
         try:
             command = typer.main.get_command(source.load())
         except ImportError as error:
-            return _refusal(f"heimdall {name} needs more than the client ({error}): {_remedy(source)}")
+            return _refusal(f"heimdall {name} needs packages that are not installed ({error}): {_remedy(source)}")
         command.name = name
         for parameter in command.params:
             if parameter.name in _COMPLETION:  # They work, but belong to the help of `heimdall` itself.

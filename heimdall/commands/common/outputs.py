@@ -27,7 +27,9 @@ class OutputOptions:
     mark: Annotated[
         list[str] | None,
         p.output(
-            "--mark NAME=LAT,LON", "A known position to compare each fix with (X,Y for local metres); repeatable."
+            "--mark NAME=LAT,LON",
+            "A known position; its distance from each fix is shown. Use NAME=X,Y for receivers in local coordinates. "
+            "Repeatable.",
         ),
     ] = None
     csv: Annotated[bool, p.output("--csv", "Print a table for a spreadsheet, pandas or QGIS.")] = False
@@ -46,7 +48,7 @@ class OutputOptions:
         float,
         p.output(
             "--shared-error SHARE",
-            "For --tracks: the share of a fix's variance that averaging cannot remove.",
+            "With --tracks: the fraction of a fix's error variance that consecutive fixes have in common, from 0 to 1.",
             min=0,
             max=1,
         ),
@@ -89,7 +91,9 @@ class OutputOptions:
         """
         form = self.form
         if meant := [name for name in files if name.lower().endswith(f".{form}") and not Path(name).exists()]:
-            raise CaptureError(f"--{form} takes no file, but prints its output: write --{form} > {meant[0]}")
+            raise CaptureError(
+                f"--{form} takes no file name, because it prints to standard output: write --{form} > {meant[0]}"
+            )
         for text in self.mark or ():
             try:
                 parse_mark(text, frame_of(receivers or ()))
@@ -99,6 +103,6 @@ class OutputOptions:
         if self.map_file is None:
             return
         if self.map_file.suffix.lower() not in {".html", ".htm"}:  # It may be the first recording.
-            raise CaptureError(f"--map {self.map_file}: the name of the page must end in .html")
+            raise CaptureError(f"--map {self.map_file}: the file name must end in .html")
         if not self.map_file.parent.is_dir():
             raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")

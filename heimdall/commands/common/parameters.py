@@ -32,7 +32,7 @@ def check_http(url: str | None) -> str | None:
     except ValueError as error:
         raise typer.BadParameter(f"it {error}") from None
     if parsed.scheme not in {"http", "https"} or not parsed.host:
-        raise typer.BadParameter("it must be http://host:port, or https://")
+        raise typer.BadParameter("it must be a URL such as http://host:port or https://host:port")
     return url
 
 
@@ -45,51 +45,64 @@ Files = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="FILE",
-        help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ or another of `heimdall formats`; - for stdin.",
+        help=(
+            "Recordings: WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ, or any format that `heimdall formats` lists. "
+            "Use - for standard input."
+        ),
     ),
 ]
-URL_HELP = "URL of RabbitMQ; for a cluster several, separated by spaces."
+URL_HELP = "URL of RabbitMQ. For a cluster, give several URLs separated by spaces."
 Url = Annotated[str, broker("--amqp-url --url URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
-ROUTING_KEY_HELP = "The HEIMDALL_ROUTING_KEY of the workers to ask, such as localize.vhf for a second model."
+ROUTING_KEY_HELP = "Send jobs to the workers with this HEIMDALL_ROUTING_KEY, such as localize.vhf."
 RoutingKey = Annotated[str, broker("--routing-key KEY", ROUTING_KEY_HELP)]
 Confidence = Annotated[
     list[float] | None, broker("--confidence LEVEL", "Confidence level of an ellipse, such as 0.95; repeatable.")
 ]
-Session = Annotated[str | None, broker("--session ID", "Groups the fixes of one source.")]
+Session = Annotated[str | None, broker("--session ID", "A label that groups the fixes of one transmitter.")]
 Truth = Annotated[
     str | None,
     broker(
         "--truth LAT,LON",
-        "Ground truth on which the workers score their models (X,Y for local metres). "
-        "Append ,sigma=50m if it is uncertain.",
+        "The transmitter's true position, which workers use to measure their models' accuracy. Use X,Y for receivers "
+        "in local coordinates. Append ,sigma=50m if it is uncertain.",
     ),
 ]
 Within = Annotated[
     str | None,
     panel("What is known of the transmitter")(
         "--within [LAT,LON,]RADIUS",
-        "A circle that contains the transmitter, such as 5km; default centre: that of the receivers.",
+        "Search area: a circle that contains the transmitter, such as 5km. By default, it is centred on the receivers.",
     ),
 ]
 JobPriority = Annotated[
     Literal["urgent", "normal"] | None,  # Importing the alias from `heimdall.wire` would slow down `--help`.
     broker(
         "--priority urgent|normal",
-        "Urgent jobs overtake normal ones. Default: urgent for a lone job of `locate`, otherwise normal.",
+        "Urgent jobs overtake normal ones. Default: urgent if `locate` sends a single job, otherwise normal.",
     ),
 ]
-Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per file, seconds.", min=0.1)]
-JobId = Annotated[str | None, broker("--job-id ID", "Id of the job; repeat one to get its stored outcome.")]
+Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per file, in seconds.", min=0.1)]
+JobId = Annotated[
+    str | None,
+    broker("--job-id ID", "The job's id. Sending the same input with the same id again returns the stored outcome."),
+]
 Resample = Annotated[
     str | None,
-    part("--resample RATE", "Resample to this rate; default: the recording's, or the one that the model needs."),
+    part(
+        "--resample RATE",
+        "Resample to this sample rate. By default, a recording is resampled only if the model needs it.",
+    ),
 ]
 Compact = Annotated[bool, part("--ci16", "Send 16-bit integers, half the size of cf32.")]
 AsJson = Annotated[bool, output("--json", "Print a line of JSON per result.")]
 Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, timings and digests.")]
 
 WindowMs = Annotated[
-    float | None, windows("--window-ms MS", "Length of a window, which becomes a job; default: the whole file.")
+    float | None,
+    windows(
+        "--window-ms MS",
+        "Split the recording into windows of this length, and make each a job. Default: one job per file.",
+    ),
 ]
 
 

@@ -11,7 +11,11 @@ from heimdall.text.quantities import parse_quantity
 
 _option: Final = panel("Timestamps instead of IQ")
 Stationary = Annotated[
-    bool, _option("--stationary", "The transmitters stand still: pool each source's last eight transmissions.")
+    bool,
+    _option(
+        "--stationary",
+        "For transmitters that do not move: combine each one's last eight transmissions for a more accurate fix.",
+    ),
 ]
 
 
@@ -23,15 +27,19 @@ class StampOptions:
         Path | None,
         _option(
             "--arrivals FILE",
-            "Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns, or "
-            "LoRaWAN uplinks (JSON). With -, `locate` answers standard input as it comes.",
+            "Use times of arrival instead of recordings: a CSV table with the columns transmission, receiver and "
+            "arrival_ns, or LoRaWAN uplinks as JSON. With -, `locate` reads a live stream from standard input.",
         ),
     ] = None
     tick_rate: Annotated[
-        str | None, _option("--tick-rate RATE", "Ticks per second of a column arrival_ticks: 12M, 63.8976G.")
+        str | None,
+        _option(
+            "--tick-rate RATE", "Ticks per second of the counter in the column arrival_ticks, such as 12M or 63.8976G."
+        ),
     ] = None
     counter_period: Annotated[
-        str | None, _option("--counter-period PERIOD", "Period after which the timestamps wrap to 0: 40bit, 1s.")
+        str | None,
+        _option("--counter-period PERIOD", "Period after which the timestamps wrap to 0, such as 40bit or 1s."),
     ] = None
 
     def given(self, described: FileOptions) -> Given:

@@ -79,9 +79,9 @@ class ArrivalSpec:
             minimum = max(MIN_SEGMENT, int(2 * self.max_lag_s * sample_rate_hz))
             if segment < minimum:
                 return (
-                    f"max_offset_hz {self.max_offset_hz:g} leaves segments of {segment} samples, and {minimum} are "
-                    f"needed ({MIN_SEGMENT}, and twice max_lag_s): at {sample_rate_hz:g} Hz it may be "
-                    f"{_CYCLES * sample_rate_hz / minimum:.4g}"
+                    f"max_offset_hz {self.max_offset_hz:g} is too large: at a sample rate of {sample_rate_hz:g} Hz, "
+                    f"it may be at most {_CYCLES * sample_rate_hz / minimum:.4g}. It limits a segment to {segment} "
+                    f"samples, but {minimum} are needed (at least {MIN_SEGMENT}, and twice max_lag_s)"
                 )
         return None
 

@@ -60,7 +60,7 @@ def chosen_kernels() -> Kernels:
     except ImportError as error:
         reason = f"the C kernels cannot be loaded: {error}"
     if wanted == "compiled":
-        raise KernelsUnavailable(f"{VARIABLE} is compiled, but {reason}")
+        raise KernelsUnavailable(f"{VARIABLE} is set to `compiled`, but {reason}")
     return Kernels("numpy", fallback_reason=reason)
 
 

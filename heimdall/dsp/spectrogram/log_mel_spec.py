@@ -100,7 +100,10 @@ class LogMelSpec:
             if not 0.0 < single < math.inf:
                 raise ValueError(f"{name} must be a float32 above 0, not {getattr(self, name)}")
         if self.signal == "iq" and self.sides == "one":
-            raise ValueError("complex IQ has negative frequencies of its own: take sides 'two', or signal 'envelope'")
+            raise ValueError(
+                "a one-sided spectrum would lose the negative frequencies of complex IQ: set sides to 'two', or "
+                "signal to 'envelope'"
+            )
 
     def frames_in(self, n_samples: int) -> int:
         """Return the number of output frames for `n_samples`, which must be at least n_fft."""

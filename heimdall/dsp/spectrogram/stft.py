@@ -81,7 +81,7 @@ def frames_of(x: npt.NDArray[Any], n_fft: int, hop: int) -> npt.NDArray[Any]:
         ValueError: fewer than n_fft samples.
     """
     if x.shape[-1] < n_fft:
-        raise ValueError(f"{x.shape[-1]} samples are fewer than the {n_fft} of one frame (n_fft)")
+        raise ValueError(f"the recording has only {x.shape[-1]} samples, but one frame needs {n_fft} (n_fft)")
     signal = np.ascontiguousarray(x)
     count = 1 + (signal.shape[-1] - n_fft) // hop
     step = signal.strides[-1]

@@ -135,12 +135,15 @@ def _load_npz(path: Path) -> dict[str, Any]:
 
 def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredCapture:
     recording = _recording(path, contents.array, contents.numbers, options)
-    return replace(recording, notes=(Routine(f"{path.name}: the array {contents.name}"), *recording.notes))
+    return replace(recording, notes=(Routine(f"{path.name}: reading the array {contents.name}"), *recording.notes))
 
 
 def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredCapture:
     if not np.iscomplexobj(array) or array.ndim not in (1, _MAX_DIMENSIONS):
-        raise CaptureError(f"{path}: {array.dtype} {array.shape}; it must be complex, (N,) or (receivers, N)")
+        raise CaptureError(
+            f"{path}: the array has the type {array.dtype} and the shape {array.shape}; it must be complex, with the "
+            "shape (N,) or (receivers, N)"
+        )
     rows = np.atleast_2d(array)
     by_column = rows.shape[0] > MAX_CHANNELS >= rows.shape[1]
     samples = ArraySamples(rows.T if by_column else rows)
@@ -160,7 +163,7 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
         center_frequency=file_or_option(where, "its centre frequency", own, option.FREQUENCY, options.center_frequency),
         start_ns=given_start_ns(options),
         receivers=options.receivers,
-        notes=(f"{path.name}: its shape is {rows.shape}: each column is a channel",) if by_column else (),
+        notes=(f"{path.name}: its shape is {rows.shape}, so each column is read as a channel",) if by_column else (),
     )
 
 
@@ -196,5 +199,8 @@ def one_array(path: Path, named: Mapping[str, Any]) -> Contents:
 def _only(path: Path, arrays: list[str], there: list[str]) -> str:
     if len(arrays) != 1:
         listed = ", ".join(sorted(there)[:_SHOWN]) or "nothing"
-        raise CaptureError(f"{path}: {len(arrays)} complex arrays, (N,) or (receivers, N); it must hold one: {listed}")
+        raise CaptureError(
+            f"{path}: it must contain exactly one complex array of the shape (N,) or (receivers, N), but has "
+            f"{len(arrays)}. Its contents are: {listed}"
+        )
     return arrays[0]

@@ -47,7 +47,7 @@ def _run(path: Path, command: list[str], what: str, given: bytes) -> None:
     try:
         ran = subprocess.run(command, input=given, capture_output=True, timeout=_TIMEOUT_S, check=False)  # noqa: S603 - our own program
     except subprocess.TimeoutExpired:
-        raise CaptureError(f"{path}: not a readable {what}: not read within {_TIMEOUT_S:.0f} s") from None
+        raise CaptureError(f"{path}: not a readable {what}: reading it took more than {_TIMEOUT_S:.0f} s") from None
     if ran.returncode not in _EXIT_CODES:
         raise CaptureError(f"{path}: not a readable {what}: it is damaged, and its reader crashed")
     if ran.returncode:

@@ -162,7 +162,7 @@ def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
     blocks = sorted((item for item in items if isinstance(item, _Block)), key=lambda block: block.since or 0)
     tunings = sorted((item for item in items if isinstance(item, _Tuning)), key=lambda tuning: tuning.since)
     if not blocks:
-        raise CaptureError(errors[0] if errors else f"{path}: Digital RF without samples")
+        raise CaptureError(errors[0] if errors else f"{path}: this Digital RF recording contains no samples")
     runs = _runs(blocks, tunings)
     # The user's time replaces that of the first block.
     given_ns = given_start_ns(options)
@@ -205,7 +205,7 @@ def _frequency(stated_hz: Sequence[float], given_hz: float | None) -> tuple[floa
         replaced = Message(f"{states}; using ", option.FREQUENCY, " instead")
         return given_hz, replaced if distinct not in ([], [given_hz]) else None
     if len(distinct) > 1:
-        return None, f"{states} for its subchannels, but the receivers of a fix share one frequency"
+        return None, f"{states} for its subchannels, but all receivers of a fix must use the same frequency"
     return next(iter(distinct), None), None
 
 
@@ -276,7 +276,7 @@ def _content(path: Path, description: Mapping[str, Any], *, scan: bool) -> _Cont
         return [_Tuning(since, tuple(frequencies_hz)) for since, frequencies_hz in description["tunings"]]
     chunks = {(top, left): (at, size, tuple(filters)) for top, left, at, size, filters in description["chunks"]}
     if any(set(filters) - {_DEFLATE, _SHUFFLE, _CHECKSUM} for _, _, filters in chunks.values()):
-        raise CaptureError(f"{path}: it is not compressed with gzip: unpack it with h5repack -f NONE")
+        raise CaptureError(f"{path}: its compression is not supported (only gzip is): unpack it with h5repack -f NONE")
     (length, channels), (height, width), file = description["shape"], description["chunk_shape"], whole_file(path)
     dtype, fill = np.dtype(description["component"]), bytes.fromhex(description["fill"])
     rows = _Rows(file, file.changed_ns(), dtype, (height, width), chunks, fill, channels, length)

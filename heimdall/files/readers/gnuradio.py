@@ -178,7 +178,7 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
     ):
         simple = float(Fraction(rates[0] / stated).limit_denominator(_LARGEST_DECIMATION) * Fraction(stated))
         counted = simple if math.isclose(simple, rates[0], rel_tol=tolerance) else rates[0]
-        note += f", but the times of its segments give {counted:.9g} S/s, as with relative_rate"
+        note += f", but its timestamps imply {counted:.9g} S/s, as happens when relative_rate is set"
         # Bursts at regular times look the same; but they have time tags, and a length of their own.
         untagged = not segments[0].time_ns and segments[0].items == full
         evident = untagged or full == _DEFAULT_SEGMENT_ITEMS

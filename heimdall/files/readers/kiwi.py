@@ -132,7 +132,7 @@ def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: st
         elif chunk.name == b"data" and chunk.size:
             stamped.append(Stamp(week_ns, age_s, chunk.size // frame_bytes))
             week_ns = 0
-    notes = [f"{title}: {without_fix} time stamp(s) without a recent GNSS fix: ignored"] if without_fix else []
+    notes = [f"{title}: ignoring {without_fix} timestamp(s) without a recent GNSS fix"] if without_fix else []
     return stamped if any(stamp.week_ns for stamp in stamped) else [], notes
 
 
@@ -147,7 +147,7 @@ def recordings(
     """
     runs = _runs(blocks.stamps, template.sample_rate)
     if not runs:
-        note = f"{template.title}: it has no two consecutive GNSS time stamps: {NO_FIX}"
+        note = f"{template.title}: it has no two consecutive GNSS timestamps: {NO_FIX}"
         return with_notes([replace(template, clock_fault=NO_FIX)], [*notes, note])
     if options.capture_time is not None and hints_in_name(template.title).start_ns is not None:
         raise CaptureError(Message(f"{template.title}: the file has its own GNSS timestamps: omit ", option.TIME))
@@ -163,7 +163,7 @@ def recordings(
     captures = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
     left = len(blocks.stamps) - sum(last - first for first, last in runs)
     several = len(captures) > 1
-    note = f"{template.title}: {left} block(s) with inconsistent time stamps: skipped"
+    note = f"{template.title}: skipping {left} block(s) with inconsistent timestamps"
     skipped = [note if several or left > _STALE_BLOCKS else Routine(note)] if left else []
     named = [
         replace(capture, name=f"{capture.name}.{index}" if several else capture.name, index=index)
@@ -197,7 +197,10 @@ def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], ab
     before, length = (
         sum(stamp.length for stamp in part) for part in (blocks.stamps[:first], blocks.stamps[first:last])
     )
-    note = f"{template.title}: {line.sample_rate:.6f} S/s by its GNSS stamps, accurate to {line.sigma_ns:.0f} ns"
+    note = (
+        f"{template.title}: its GNSS timestamps give a sample rate of {line.sample_rate:.6f} S/s, and a timing "
+        f"accuracy of {line.sigma_ns:.0f} ns"
+    )
     return replace(
         template,
         samples=replace(blocks.samples, data=content.part(before * frame, length * frame)),

@@ -66,9 +66,12 @@ def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOp
         raise CaptureError(Message(f"{title}: ", joined("; ", _missing(rate, datatype))))
     samples = Interleaved(data, datatype, options.channels or len(options.receivers) or 1)
     if not samples.length:
-        raise CaptureError(f"{title}: {data.size} bytes are less than one sample of {samples.channels} x {datatype}")
+        raise CaptureError(
+            f"{title}: the file has only {data.size} bytes, which is less than one sample of {samples.channels} "
+            f"channel(s) of {datatype}"
+        )
     left = samples.left_bytes
-    tail = f"{title}: the last {left} bytes are an incomplete sample: skipped" if left else None
+    tail = f"{title}: skipping the last {left} bytes, which are an incomplete sample" if left else None
     frequency, start_ns = hints.unless_given(options)
     slow = _too_slow(title, rate) if rate < _SLOWEST else None
     recording = StoredCapture(

@@ -54,12 +54,15 @@ def open_sdriq(path: Path, options: ReadOptions) -> list[StoredCapture]:
     title, whole = path.name, whole_file(path)
     header = whole.read(0, min(_HEADER.size, whole.size))
     if not _is_header(header):
-        raise CaptureError(f"{title}: its header is damaged; SDRangel's rescuesdriq writes a new one")
+        raise CaptureError(f"{title}: its header is damaged: repair it with SDRangel's tool rescuesdriq")
     while _is_header(again := whole.read(_HEADER.size, min(_HEADER.size, whole.size - _HEADER.size))):
         header, whole = again, whole.part(_HEADER.size, whole.size - _HEADER.size)  # Some versions write it twice.
     rate, frequency, time, bits, _, _ = _HEADER.unpack(header)
     if bits not in _TYPES or rate == 0:
-        raise CaptureError(f"{title}: {rate} samples per second of {bits} bits; it must be 16 or 24 bits")
+        raise CaptureError(
+            f"{title}: its header states {rate} samples per second of {bits} bits; only a positive rate and 16 or 24 "
+            "bits are supported"
+        )
     datatype, shift_bits = _TYPES[bits]
     check_header(title, datatype, float(rate), 1, options)
     data = whole.part(_HEADER.size, whole.size - _HEADER.size)

@@ -119,12 +119,12 @@ def _layout(file: Any, unpacked_bytes: int) -> dict[str, Any]:
     """Describe how a file's `rf_data` is stored, including each chunk's position, offset, size and filters."""
     data, index = _dataset(file, RF_DATA), _dataset(file, "rf_data_index")
     if data is None or data.ndim not in (1, _MAX_DIMENSIONS) or not data.size:
-        raise ValueError("Digital RF without samples")
+        raise ValueError("this Digital RF recording contains no samples")
     if data.dtype.kind != "c" and data.dtype.names != ("r", "i"):
-        raise ValueError("Digital RF with real-valued samples, not IQ")
+        raise ValueError("this Digital RF recording has real-valued samples, not IQ")
     component = np.empty(0, data.dtype).real.dtype if data.dtype.kind == "c" else data.dtype["r"]
     if component.kind not in _NUMBERS or data.dtype.itemsize != 2 * component.itemsize:
-        raise ValueError(f"Digital RF with samples of the type {data.dtype}")
+        raise ValueError(f"this Digital RF recording has samples of the unsupported type {data.dtype}")
     chunk_shape = data.chunks or data.shape
     size = max(data.nbytes, math.prod(chunk_shape) * data.dtype.itemsize)
     _check_size([size, 0 if index is None else index.nbytes], unpacked_bytes)
@@ -146,7 +146,10 @@ def _chunks(data: Any) -> list[list[Any]]:
     if data.chunks is None:
         offset = data.id.get_offset()
         if offset is None and data.id.get_storage_size():
-            raise ValueError("Digital RF with its samples in a header: unpack it with h5repack -l CONTI")
+            raise ValueError(
+                "this Digital RF recording uses HDF5's compact layout, which is not supported: convert it with "
+                "h5repack -l CONTI"
+            )
         return [] if offset is None else [[0, 0, offset, data.nbytes, []]]
     properties = data.id.get_create_plist()
     stored: list[Any] = []

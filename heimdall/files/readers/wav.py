@@ -125,7 +125,10 @@ def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) ->
     if name is None or (packed and order == ">"):
         raise CaptureError(f"{title}: a WAV file of format {tag} with {bits} bits; it must be PCM or floating point")
     if channels == 0 or channels % 2:
-        raise CaptureError(f"{title}: {channels} channel(s): this is audio; IQ has two, I and Q, for each receiver")
+        raise CaptureError(
+            f"{title}: the file has {channels} channel(s), so it looks like audio; IQ needs two channels (I and Q) "
+            "per receiver"
+        )
     if rate == 0:
         raise CaptureError(f"{title}: its sample rate is 0")
     suffix = "" if name == "cu8" else "_be" if order == ">" else "_le"
@@ -144,17 +147,20 @@ def _refuse_sound(samples: Interleaved, title: str) -> None:
     with np.errstate(over="ignore", invalid="ignore"):  # 64-bit floats beyond single precision.
         first = samples.decoded(0, min(_LOOKED_AT, samples.length))[0]
     if np.array_equal(first.real, first.imag) and (first != first[0]).any():
-        raise CaptureError(f"{title}: left and right are identical: this is audio, not IQ; record the baseband")
+        raise CaptureError(
+            f"{title}: the left and right channels are identical, so this is audio, not IQ: record the baseband instead"
+        )
 
 
 def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]:
     last, left_bytes = data[-1], sum(chunk.size % samples.frame_bytes for chunk in data)
     notes: list[str] = []
     if left_bytes:
-        notes.append(Routine(f"{title}: {left_bytes} bytes at the end are an incomplete sample: skipped"))
+        notes.append(Routine(f"{title}: skipping the last {left_bytes} bytes, which are an incomplete sample"))
     if last.stated is not None and last.stated > last.size:
         notes.append(
-            f"{title}: its header says {last.stated} bytes of samples, but the file has {last.size}: reading those"
+            f"{title}: its header says {last.stated} bytes of samples, but the file has {last.size}; reading what the "
+            "file has"
         )
     return notes
 
@@ -185,7 +191,7 @@ def _auxi(whole: FileBytes, found: Sequence[Chunk]) -> Hints | None:
         return _console(text.decode("latin-1"))
     fields = _AUXI.unpack(whole.read(chunk.first, _AUXI.size))
     start_ns = _system_time(fields[:8])
-    return None if start_ns is None else Hints("its chunk auxi", None, float(fields[16]) or None, start_ns)
+    return None if start_ns is None else Hints("its `auxi` chunk", None, float(fields[16]) or None, start_ns)
 
 
 def _console(xml: str) -> Hints:
@@ -197,7 +203,7 @@ def _console(xml: str) -> Hints:
     ):
         day, month, year, *clock = map(int, time.groups())
         start_ns = _system_time((year, month, 0, day, *clock, 0))
-    return Hints("its chunk auxi", None, float(frequency) if frequency.isdecimal() else None, start_ns)
+    return Hints("its `auxi` chunk", None, float(frequency) if frequency.isdecimal() else None, start_ns)
 
 
 def _system_time(fields: Sequence[int]) -> int | None:

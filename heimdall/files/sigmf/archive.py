@@ -53,7 +53,7 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredCapture]:
         raise CaptureError(f"{path}: not a SigMF archive: {printable(reason_of(error)[:200])}") from None
     pairs = [_pair(path, name, members) for name in members if name.suffix.lower() == META_SUFFIX]
     if not pairs:
-        raise CaptureError(f"{path}: a SigMF archive without a recording")
+        raise CaptureError(f"{path}: the SigMF archive contains no recording")
     recordings = [recording for pair in pairs for recording in captures_of(pair, replace(options, capture=None))]
     numbered = [replace(recording, index=index) for index, recording in enumerate(recordings)]
     collections = [str(name) for name in members if name.suffix.lower() == COLLECTION_SUFFIX]
@@ -70,7 +70,7 @@ def _members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
     with tarfile.open(path, "r:", _rewound(whole) if isinstance(whole, HeldBytes) else None) as archive:
         for count, member in enumerate(archive):
             if count >= _MAX_MEMBERS:
-                raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
+                raise CaptureError(f"{path}: the archive contains more than {_MAX_MEMBERS} files")
             if member.isreg() and not member.issparse():
                 yield member.name, whole.select([(member.offset_data, member.size)])
 
@@ -114,13 +114,13 @@ def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
     with zipfile.ZipFile(path) as archive:
         members = [member for member in archive.infolist() if not member.filename.startswith("__MACOSX/")]
         if len(members) > _MAX_MEMBERS:
-            raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
+            raise CaptureError(f"{path}: the archive contains more than {_MAX_MEMBERS} files")
         if (size := sum(member.file_size for member in members)) > limit:
             raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {limit}")
         spool = Spool()
         for member in members:
             if member.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:  # Others ignore the size.
-                raise CaptureError(f"{path}: it is not compressed with deflate: unpack it")
+                raise CaptureError(f"{path}: its compression is not supported (only deflate is): unpack it first")
             with archive.open(member) as file:
                 yield member.filename, spool.append(pieces_of(file), str(path))
 
@@ -128,7 +128,7 @@ def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
 def _pair(path: Path, name: PurePosixPath, members: Mapping[PurePosixPath, Bytes]) -> SigmfPair:
     where, meta = f"{path}: {printable(str(name))}", members[name]
     if meta.size > _MAX_META_BYTES:
-        raise CaptureError(f"{where}: metadata of {meta.size} bytes")
+        raise CaptureError(f"{where}: the metadata is too large ({meta.size} bytes)")
     document = parse_as(MetadataOnDisk, meta.read(0, meta.size), where)
     named = [name.parent / document.global_.dataset] if document.global_.dataset else []
     for data in (*named, name.with_suffix(DATA_SUFFIX), name.with_suffix(DATA_SUFFIX.upper())):

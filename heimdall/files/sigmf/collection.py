@@ -81,12 +81,17 @@ def _given_receivers(path: Path, names: Sequence[str], given: Sequence[Receiver]
     named = [receiver for receiver in named_in(names, given) if receiver is not None]
     by_name = len({receiver.id for receiver in named}) == len(names)
     if not by_name and len(given) != len(names):
-        raise CaptureError(f"{path}: {len(given)} receivers for {len(names)} channels: give one per channel")
+        raise CaptureError(
+            f"{path}: {len(given)} receivers are given for {len(names)} channels: give one receiver per channel"
+        )
     receivers = named if by_name else given
     pairs = ", ".join(f"{name} is {receiver.id}" for name, receiver in zip(names, receivers, strict=True))
     if by_name:
         return receivers, Routine(f"{path.name}: {pairs}")
-    return receivers, f"{path.name}: the names do not match, so the order decides: {pairs}"
+    return (
+        receivers,
+        f"{path.name}: the streams' names do not match the receivers' names, so they are assigned in order: {pairs}",
+    )
 
 
 def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredCapture], list[str]]:
@@ -95,7 +100,8 @@ def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list
     captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.
     if captures[0].channels != 1:
         raise CaptureError(
-            f"{path}: stream {captures[0].title} has {captures[0].channels} channels; a stream is one receiver"
+            f"{path}: stream {captures[0].title} has {captures[0].channels} channels, but each stream of a collection "
+            "must have exactly one"
         )
     note = check_hash(whole_file(meta), stream.hash, f"{path}: hash of {captures[0].title}", verify=options.verify)
     return captures, [] if note is None else [note]

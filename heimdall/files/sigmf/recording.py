@@ -69,7 +69,10 @@ def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> l
     """
     meta = sibling(path, META_SUFFIX)
     if not is_file(meta):
-        raise CaptureError(f"{meta}: no such file; a SigMF recording is {META_SUFFIX} and {DATA_SUFFIX} side by side")
+        raise CaptureError(
+            f"{meta}: no such file; a SigMF recording needs a {META_SUFFIX} file and a {DATA_SUFFIX} file in the same "
+            "folder"
+        )
     document = read_as(MetadataOnDisk, meta)
     data = _dataset(meta, document.global_)
     return captures_of(
@@ -110,7 +113,9 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
     if rate is None:
         raise CaptureError(Message(f"{where}: core:sample_rate is missing: give ", option.RATE))
     if starts_with(found.data, WAVE) and not any(capture.header_bytes for capture in found.document.captures):
-        raise CaptureError(f"{where}: its dataset is a WAV file with a header: core:header_bytes is missing")
+        raise CaptureError(
+            f"{where}: its dataset starts with a WAV header: state the header's size in core:header_bytes"
+        )
     whole = Interleaved(found.data, datatype, info.num_channels)
     parts, notes = _extents(found, whole)
     if not parts:
@@ -126,10 +131,10 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
 
 def _dataset(meta: Path, info: GlobalOnDisk) -> Path:
     if info.metadata_only:
-        raise CaptureError(f"{meta}: core:metadata_only: this recording was published without its samples")
+        raise CaptureError(f"{meta}: this recording has no samples (core:metadata_only is set)")
     data = dataset_path(meta, info)
     if not is_file(data):
-        raise CaptureError(f"{data}: {missing(data)}; {meta.name} says the samples are there")
+        raise CaptureError(f"{data}: {missing(data)}; {meta.name} refers to it for the samples")
     return data
 
 
@@ -139,8 +144,8 @@ def _joined(found: SigmfPair) -> SigmfPair:
     shared = (first.frequency, first.geolocation, 0)
     if any((other.frequency, other.geolocation, other.header_bytes) != shared for other in others):
         raise CaptureError(
-            f"{found.where}: heimdall:samples needs captures with one core:frequency and core:geolocation, and without "
-            "core:header_bytes between them: store each capture as a recording of its own"
+            f"{found.where}: heimdall:samples cannot be used if the captures differ in core:frequency or "
+            "core:geolocation, or have core:header_bytes between them: store each capture as a recording of its own"
         )
     return replace(found, document=found.document.model_copy(update={"captures": [first]}))
 
@@ -180,11 +185,12 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
             parts.append(_Part(index, capture, extent, end - start, start - starts[0] + lost))
         else:
             notes.append(
-                f"{found.where}: capture {index} contains no samples: it begins at {start}, the next at {end}, and the "
-                f"file holds {total} of {info.num_channels} channel(s) of {whole.datatype}: skipped"
+                f"{found.where}: skipping capture {index}, which contains no samples: it starts at sample {start} and "
+                f"ends at {end}, and the file has {total} samples of {info.num_channels} channel(s) of "
+                f"{whole.datatype}"
             )
     if usable > 0 and usable % frame:
-        notes.append(f"{found.where}: the last {usable % frame} bytes are an incomplete sample: skipped")
+        notes.append(f"{found.where}: skipping the last {usable % frame} bytes, which are an incomplete sample")
     return parts, notes
 
 
@@ -353,7 +359,7 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
         CaptureError: the hash differs and `verify` is set.
     """
     if expected is None:
-        return f"{where} is missing: nothing to verify" if verify else None
+        return f"{where} is missing, so the data cannot be verified" if verify else None
     if not verify and data.size > ALWAYS_VERIFIED_BYTES:
         return Routine(
             f"{where}: not checked, because the data has {data.size / 2**20:.0f} MiB; to check it, give ", option.VERIFY

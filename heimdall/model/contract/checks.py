@@ -25,10 +25,12 @@ class Statistics(Document):
     def _consistent(self) -> Self:
         unknown = sorted(set(self.names) - set(STATISTICS))
         if unknown or len(set(self.names)) < len(self.names):
-            raise ValueError(f"names must differ and be among {', '.join(STATISTICS)}; not {unknown or self.names}")
+            raise ValueError(
+                f"names must be unique and chosen from {', '.join(STATISTICS)}, but are {unknown or self.names}"
+            )
         size = len(self.names)
         if len(self.mean) != size or [len(row) for row in self.precision] != [size] * size:
-            raise ValueError(f"{size} names need a mean of {size} and a precision of {size} x {size} numbers")
+            raise ValueError(f"with {size} names, mean must have {size} numbers, and precision {size} x {size}")
         precision = np.array(self.precision)
         if np.abs(precision - precision.T).max() > _SYMMETRIC * np.abs(precision).max():
             raise ValueError("precision must be symmetric")
@@ -39,19 +41,30 @@ class Check(Document):
     """A threshold test that sets a flag on a fix. Flagged fixes are still delivered."""
 
     flag: CheckFlag
-    output: str | None = Field(None, description="Graph output with one number per item; below 0 = unknown.")
-    value: CheckValue | None = Field(None, description="Computed by the worker from fix, ellipse and receivers.")
-    statistics: Statistics | None = Field(None, description="Squared Mahalanobis distance of the job's statistics.")
+    output: str | None = Field(
+        None,
+        description="Name of the graph output to check. It has one number per item; a negative number means unknown.",
+    )
+    value: CheckValue | None = Field(
+        None,
+        description="The quantity to check, which the worker computes from the fix, the ellipse and the receivers.",
+    )
+    statistics: Statistics | None = Field(
+        None,
+        description="Statistics of the training data. The check uses a job's squared Mahalanobis distance from them.",
+    )
     above: Number | None = None
     below: Number | None = None
-    false_alarm: float | None = Field(None, gt=0, lt=1, description="Measured share of good jobs that are flagged.")
+    false_alarm: float | None = Field(
+        None, gt=0, lt=1, description="Measured false-alarm rate: the fraction of good jobs that this check flags."
+    )
 
     @model_validator(mode="after")
     def _one_of_each(self) -> Self:
         if sum(source is not None for source in (self.output, self.value, self.statistics)) != 1:
-            raise ValueError(f"check {self.flag} reads exactly one of output, value and statistics")
+            raise ValueError(f"check {self.flag} must set exactly one of output, value and statistics")
         if (self.above is None) == (self.below is None):
-            raise ValueError(f"check {self.flag} has exactly one of above and below")
+            raise ValueError(f"check {self.flag} must set exactly one of above and below")
         return self
 
     def raised(self, value: float | None) -> bool:

@@ -72,18 +72,24 @@ class Position(Document):
     scale: tuple[Number, Number] = (1.0, 1.0)
     offset: tuple[Number, Number] = (0.0, 0.0)
     metres_per_degree: tuple[Positive, Positive] | None = Field(
-        None, description="[latitude, longitude] of the flat plane used in training; absent = WGS84."
+        None,
+        description=(
+            "Origin of the flat-Earth plane used in training, as [latitude, longitude]. If absent, WGS84 is used."
+        ),
     )
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         expected = {"north", "east"} if self.frame == "enu_m" else {"latitude", "longitude"}
         if set(self.axes) != expected:
-            raise ValueError(f"frame {self.frame} has the axes {sorted(expected)}, not {list(self.axes)}")
+            raise ValueError(f"the frame {self.frame} needs the axes {sorted(expected)}, not {list(self.axes)}")
         if (self.frame == "wgs84_deg") != (self.origin is None):
-            raise ValueError("wgs84_deg takes no origin; delta_deg and enu_m need one: a centroid, or a fixed one")
+            raise ValueError(
+                "the frames delta_deg and enu_m need an origin (a centroid or a fixed position), and wgs84_deg must "
+                "not have one"
+            )
         if 0.0 in self.scale:
-            raise ValueError("a scale of 0 puts every fix at one place")
+            raise ValueError("scale must not be 0, which would put every fix at the same position")
         return self
 
     @property
@@ -97,22 +103,30 @@ class Uncertainty(Document):
 
     output: str
     kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho", "sigma_angle"]
-    unit: Literal["m", "deg"] | None = Field(None, description="null = the unit and scaling of the raw position.")
-    axes: tuple[PositionAxis, PositionAxis] | None = Field(None, description="null = the order of the position.")
+    unit: Literal["m", "deg"] | None = Field(
+        None, description="Unit of the uncertainty. If null, it has the same unit and scaling as the raw position."
+    )
+    axes: tuple[PositionAxis, PositionAxis] | None = Field(
+        None, description="Order of the uncertainty's axes. If null, it is the same as the position's."
+    )
     angle_unit: Literal["deg", "rad"] | None = Field(
         None, description="Unit of sigma_angle's angle, measured from the first axis towards the second."
     )
     of: Literal["axis", "total"] = "axis"
-    scale: float = Field(1.0, gt=0, description="Factor on the standard deviations, from recalibration.")
+    scale: float = Field(
+        1.0, gt=0, description="Factor by which the standard deviations are multiplied, to recalibrate them."
+    )
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         if self.of == "total" and self.kind in CORRELATED_KINDS:
-            raise ValueError(f"{self.kind} describes both axes; `of: total` has no meaning with it")
+            raise ValueError(
+                f"`of: total` cannot be used with the kind {self.kind}, which describes each axis separately"
+            )
         if (self.kind == "sigma_angle") != (self.angle_unit is not None):
-            raise ValueError("sigma_angle needs angle_unit, deg or rad; the other kinds take none")
+            raise ValueError("sigma_angle needs angle_unit, deg or rad; the other kinds must not have it")
         if self.unit is not None and self.axes is None:  # Sigmas x and y beside latitude and longitude are reversed.
-            raise ValueError("a unit needs axes too, such as [east, north] for sigma_x and sigma_y")
+            raise ValueError("if unit is set, axes must be set too, such as [east, north] for sigma_x and sigma_y")
         if self.axes is not None and (self.axes[0] in EASTWARDS) == (self.axes[1] in EASTWARDS):
             raise ValueError(f"axes {list(self.axes)} name one direction twice")
         return self
@@ -127,12 +141,23 @@ class Confidence(Document):
 class Details(Document):
     """Optional extra outputs of a time-of-arrival model, which are reported in the result."""
 
-    height: str | None = Field(None, description="Height and its sigma, metres: the result's `path`.")
-    second_position: str | None = Field(
-        None, description="Another position, then its uncertainty, both like the fix's; all 0 = none."
+    height: str | None = Field(
+        None,
+        description="Graph output with the height and its standard deviation, in metres. It fills the result's `path`.",
     )
-    residuals: str | None = Field(None, description="Per row of receivers: measured minus predicted arrival, ns.")
-    left_out: str | None = Field(None, description="Per row of receivers: 1 if the fix was computed without it.")
+    second_position: str | None = Field(
+        None,
+        description=(
+            "Graph output with a second position and its uncertainty, in the same form as the fix. All zeros mean "
+            "that there is none."
+        ),
+    )
+    residuals: str | None = Field(
+        None, description="Graph output with each receiver's measured minus predicted time of arrival, in nanoseconds."
+    )
+    left_out: str | None = Field(
+        None, description="Graph output that is 1 for each receiver that was excluded from the fix."
+    )
 
     @property
     def outputs(self) -> dict[str, str]:
@@ -156,9 +181,13 @@ class Golden(Document):
     sigmf: dict[str, Any] | None = Field(None, description="Metadata of the recording, as in a job.")
     body: str | None = Field(None, description="The dataset, base64.")
     arrivals: dict[str, Any] | None = Field(None, description="The JSON body of a job of arrival times.")
-    tensors: dict[str, list[Any]] | None = Field(None, description="Graph inputs, if a recording is not possible.")
+    tensors: dict[str, list[Any]] | None = Field(
+        None, description="The graph's input tensors. Use these only if you cannot give a recording."
+    )
     expected: dict[str, list[Any]] = Field(
-        description="Raw outputs: of one item for a job, with batch axis for tensors."
+        description=(
+            "The expected raw outputs, by name. They have a batch axis only if the inputs are given as `tensors`."
+        )
     )
     rtol: float = Field(1e-3, ge=0)
     atol: float = Field(1e-4, ge=0)
@@ -174,7 +203,7 @@ class Golden(Document):
     def _one_source(self) -> Self:
         sources = sum(source is not None for source in (self.body, self.arrivals, self.tensors))
         if sources != 1 or (self.body is None) != (self.sigmf is None):
-            raise ValueError("a golden vector has either sigmf and body, or arrivals, or tensors")
+            raise ValueError("a golden vector must have either sigmf and body, or arrivals, or tensors")
         return self
 
 
@@ -184,23 +213,27 @@ class ModelContract(Document):
     version: Literal["1"] = "1"
     sample_rate: float | None = Field(None, gt=0, description="Hertz; null = any.")
     min_samples: int = Field(512, ge=1)
-    max_batch: int | None = Field(None, ge=1, description="Largest batch that the graph can run; null = any.")
+    max_batch: int | None = Field(
+        None, ge=1, description="Largest batch that the graph can run. If null, there is no limit."
+    )
     area: tuple[Longitude, Latitude, Longitude, Latitude] | dict[str, Any] | None = Field(
         None, description="Where the model is valid: a bbox [west, south, east, north] or a GeoJSON Polygon."
     )
     level: Literal["dbfs", "dbm"] = "dbfs"
     receivers: Slots | ReceiverSet
-    measurement: Measurement = Field(Measurement(), description="How SNR and power of the receivers are measured.")
+    measurement: Measurement = Field(Measurement(), description="How each receiver's SNR and power are measured.")
     timing: Timing | None = Field(
-        None, description="How times of arrival are measured; required by columns that hold them."
+        None, description="How times of arrival are measured. Required if an input column uses them."
     )
-    transmitter: Transmitter | None = Field(None, description="Propagation and height for jobs that state neither.")
+    transmitter: Transmitter | None = Field(
+        None, description="Default propagation and height, for jobs that state neither."
+    )
     inputs: dict[str, Input] = Field(min_length=1)
     position: Position
     uncertainty: Uncertainty
     confidence: Confidence | None = None
     details: Details = Details()
-    checks: list[Check] = Field(default_factory=list, description="When to flag a fix as doubtful.")
+    checks: list[Check] = Field(default_factory=list, description="Rules that decide when a fix gets a quality flag.")
     golden: list[Golden] = Field(default_factory=list)
     card: dict[str, Any] = Field(default_factory=dict)
 
@@ -210,7 +243,7 @@ class ModelContract(Document):
             allowed = FEATURE_AXES[bound.feature]
             missing = allowed - set(bound.axes)
             if not set(bound.axes) <= allowed or (missing - {"receiver"}) or (missing and self.capacity > 1):
-                raise ValueError(f"input {name}: {bound.feature} has the axes {sorted(allowed)}, not {bound.axes}")
+                raise ValueError(f"input {name}: {bound.feature} needs the axes {sorted(allowed)}, not {bound.axes}")
         return self
 
     @model_validator(mode="after")
@@ -225,7 +258,9 @@ class ModelContract(Document):
     @model_validator(mode="after")
     def _timing_fits(self) -> Self:
         if self.timing is None and self.needs_arrivals:
-            raise ValueError("columns of times of arrival need `timing`: bands, max_lag_s and how they are measured")
+            raise ValueError(
+                "input columns with times of arrival need the section `timing`, with at least bands and max_lag_s"
+            )
         if self.timing is not None and self.sample_rate is not None:
             refused = self.timing.refuse_rate(self.sample_rate)
             if refused:
@@ -235,11 +270,13 @@ class ModelContract(Document):
     @model_validator(mode="after")
     def _path_is_used(self) -> Self:
         if self.transmitter is not None and self.transmitter.band_hz is not None:
-            raise ValueError("a contract states its band in timing/bands, not in transmitter")
+            raise ValueError("state the band in timing/bands, not in transmitter")
         if (self.transmitter is not None or self.details.height) and not self.needs_path:
-            raise ValueError("transmitter and details/height need a column path_*, which tells the model about them")
+            raise ValueError(
+                "transmitter and details/height need an input column path_*, through which the model receives them"
+            )
         if self.details.outputs and not self.needs_arrivals:
-            raise ValueError("details apply to models with columns of times of arrival")
+            raise ValueError("details can be used only if an input column holds times of arrival")
         return self
 
     @model_validator(mode="after")
@@ -252,13 +289,13 @@ class ModelContract(Document):
     def _flags_once(self) -> Self:
         flags = [check.flag for check in self.checks]
         if len(set(flags)) < len(flags):
-            raise ValueError(f"checks {flags} have one flag twice")
+            raise ValueError(f"the checks {flags} use the same flag twice")
         return self
 
     @model_validator(mode="after")
     def _area_is_polygon(self) -> Self:
         if isinstance(self.area, dict) and not (self.area.get("type") == "Polygon" and self.area.get("coordinates")):
-            raise ValueError("area is a bbox [west, south, east, north] or a GeoJSON Polygon with coordinates")
+            raise ValueError("area must be a bbox [west, south, east, north] or a GeoJSON Polygon with coordinates")
         return self
 
     @property

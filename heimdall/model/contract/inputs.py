@@ -29,7 +29,9 @@ class Floor(Document):
 class Peak(Document):
     """Scaling and clipping relative to the spectrogram's peak, as in librosa.power_to_db."""
 
-    of: Literal["receiver", "sample"] = Field(description="sample = of all receivers together.")
+    of: Literal["receiver", "sample"] = Field(
+        description="What the peak is taken over. With `sample`, it is the peak of all receivers together."
+    )
     top_db: Positive | None = Field(None, description="Values are clipped at this many dB below the peak.")
     subtract: bool = Field(False, description="Whether to subtract the peak, as with ref=np.max.")
 
@@ -57,14 +59,14 @@ class Frames(Document):
 class _Input(Document):
     dtype: Literal["float32", "float64", "float16", "int64", "int32", "bool"] = "float32"
     axes: list[Axis]
-    fill: Number = Field(0.0, description="Value of rows without a receiver, after normalisation.")
+    fill: Number = Field(0.0, description="Value that fills the rows of absent receivers, after normalisation.")
 
     @model_validator(mode="after")
     def _axes_once(self) -> Self:
         if len(set(self.axes)) != len(self.axes):
             raise ValueError(f"axes {self.axes} name one axis twice")
         if "batch" not in self.axes:
-            raise ValueError(f"axes {self.axes} have no batch axis: items could not be run together")
+            raise ValueError(f"axes {self.axes} have no batch axis, which is needed to run several items together")
         return self
 
 
@@ -77,13 +79,17 @@ class LogMelInput(_Input):
     hop: int = Field(ge=1)
     window: Literal["hann", "hamming", "blackman", "boxcar"] = "hann"
     boundary: Literal["none", "zeros", "centre_zeros", "centre_reflect"] = Field(
-        "none", description="Frames centred on k·hop: zeros like scipy.signal.stft, centre_* like librosa and PyTorch."
+        "none",
+        description=(
+            "How the signal is padded to centre its frames. Use `zeros` to match scipy.signal.stft, and `centre_*` to "
+            "match librosa and PyTorch."
+        ),
     )
     sides: Literal["one", "two"] = "two"
     n_mels: int = Field(ge=1, le=1024)
     fmin: Number
-    fmax: Number | None = Field(None, description="null = half the sample rate.")
-    sample_rate: float = Field(gt=0, description="Rate for which the filters are built, hertz.")
+    fmax: Number | None = Field(None, description="Highest frequency, in hertz. If null, it is half the sample rate.")
+    sample_rate: float = Field(gt=0, description="Sample rate for which the mel filters are built, in hertz.")
     mel_scale: Literal["htk", "slaney", "linear"] = "htk"
     filter_norm: Literal["slaney", "none"] = "none"
     power_scale: Literal["none", "1/n_fft", "1/sum(w)²"] = "none"
@@ -171,8 +177,10 @@ class Column(Document):
     offset: Number = 0.0
     scale: Number = 1.0
     clip: tuple[Number, Number] | None = None
-    threshold_db: Number = Field(0.0, description="SNR above which signal_present is 1.")
-    bandwidth_hz: Positive | None = Field(None, description="Bandwidth by which rssi_dbm is divided; null = not.")
+    threshold_db: Number = Field(0.0, description="SNR above which the column signal_present is 1, in decibels.")
+    bandwidth_hz: Positive | None = Field(
+        None, description="If set, rssi_dbm is converted to a power density over this bandwidth, in hertz."
+    )
 
     @model_validator(mode="after")
     def _scale_not_zero(self) -> Self:
@@ -189,7 +197,7 @@ class Column(Document):
     @model_validator(mode="after")
     def _bandwidth_has_a_meaning(self) -> Self:
         if self.bandwidth_hz is not None and self.name != "rssi_dbm":
-            raise ValueError(f"column {self.name} takes no bandwidth_hz: only rssi_dbm is divided by one")
+            raise ValueError(f"column {self.name} must not have bandwidth_hz, which applies only to rssi_dbm")
         return self
 
 
@@ -211,8 +219,15 @@ class ReceiverIdsInput(_Input):
     """A model input that identifies each receiver by an integer. Its axes are batch and receiver."""
 
     feature: Literal["receiver_ids"]
-    table: dict[str, int] | Literal["row"] = Field(description="Integer of each id; row = the receiver's row number.")
-    unknown: int | None = Field(None, description="Value for other ids; absent = refuse the job.")
+    table: dict[str, int] | Literal["row"] = Field(
+        description=(
+            "Maps each receiver id to the integer that the model expects. With `row`, the receiver's row number is "
+            "used."
+        )
+    )
+    unknown: int | None = Field(
+        None, description="Integer for unknown receiver ids. If absent, jobs with such ids are rejected."
+    )
 
     @property
     def known(self) -> dict[str, int] | None:
@@ -229,7 +244,10 @@ class ReceiverMaskInput(_Input):
     feature: Literal["receiver_mask"]
     true_means: Literal["present", "absent"]
     of: Literal["receivers", "signals"] = Field(
-        "receivers", description="signals = receivers without a signal count as absent (see measurement)."
+        "receivers",
+        description=(
+            "Which receivers count as present. With `signals`, only those that detect a signal do (see `measurement`)."
+        ),
     )
 
 
@@ -261,18 +279,35 @@ FEATURE_AXES: Final[dict[str, frozenset[str]]] = {
 class Measurement(Document):
     """How SNR, power density, power and frequency of each receiver are measured."""
 
-    epsilon: float = Field(0.0, ge=0, allow_inf_nan=False, description="Added to powers, in units of |x|².")
-    snr_epsilon: Literal["both", "noise"] = Field("both", description="SNR as (S + ε)/(N + ε), or as S/(N + ε).")
-    chunk_s: float | None = Field(
-        None, gt=0, le=60, description="Length of a chunk, seconds; figures are means over chunks. null = one DFT."
+    epsilon: float = Field(
+        0.0,
+        ge=0,
+        allow_inf_nan=False,
+        description="Small constant ε that is added to powers to avoid dividing by zero, in units of |x|².",
     )
-    max_chunks: int | None = Field(None, ge=1, le=1024, description="Number of chunks to use; null = all.")
-    signal_above_db: Number | None = Field(None, description="SNR above which a receiver has a signal.")
+    snr_epsilon: Literal["both", "noise"] = Field(
+        "both", description="Formula of the SNR: (S + ε)/(N + ε), or S/(N + ε)."
+    )
+    chunk_s: float | None = Field(
+        None,
+        gt=0,
+        le=60,
+        description=(
+            "Length of a chunk, in seconds. Measurements are averaged over the chunks. If null, one DFT covers all "
+            "samples."
+        ),
+    )
+    max_chunks: int | None = Field(
+        None, ge=1, le=1024, description="Maximum number of chunks to use. If null, all are used."
+    )
+    signal_above_db: Number | None = Field(
+        None, description="SNR above which a receiver counts as detecting a signal, in decibels."
+    )
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         if self.max_chunks is not None and self.chunk_s is None:
-            raise ValueError("max_chunks says how many, chunk_s how long: give both, or neither")
+            raise ValueError("max_chunks and chunk_s belong together: give both, or neither")
         return self
 
     @property

@@ -26,7 +26,7 @@ class Slots(Document):
     def _consistent(self) -> Self:
         ids = [slot.id for slot in self.slots]
         if len(set(ids)) != len(ids):
-            raise ValueError("two slots share an id")
+            raise ValueError("two slots have the same id")
         if self.min_present > len(ids):
             raise ValueError(f"min_present {self.min_present} is more than the {len(ids)} slots")
         return self

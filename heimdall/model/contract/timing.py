@@ -17,21 +17,32 @@ class Timing(Document):
     """How the receivers' relative times of arrival are measured."""
 
     bands: Annotated[list[tuple[Number, Number]], Field(min_length=1, max_length=64)] | _Auto = Field(
-        description="[low, high], hertz from the centre, ascending; the rest is cut out. "
-        "auto = the band and the time span that the receivers have in common."
+        description=(
+            "The bands to use, in ascending order, each as [low, high] in hertz from the centre frequency. With "
+            "`auto`, the band and time span of the common signal are detected."
+        )
     )
     max_lag_s: Annotated[float, Field(gt=0, le=1)] | _Auto = Field(
-        description="Largest difference of arrival to search for, seconds. auto = from the receivers' distances "
-        "and clocks."
+        description=(
+            "Largest time difference of arrival to search for, in seconds. With `auto`, it follows from the "
+            "receivers' distances and clock errors."
+        )
     )
     max_offset_hz: Annotated[float, Field(ge=0, allow_inf_nan=False)] | _Auto = Field(
         0.0,
-        description="Largest frequency difference to search for; 0 = none. auto = each receiver may be off by 1 ppm "
-        "of the centre frequency, at most 250 Hz.",
+        description=(
+            "Largest frequency difference to search for, in hertz; 0 turns the search off. With `auto`, each receiver "
+            "may be off by 1 ppm of the centre frequency, at most 250 Hz."
+        ),
     )
     window: ArrivalWindow = Field("hann", description="Applies if nothing is auto.")
     weighting: Weighting = Field("none", description="Applies if nothing is auto.")
-    false_alarm: float = Field(1e-4, gt=0, lt=1, description="Probability that noise counts as heard, per receiver.")
+    false_alarm: float = Field(
+        1e-4,
+        gt=0,
+        lt=1,
+        description="False-alarm probability per receiver: the chance that noise counts as a detection.",
+    )
     time_sigma_ns: float | None = Field(
         None, ge=0, allow_inf_nan=False, description="Default clock sigma. If null, each receiver must specify one."
     )
@@ -42,7 +53,9 @@ class Timing(Document):
             return self
         edges = [edge for band in self.bands for edge in band]
         if any(low >= high for low, high in pairwise(edges)):
-            raise ValueError(f"bands {[list(band) for band in self.bands]} must ascend and not touch")
+            raise ValueError(
+                f"bands {[list(band) for band in self.bands]} must be in ascending order, and must not touch or overlap"
+            )
         return self
 
     @property

@@ -112,12 +112,12 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
             drawing.contour(misfit_s, f"hyperbola {pair.colour}", pair.name, cells=cells, focus=found.at)
         _draw(drawing, symbols, receivers, circles, filled=not regions)
         _draw_sites(drawing, symbols, receivers, marks)
-    curves = " Each line holds the places that fit the delay between two receivers." if pairs else ""
+    curves = " Each line joins the positions that match the delay between two receivers." if pairs else ""
     levels = " and ".join(map(format_level, sorted(fix.ellipses, key=lambda ellipse: ellipse.confidence)))
     inside = f"If the model is right, the transmitter lies within the ellipse with a probability of {levels}."
     if regions:
-        curves += " Shaded are the places that fit: the 95 % region, and darker the 68 % region."
-        inside = "The ellipse is only an approximation here. Go by the shaded regions."
+        curves += " The light shading is the 95 % confidence region, and the dark shading the 68 % region."
+        inside = "The ellipse is only an approximation here. Use the shaded regions instead."
     legend = _legend(symbols, receivers, marks)
     return _figures([(network, "The network", f"{legend}.{curves}"), (close, "Close-up", inside)])
 
@@ -185,10 +185,10 @@ class Overview:
         if self._tracks:
             legend += ", ■&nbsp;end of a track"
         if len(symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
-            legend += ". Doubtful fixes are pale"
+            legend += ". Fixes with warnings are pale"
         figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' if self._is_monitor else ''}")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
-            figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "The fixes alone."))
+            figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "Only the fixes are shown."))
         for drawing, _, _ in figures:
             self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [], circles)
         return _figures(figures) + self._track_list()
@@ -298,9 +298,9 @@ def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Ma
         "◆ second position": not many and any(symbol.fix.second_position for symbol in symbols),
         "\u00d7 true position": not many and any(symbol.truth for symbol in symbols),
         "\u00d7 known site": bool(marks),
-        "◌ stated area (within)": any(symbol.fix.within for symbol in symbols),
+        "◌ search area (within)": any(symbol.fix.within for symbol in symbols),
         "▲ receiver": True in receivers.values(),
-        "△ receiver that did not hear it": False in receivers.values(),
+        "△ receiver that did not detect it": False in receivers.values(),
     }
     return ", ".join(sign.replace(" ", "&nbsp;", 1) for sign, used in signs.items() if used)
 

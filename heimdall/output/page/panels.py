@@ -73,9 +73,11 @@ def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
                 entry.start_s + longest.start_s, sum(on_axis(longest.band_hz)) / 2, entry.name, f"name {colour}"
             )
     heard_by = f" at {text(capture.receivers[channel].id)}" if capture.receivers else ""
-    boxes = "The box is the band and span that were used." if len(parts) == 1 else "Each box is an emission."
+    boxes = "The box marks the band and time span that were used." if len(parts) == 1 else "Each box is an emission."
     colours = (
-        " Its colour, and the name on the longest, are those of its transmitter on the map." if len(fixes) > 1 else ""
+        " It has the colour of its transmitter on the map, and each transmitter's longest box carries its name."
+        if len(fixes) > 1
+        else ""
     )
     picture = chart.svg("seconds", unit, "spectrogram tall" if len(fixes) > 1 else "spectrogram")
     return (
@@ -116,9 +118,9 @@ def correlation_panels(found: Found) -> str:
         for pair, curve in zip(pairs, measured, strict=True)
     )
     return (
-        '<p class="note"><b>Correlations.</b> A sound pair has one clear peak at the dashed line, which is the delay '
-        "that was used, and a delay that stays there over time. The distance between the two receivers allows only "
-        f'the shaded delays.</p><div class="pairs">{figures}</div>'
+        '<p class="note"><b>Correlations.</b> The dashed line marks the delay that was used. A good pair of receivers '
+        "has one clear peak there, and its delay is constant over time. The distance between the two receivers allows "
+        f'only the shaded delays.</p><div class="pairs">{figures}</div>'
     )
 
 
@@ -151,7 +153,7 @@ def _over_time(pair: Pair, correlation: Correlation, start_s: float, span_s: Ran
 
 def _verdict(pair: Pair) -> str:
     measured_s = _measured_s(pair)
-    return f"not heard by {text(pair.first.id)}" if measured_s is None else f"{_US * measured_s:+,.3f} µs"
+    return f"not detected by {text(pair.first.id)}" if measured_s is None else f"{_US * measured_s:+,.3f} µs"
 
 
 def _measured_s(pair: Pair) -> float | None:

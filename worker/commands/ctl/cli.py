@@ -30,10 +30,12 @@ _ALL_PERCENT = 100.0
 
 app = command_app(
     name="ctl",
-    help="Change which model versions serve, and command the workers.",
+    help="Choose which model versions the workers serve, and send commands to them.",
     no_args_is_help=True,
-    epilog="Exit codes: 0 the fleet agrees; 1 the registry or a worker refuses, or a worker differs; 2 wrong argument, "
-    "nothing was sent; 3 the broker, the registry or a worker does not answer.",
+    epilog=(
+        "Exit codes: 0 all workers are in the requested state; 1 the registry or a worker refuses, or a worker is in "
+        "another state; 2 wrong argument, nothing was sent; 3 the broker, the registry or a worker does not answer."
+    ),
 )
 
 

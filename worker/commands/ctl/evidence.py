@@ -79,11 +79,16 @@ async def _ask_workers(url: str, name: str) -> FleetFigures:
         async with open_fleet(url) as fleet:
             status = await carry_out(fleet, Order("info", "info", name), _REPLY_S)
     except (BrokerUnreachable, AMQPError) as error:
-        return FleetFigures({}, [f"there are no figures: {reason_of(error)}"])
+        return FleetFigures({}, [f"no statistics are available: {reason_of(error)}"])
     if not status.called:
-        return FleetFigures({}, [f"there are no figures: {status.silence}"])
+        return FleetFigures({}, [f"no statistics are available: {status.silence}"])
     older = [instance for instance, reply in status.replies.items() if reply.figures is None]
-    left_out = dict.fromkeys(older, "its release reports none") | dict.fromkeys(status.missing, "it does not answer")
+    left_out = dict.fromkeys(older, "its release does not report them") | dict.fromkeys(
+        status.missing, "it does not answer"
+    )
     left_out |= status.unwilling
-    warnings = [f"the figures lack {instance}: {reason}" for instance, reason in sorted(left_out.items())]
+    warnings = [
+        f"the statistics do not include the worker {instance}: {reason}"
+        for instance, reason in sorted(left_out.items())
+    ]
     return FleetFigures(status.replies, warnings)

@@ -155,7 +155,7 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
         await change_registry(status, partial(order.promotion.commit, choice, before), watch)
     else:
         raise NoWorkers(
-            f"{status.silence}, and version {choice.version} has never served, so nothing shows that it can. "
+            f"{status.silence}, so version {choice.version} cannot be validated, and it has never served before. "
             "Nothing was changed; start a worker first"
         )
     return status
@@ -218,7 +218,9 @@ class _Steps:
         except HeimdallError as error:  # Only a later rollback needs the record.
             assert self.status.change is not None
             again = f"repeat `heimdall ctl promote {self.choice.version}`"
-            warning = f"it is not recorded that workers serve the version ({error}): {again}"
+            warning = (
+                f"the version is serving, but the registry could not record that for later rollbacks ({error}): {again}"
+            )
             self.status.change = replace(self.status.change, messages=(*self.status.change.messages, warning))
 
     def _undo(self, reason: str) -> None:

@@ -30,10 +30,10 @@ def _matching(pattern: str, demand: str) -> Callable[[str | None], str | None]:
 
 
 check_version = _matching(
-    "[1-9][0-9]{0,11}", "a version is named by its number in the registry, such as 7; never by a URL or a path"
+    "[1-9][0-9]{0,11}", "give the version's number in the registry, such as 7, not a URL or a path"
 )
-_instance = _matching("(?!all$)[A-Za-z0-9_.-]{1,128}", "an instance is named by letters, digits and _ . -")
-_name = _matching("[A-Za-z0-9_.-]{1,64}", "a registered model is named by letters, digits and _ . -")
+_instance = _matching("(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name may contain only letters, digits and _ . -")
+_name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
 
 
 def _registry_uri(uri: str) -> str:
@@ -58,17 +58,25 @@ OptionalVersion = Annotated[
 ]
 Weight = Annotated[
     float | None,
-    option("--weight PERCENT", "Share of the sessions, above 0 and at most 100."),
+    option("--weight PERCENT", "Percentage of the sessions that the canary answers: above 0, and at most 100."),
 ]
 ExpectChange = Annotated[
-    bool, option("--expect-change", "It corrects production: do not withdraw it for contradicting production's fixes.")
+    bool,
+    option(
+        "--expect-change",
+        "The canary is meant to give different fixes, so do not withdraw it for disagreeing with production.",
+    ),
 ]
 Off = Annotated[bool, option("--off", "Stop it.")]
-Report = Annotated[bool, option("--report", "Follow heimdall.events and print how jobs fared during the promotion.")]
-Reason = Annotated[str, option("--reason TEXT", "Recorded in the registry, with your user name.")]
+Report = Annotated[bool, option("--report", "Print statistics on the jobs that were answered during the promotion.")]
+Reason = Annotated[
+    str, option("--reason TEXT", "Why you do this. It is recorded in the registry, with your user name.")
+]
 Instance = Annotated[
     str | None,
-    option("--instance NAME", "Command one worker only; the registry stays as it is.", callback=_instance),
+    option(
+        "--instance NAME", "Send the command to this worker only, without changing the registry.", callback=_instance
+    ),
 ]
 TrackingUri = Annotated[
     str,
@@ -83,7 +91,9 @@ Name = Annotated[
     str,
     _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
 ]
-Timeout = Annotated[float, option("--timeout SECONDS", "Time for the fleet to agree, seconds.", min=0.1)]
+Timeout = Annotated[
+    float, option("--timeout SECONDS", "How long to wait for all workers to apply the change, in seconds.", min=0.1)
+]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
 

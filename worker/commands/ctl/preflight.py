@@ -21,7 +21,7 @@ from worker.rollout.registry.client import Registry
 _SECOND_OPINION: Final = "worker.commands.ctl.second_opinion"
 _LIMITS: Final = ChildLimits(cpu_s=30.0, data_bytes=4 << 30)
 """Enough to load two models that workers accept, and to run a few recordings on them."""
-_STATES: Final = {"fail": "fails", "unknown": "lacks evidence for"}
+_STATES: Final = {"fail": "fails", "unknown": "has too little evidence for"}
 
 
 def warnings_about(registry: Registry, version: str) -> list[str]:
@@ -36,7 +36,7 @@ def warnings_about(registry: Registry, version: str) -> list[str]:
     """
     record = registry.find(version=version)
     rollback = rollback_of(version, record.tags)
-    overridden = [] if rollback is None else [f"this overrides a verdict: {rollback}"]
+    overridden = [] if rollback is None else [f"this overrides an earlier rollback: {rollback}"]
     production = _production_besides(registry, version)
     return overridden + (list(map(printable, _differences(registry, production, record))) if production else [])
 
@@ -50,7 +50,10 @@ def objections(registry: Registry, version: str, amqp_url: str, name: str) -> li
     is_tried = any(version in report and report[version].comparison for report in fleet.reports(version))
     points = fleet.judge(registry.find(version=version), production.version)
     return [
-        printable(f"version {version} {_STATES[point.state]} the point `{point.name}` of `model judge`: {point.detail}")
+        printable(
+            f"version {version} {_STATES[point.state]} the check `{point.name}` of `heimdall model judge`: "
+            f"{point.detail}"
+        )
         for point in points
         # A rollback has its own warning. A version that was never compared is promoted without a trial on purpose.
         if point.name != "rollback" and (point.state == "fail" or (point.state == "unknown" and is_tried))
@@ -74,7 +77,7 @@ def _differences(registry: Registry, production: VersionRecord, record: VersionR
     except Exception as error:  # Only workers need access to the files, and they decide whether a version is valid.
         reason = explain(error) if isinstance(error, ValidationError) else reason_of(error)
         return [f"the contracts of versions {production.version} and {record.version} cannot be compared: {reason}"]
-    refusals = [f"unlike {unlike}, version {record.version} refuses {kind}" for kind in kinds]
+    refusals = [f"unlike {unlike}, version {record.version} rejects {kind}" for kind in kinds]
     return refusals + ([f"version {record.version} contradicts {unlike} {contradiction}"] if contradiction else [])
 
 
@@ -85,7 +88,10 @@ def _contradiction(production: Path, candidate: Path) -> str | None:
     if not contradict_together([line["sigmas"] for line in compared]):
         return None
     farthest_m = max(line["distance_m"] for line in compared)
-    return f"on its golden recordings: {len(compared)} compared, up to {farthest_m:,.0f} m apart"
+    return (
+        f"on production's golden recordings: {len(compared)} were compared, and the fixes are up to {farthest_m:,.0f} "
+        "m apart"
+    )
 
 
 def _contract(folder: Path, record: VersionRecord) -> ModelContract:

@@ -167,7 +167,7 @@ class Rollouts(UndoableRegistry):
         they still run is chosen.
         """
         if (left := self._ask(self._production)) is None:
-            raise ModelRejected(f"the registry names no version for {PRODUCTION}: there is nothing to roll back")
+            raise ModelRejected(f"no version has the alias `{PRODUCTION}`, so there is nothing to roll back")
         return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
 
     def note_served(self, version: str) -> None:
@@ -229,7 +229,8 @@ class Rollouts(UndoableRegistry):
         if previous in sound:
             return previous
         raise ModelRejected(
-            f"no version but {left} has served without failing: promote the version you want to return to"
+            f"there is no earlier version to return to, because only version {left} has served without failing: "
+            "choose one with `heimdall ctl promote VERSION`"
         )
 
     @_changing
@@ -283,7 +284,9 @@ class Rollouts(UndoableRegistry):
 
     def _refuse_production(self, part: str, version: str) -> None:
         if self._view().aliases.get(PRODUCTION) == version:
-            raise ModelRejected(f"version {version} is {PRODUCTION}: it cannot be {part} as well")
+            raise ModelRejected(
+                f"version {version} is already in {PRODUCTION}, so it cannot also be the {part}: choose another version"
+            )
 
     def _end(self, part: str) -> list[str]:
         version = self._view().aliases.get(part)

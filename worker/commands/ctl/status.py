@@ -43,7 +43,7 @@ class OrderStatus:
         who = f"worker {self.order.instance}" if self.order.instance else None
         if self.other_models:
             served = ", ".join(sorted(self.other_models))
-            return f"{who or 'every worker'} serves {served}, not {self.order.model}: correct --name"
+            return f"{who or 'every worker'} serves the model {served}, not {self.order.model}: correct --name"
         return f"{who} does not answer" if who else "no worker answers"
 
     @property
@@ -66,7 +66,9 @@ class OrderStatus:
         """The workers on which the new model version failed validation or timed out, each with the reason."""
         if self.proofs is None:
             return {}
-        silent = {name: "did not prove the version in time" for name in self.willing if name not in self.proofs}
+        silent = {
+            name: "did not finish validating the version in time" for name in self.willing if name not in self.proofs
+        }
         return silent | {name: reply.detail for name, reply in self.proofs.items() if not reply.ok}
 
     @property
@@ -157,7 +159,7 @@ def difference(reply: CommandReply) -> str | None:
     """
     if reply.named is None or reply.named == parts_of(reply):
         return None
-    return f"the registry names {listed(reply.named)}; it serves {listed(parts_of(reply))}"
+    return f"the registry names {listed(reply.named)}, but the worker serves {listed(parts_of(reply))}"
 
 
 def _complaint(command: str, reply: CommandReply, parts: Mapping[str, str] | None) -> str | None:
@@ -171,7 +173,7 @@ def _complaint(command: str, reply: CommandReply, parts: Mapping[str, str] | Non
     if command == "pause" and not paused:
         return f"still takes jobs: {reply.state}"
     if command == "resume" and paused:
-        return f"still takes none: {reply.state}"
+        return f"still takes no jobs: {reply.state}"
     return None
 
 

@@ -101,7 +101,7 @@ async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Lette
     except BrokerUnreachable:  # From the block. It is an OSError too, but already says what is wrong.
         raise
     except (Amqp10Error, OSError, EOFError, TimeoutError) as error:
-        raise BrokerUnreachable(f"{DEAD} cannot be read by AMQP 1.0: {reason_of(error)}") from error
+        raise BrokerUnreachable(f"{DEAD} cannot be read over AMQP 1.0: {reason_of(error)}") from error
 
 
 def ranges(numbers: list[int], longest: int) -> list[tuple[int, int]]:
@@ -119,4 +119,4 @@ def ranges(numbers: list[int], longest: int) -> list[tuple[int, int]]:
 def _letter(message: Amqp10Message) -> Letter:
     letter = read_letter(cast("Any", message))
     named = ", ".join(f"{name} is a {value.kind}" for name, value in message.foreign.items())
-    return replace(letter, reason=f"RabbitMQ cannot deliver it by AMQP 0-9-1: property {named}; {letter.reason}")
+    return replace(letter, reason=f"RabbitMQ cannot deliver it over AMQP 0-9-1: property {named}; {letter.reason}")

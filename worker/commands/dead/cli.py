@@ -28,8 +28,10 @@ app = command_app(
     name="dead",
     help="Inspect, replay or drop failed jobs.",
     no_args_is_help=True,
-    epilog="Exit codes: 0 done; 1 no such letter or model version, or some letters were kept; 2 wrong argument, "
-    "nothing was done; 3 the broker, Redis or the registry does not answer.",
+    epilog=(
+        "Exit codes: 0 done; 1 no such dead letter or model version, or some dead letters stayed in the queue; 2 "
+        "wrong argument, nothing was done; 3 the broker, Redis or the registry does not answer."
+    ),
 )
 
 
@@ -161,7 +163,7 @@ def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
     """Return a job's dead letters with their bodies. Exit with an error if there are none."""
     letters = _run(actions.find_bodies(url, job))
     if not letters:
-        raise error_exit("dead", f"no dead letter of job {job}", ExitCode.FAILED)
+        raise error_exit("dead", f"there is no dead letter with the job id {job}", ExitCode.FAILED)
     _warn_of_newer([letter for letter, _ in letters])
     return letters
 
@@ -185,8 +187,8 @@ def _check_codes(selected: Selection, url: str) -> Selection:
 def _warn_of_newer(letters: Sequence[Letter]) -> None:
     if newer := [letter.diagnostics_version for letter in letters if letter.is_newer]:
         typer.echo(
-            f"heimdall dead: a newer worker wrote diagnostics of version {max(newer)}, and this release knows version "
-            f"{DIAGNOSTICS_VERSION}: they are shown as they are. Update heimdall-worker.",
+            f"heimdall dead: a newer worker wrote diagnostics of version {max(newer)}, but this release knows only "
+            f"version {DIAGNOSTICS_VERSION}, so they are shown uninterpreted. Upgrade Heimdall.",
             err=True,
         )
 

@@ -61,7 +61,7 @@ class Explanation:
         """A one-sentence summary of the rerun."""
         step = self.steps[-1]["step"] if self.steps else "start"
         if self.undecided:
-            return "undecided: the job does not fail before the model is needed"
+            return "undecided: the job passes all steps that need no model"
         if self.died is not None:
             finding = f"the model {self.died}, in the step {step}"
         elif self.code is not None:
@@ -71,8 +71,8 @@ class Explanation:
         if self.code == self.letter.code:
             return f"reproduced: {finding}"
         if self.code is None:
-            return f"not reproduced: run again, alone, the job {finding}; replay it"
-        return f"the job {finding}; originally, it was {self.letter.code}"
+            return f"not reproduced: when run again by itself, the job {finding}, so replay it"
+        return f"the job {finding}; the original error was {self.letter.code}"
 
     def document(self) -> dict[str, Any]:
         """Return the explanation as the JSON document that `--json` prints."""
@@ -112,7 +112,7 @@ def explain(letter: Letter, body: bytes, registry: Registry, version: str | None
             "max_decoded_bytes": MAX_DECODED_BYTES,
             "headers": dict(letter.headers),
             "record": asdict(record) if record else None,
-            "no_model": f"no model to try it with: {missing}",
+            "no_model": f"no model is available to run the job: {missing}",
             "directory": str(directory),
         }
         ended = run_child("worker.commands.dead.rerun", order, ChildLimits(timeout, _DATA_BYTES))
@@ -141,14 +141,22 @@ def _model(
 def _notes(letter: Letter, record: VersionRecord | None) -> list[str]:
     notes = []
     if record is not None and letter.model_version is None:
-        notes.append(f"the letter names no model version: tried with {record.version}, now in production")
+        notes.append(
+            f"the dead letter names no model version, so the job was run with version {record.version}, which is now "
+            "in production"
+        )
     elif record is not None and record.version != letter.model_version:
         notes.append(f"it failed on version {letter.model_version}")
     digest = letter.diagnostics.get("model-digest")
     if record is not None and digest and record.version == letter.model_version and record.digest != digest:
-        notes.append(f"version {record.version} was {digest} when it failed, the registry has {record.digest} now")
+        notes.append(
+            f"version {record.version} has changed: its digest was {digest} when the job failed, and is now "
+            f"{record.digest}"
+        )
     if letter.batch_job_ids:
-        notes.append(f"it was computed together with {len(letter.batch_job_ids)} others; here it is alone")
+        notes.append(
+            f"the job failed in a batch with {len(letter.batch_job_ids)} other jobs, but is run by itself here"
+        )
     return notes
 
 

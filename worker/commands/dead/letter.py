@@ -33,7 +33,7 @@ _PREFIX: Final = "heimdall-"
 _UNFIT: Final = re.compile(r"[^A-Za-z0-9._-]")
 _BROKER: Final = "broker:"
 _BROKER_REASONS: Final = {
-    "expired": "the message's own expiration passed while it waited",
+    "expired": "the message expired while it waited in the queue (AMQP property `expiration`)",
     "delivery_limit": "it was delivered more often than the queue's x-delivery-limit allows",
     "maxlen": "the queue was full",
     "rejected": "a consumer rejected it",
@@ -161,7 +161,7 @@ def unreadable(body: bytes, error: Exception, job_id: str | None = None) -> Lett
     return Letter(
         job_id=job_id if is_job_id(job_id) else None,
         code=UNREADABLE,
-        reason=f"the letter cannot be read ({type(error).__name__}: {error})"[:_KEPT_OF_REASON],
+        reason=f"the dead letter cannot be read ({type(error).__name__}: {error})"[:_KEPT_OF_REASON],
         body_bytes=len(body),
         body_digest=f"blake3:{blake3(body).hexdigest()}",
     )
@@ -244,7 +244,7 @@ def _first_death(headers: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def _broker_reason(death: Mapping[str, Any]) -> str:
     death_reason = str(_text(death.get("reason", "")))
-    return _BROKER_REASONS.get(death_reason, "the letter does not say why") + (
+    return _BROKER_REASONS.get(death_reason, "the dead letter gives no reason") + (
         f" ({_text(death['queue'])})" if "queue" in death else ""
     )
 
@@ -310,4 +310,6 @@ def since(text: str, now_ns: Callable[[], int] = time.time_ns) -> int:
     try:
         return parse_datetime_ns(text)
     except ValueError:
-        raise ValueError(f"{text!r:.40} is neither an age (90s, 30m, 2h, 7d) nor an instant (RFC 3339)") from None
+        raise ValueError(
+            f"{text!r:.40} is neither an age (90s, 30m, 2h, 7d) nor a time such as 2026-01-01T12:00:00Z"
+        ) from None

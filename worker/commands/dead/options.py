@@ -34,19 +34,29 @@ Codes = Annotated[
 ]
 Since = Annotated[
     str | None,
-    _which("--since WHEN", "Failed since: an age (90s, 30m, 2h, 7d) or RFC 3339."),
+    _which(
+        "--since WHEN",
+        "Only jobs that failed since this time: an age (90s, 30m, 2h, 7d), or a time such as 2026-01-01T12:00:00Z.",
+    ),
 ]
 All = Annotated[bool, _which("--all", "Every letter.")]
-Limit = Annotated[int, _which("--limit N", "Maximum number, oldest first.", min=1)]
-RedisUrl = Annotated[str, option("--redis-url URL", "Redis with the stored outcomes.", envvar="HEIMDALL_REDIS_URL")]
+Limit = Annotated[int, _which("--limit N", "Use at most this many dead letters, starting with the oldest.", min=1)]
+RedisUrl = Annotated[
+    str, option("--redis-url URL", "URL of the Redis that holds the stored outcomes.", envvar="HEIMDALL_REDIS_URL")
+]
 NewId = Annotated[
     bool,
-    option("--new-id", "Publish under a new id and as your own; the outcome stored under the old id stays."),
+    option(
+        "--new-id", "Publish each job with a new id, as your own user. The outcome stored under the old id is kept."
+    ),
 ]
-RoutingKey = Annotated[str | None, option("--routing-key KEY", "Routing key; default: the job's own, or localize.")]
-Yes = Annotated[bool, option("--yes -y", "Do not ask.")]
-Body = Annotated[str | None, option("--body FILE", "Write the job's body to FILE; - = stdout.")]
-TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, seconds.", min=1.0)]
+RoutingKey = Annotated[
+    str | None,
+    option("--routing-key KEY", "Routing key to publish with. Default: the job's original key, or `localize`."),
+]
+Yes = Annotated[bool, option("--yes -y", "Do not ask for confirmation.")]
+Body = Annotated[str | None, option("--body FILE", "Write the job's body to FILE. Use - for standard output.")]
+TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, in seconds.", min=1.0)]
 TryVersion = Annotated[
     str | None,
     option("--version VERSION", "Use this model version instead of the one the job failed on.", callback=check_version),
@@ -64,9 +74,7 @@ def selection(jobs: Sequence[str] | None, codes: Sequence[str] | None, when: str
 def deliberate(selected: Selection, *, everything: bool) -> Selection:
     """Return the selection after checking that the user gave either a filter or --all, but not both."""
     if selected.everything != everything:
-        raise typer.BadParameter(
-            "give JOBs, --code or --since to choose letters, or --all for every letter, but not both"
-        )
+        raise typer.BadParameter("choose dead letters either with job ids, --code or --since, or with --all")
     return selected
 
 

@@ -37,7 +37,7 @@ _STEP_TIMEOUT_S: Final = 15.0
 _QUIET_S: Final = 2.0
 """Time to wait for an expected dead letter before assuming that another reader holds it."""
 _LOOK_AGAIN_S: Final = 0.02
-_LOST: Final = f"letters that were not yet acknowledged are still in {DEAD}, but the connection was lost"
+_LOST: Final = f"the connection was lost; the dead letters that were not yet handled are still in {DEAD}"
 
 
 class Undeliverable(BrokerUnreachable):
@@ -204,7 +204,9 @@ async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> As
             try:
                 ready = held + await _count(connection, seen - held)
             except ChannelClosed as error:
-                raise BrokerUnreachable(f"{DEAD} cannot be read: {error}; was a worker ever started there?") from error
+                raise BrokerUnreachable(
+                    f"{DEAD} cannot be read: {error}; if the queue does not exist, start a worker, which declares it"
+                ) from error
         letters = DeadLetters(connection, ready, amqp10)
         try:
             yield letters

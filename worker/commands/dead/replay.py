@@ -51,7 +51,7 @@ class StoredState(StrEnum):
 
     FREE = "free"
     ANSWERED = "a result for the same input is already stored"
-    TAKEN = "the outcome stored under this id belongs to other input or another user: replay with --new-id"
+    TAKEN = "the outcome stored under this id is for different input or another user: replay with --new-id"
 
 
 class StoredOutcomes:
@@ -100,7 +100,7 @@ class StoredOutcomes:
             await self._redis.execute("SET", f"{RESULT_KEY_PREFIX}{letter.job_id}", taken[0], "NX", "PX", taken[1])
         except FAILURES as error:
             raise Unavailable(
-                f"Redis does not answer, so the error of {letter.job_id} is not stored: {error}"
+                f"Redis does not answer, so the stored error of job {letter.job_id} could not be restored: {error}"
             ) from error
 
     async def close(self) -> None:
@@ -245,7 +245,7 @@ class Replay:
     async def _publish(self, held: Held) -> Replayed:
         letter, job_id = held.letter, self.options.job_id(held.letter)
         if not is_job_id(job_id):
-            return Replayed(letter, ReplayResult.KEPT, job_id, "workers refuse its job id: replay with --new-id")
+            return Replayed(letter, ReplayResult.KEPT, job_id, "its job id is not valid: replay with --new-id")
         if (why := unwritable(self.options.message(held))) is not None:
             return Replayed(letter, ReplayResult.KEPT, job_id, f"{why}; it can be dropped")
         state = await self.stored.delete_error(letter) if self.stored else StoredState.FREE
@@ -281,9 +281,9 @@ class Replay:
         if isinstance(error, ChannelClosed) and "user_id" in str(error):
             who = self.options.user or "this login"
             return BrokerUnreachable(
-                f"job {letter.job_id} belongs to {letter.publisher}, and the broker does not let {who} publish for "
-                f"others: log in as {letter.publisher} or as a user with the tag impersonator, or publish it as your "
-                "own with --new-id. The letter is kept"
+                f"job {letter.job_id} belongs to {letter.publisher}, and the broker does not allow {who} to publish "
+                f"for other users. Connect as {letter.publisher}, or as a user with the tag impersonator, or give "
+                "--new-id to publish it as your own job. The dead letter is kept"
             )
         return BrokerUnreachable(f"the broker did not accept job {letter.job_id}: {reason}")
 

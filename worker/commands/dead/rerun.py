@@ -67,7 +67,7 @@ class Rerun:
         recording = self._step("metadata", self._read, _describe_recording)
         version = self._step("model", self._load, lambda v: f"version {v.label}, {v.digest}, proven")
         self._step(
-            "admission", lambda: version.model.admission.check(recording), lambda _: "the model takes such a recording"
+            "admission", lambda: version.model.admission.check(recording), lambda _: "the model accepts this recording"
         )
         job = JobSpec.of(self.order["job_id"], recording, headers, digest="", publisher=None)
         for index in range(len(recording.ranges)):

@@ -81,7 +81,9 @@ def show_replay(done: Sequence[Replayed], console: Console) -> None:
         return
     words = {
         ReplayResult.REPLAYED: "replayed: the jobs are back in the queue",
-        ReplayResult.ANSWERED: "already answered: an earlier replay's result is stored; the letters are removed",
+        ReplayResult.ANSWERED: (
+            "already answered: the result of an earlier replay is stored, so the dead letters were removed"
+        ),
         ReplayResult.KEPT: "kept",
     }
     for result, text in words.items():

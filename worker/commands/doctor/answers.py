@@ -29,7 +29,7 @@ async def examine_answers(connection: AbstractConnection, queue: str) -> Finding
     except ChannelClosed:  # The queue or a permission is missing, which other checks report.
         return None
     except LOST as error:
-        return WORKERS.wrong(_WHAT, f"the broker does not take a test job: {reason_of(error)}", _CURE)
+        return WORKERS.wrong(_WHAT, f"the broker does not accept a test job: {reason_of(error)}", _CURE)
 
 
 async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
@@ -54,6 +54,8 @@ async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
         before, state = state, await channel.queue_declare(queue, passive=True)
         has_shrunk |= 0 < (state.message_count or 0) < (before.message_count or 0)
     if has_shrunk:
-        found = f"workers take jobs, but {state.message_count} still wait, and so does a test job"
+        found = (
+            f"workers are processing jobs, but the test job is still waiting behind a backlog of {state.message_count}"
+        )
         return WORKERS.note(_WHAT, found, "add workers if the queue does not drain")
     return WORKERS.wrong(_WHAT, f"workers consume {queue}, but none answered a test job within {ANSWER_S:g} s", _CURE)

@@ -47,7 +47,7 @@ BROKER: Final = Part("RabbitMQ")
 _RELEASE: Final = "3.10"
 _SMALLER_MESSAGES: Final = "4"
 _MESSAGE_BYTES: Final = 16 * 1024 * 1024
-_GRANT: Final = "grant the login the permissions of `worker` in docs/permissions.md"
+_GRANT: Final = "grant this user the permissions of `worker`, as listed in docs/permissions.md"
 _MISSING: Final = "import deploy/rabbitmq/definitions.json, or set HEIMDALL_DECLARE_TOPOLOGY=true"
 _OTHERWISE: Final = (
     "it was declared with other properties: delete it while it is empty, or set HEIMDALL_DECLARE_TOPOLOGY=false"
@@ -158,7 +158,7 @@ async def _tried(
     except ChannelAccessRefused as error:
         if declares:
             return BROKER.wrong(what, str(error), _GRANT)
-        return BROKER.note(what, f"not known, because the login may not check it: {error}")
+        return BROKER.note(what, f"unknown, because this user lacks the permission to check it: {error}")
     except LOST as error:
         if may_differ and isinstance(error, ChannelPreconditionFailed):
             return BROKER.note(what, f"it exists with other properties, and is used as it is: {error}")
@@ -179,7 +179,7 @@ def _release(connection: StreamConnection, settings: Settings) -> Finding:
         return BROKER.note(
             "connection",
             f"{found}; its messages are limited to {_MESSAGE_BYTES} bytes by default",
-            f"raise max_message_size to HEIMDALL_MAX_BODY_BYTES {settings.max_body_bytes}, or lower that",
+            f"raise RabbitMQ's max_message_size to {settings.max_body_bytes}, or lower HEIMDALL_MAX_BODY_BYTES",
         )
     missing = missing_priorities(version)
     return BROKER.well("connection", f"{found}; {missing}" if missing else found)
@@ -191,11 +191,11 @@ def _named(route: Route) -> str:
 
 def _connection_remedy(message: str) -> str:
     if "ACCESS_REFUSED" in message:
-        return "correct user and password in HEIMDALL_AMQP_URL, or create the login"
+        return "correct the user name and the password in HEIMDALL_AMQP_URL, or create that user"
     if "connection limit" in message:
         return "close unused connections, or raise the limit (`rabbitmqctl list_vhost_limits`)"
     if "NOT_ALLOWED" in message:
-        return "correct the virtual host (the path) in HEIMDALL_AMQP_URL, or create it and give the login access"
+        return "correct the virtual host (the path) in HEIMDALL_AMQP_URL, or create it and give this user access"
     return "correct host and port in HEIMDALL_AMQP_URL; a TLS port needs amqps://"
 
 
@@ -210,7 +210,7 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
         The finding.
     """
     if not named:
-        yield NAME.well(_SAME_NAME, f"each process has its own ({settings.instance})")
+        yield NAME.well(_SAME_NAME, f"each process generates a unique name (here: {settings.instance})")
         return
     url = operator_url or settings.amqp_url.get_secret_value()
     try:
@@ -219,7 +219,7 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
             if question is not None:
                 await question.until(lambda _: False, 2 * ROLL_CALL_S)
     except (BrokerUnreachable, CaptureError) as error:
-        remedy = "give --operator-url, with a login that may command workers"
+        remedy = "give --operator-url, with a user that may send commands to workers"
         yield NAME.note(_SAME_NAME, f"{settings.instance}: not checked ({error})", remedy)
         return
     yield _judged(settings.instance, {} if question is None else question.counts)
@@ -229,8 +229,11 @@ def _judged(instance: str, counts: Mapping[str, int]) -> Finding:
     answers = counts.get(instance, 0)
     if answers > 1:
         remedy = "give each worker its own HEIMDALL_INSTANCE, or unset it"
-        return NAME.wrong(_SAME_NAME, f"{answers} workers answer to {instance}", remedy)
+        return NAME.wrong(_SAME_NAME, f"{answers} workers have the name {instance}", remedy)
     if answers == 1:
-        remedy = "nothing, if it is this worker; otherwise, give each worker its own HEIMDALL_INSTANCE"
-        return NAME.note(_SAME_NAME, f"a worker {instance} is running", remedy)
-    return NAME.well(_SAME_NAME, f"no worker answers to {instance}")
+        remedy = (
+            "if that is the worker you are checking, no action is needed; otherwise, give each worker its own "
+            "HEIMDALL_INSTANCE"
+        )
+        return NAME.note(_SAME_NAME, f"a worker named {instance} is already running", remedy)
+    return NAME.well(_SAME_NAME, f"no running worker has the name {instance}")

@@ -35,7 +35,7 @@ def examine(operator_url: str | None, only: Sequence[str], management_url: str |
         raise CaptureError("; ".join(refusals(error))) from None
     parts = _parts(settings, operator_url, management_url)
     if unknown := sorted(set(only) - parts.keys()):
-        raise CaptureError(f"--only {unknown[0]}: the parts are {', '.join(parts)}")
+        raise CaptureError(f"--only {unknown[0]}: unknown component; choose from {', '.join(parts)}")
     return _examined([part for name, part in parts.items() if name in (only or parts)])
 
 

@@ -89,9 +89,13 @@ def _kernels() -> Finding:
         return HOST.wrong("kernels", str(error), remedy)
     if kernels.fallback_reason:
         return HOST.note(
-            "kernels", f"numpy, at twice the CPU time for the built-in model: {kernels.fallback_reason}", remedy
+            "kernels",
+            f"numpy is used, which doubles the built-in model's CPU time, because {kernels.fallback_reason}",
+            remedy,
         )
-    return HOST.well("kernels", f"compiled ({kernels.name})" if kernels.library else "numpy, as HEIMDALL_KERNELS asks")
+    return HOST.well(
+        "kernels", f"compiled ({kernels.name})" if kernels.library else "numpy is used, as set by HEIMDALL_KERNELS"
+    )
 
 
 def _providers(settings: Settings, environment: Mapping[str, str]) -> Finding:
@@ -101,8 +105,11 @@ def _providers(settings: Settings, environment: Mapping[str, str]) -> Finding:
     consequence = "; models will run without it" if settings.provider_fallback else ""
     if missing := [name for name in settings.providers if name not in available]:
         variable = variable_of("providers", environment)
-        remedy = f"{variable} may name {', '.join(available)} here; others need another package of ONNX Runtime"
-        return report(what, f"{', '.join(missing)} not here{consequence}", remedy)
+        remedy = (
+            f"set {variable} to providers that are available here ({', '.join(available)}), or install an ONNX "
+            "Runtime package that has the missing ones"
+        )
+        return report(what, f"{', '.join(missing)} is not available{consequence}", remedy)
     try:
         OnnxSession(Path(get_example("sigmoid.onnx")), replace(load_options(settings).session, fallback=False))
     except ModelRejected as error:
@@ -124,9 +131,9 @@ def _descriptors() -> Finding:
 
 def _memory(settings: Settings, limit: int) -> Finding:
     processes = wanted_processes(settings)
-    budget = f"the budget is {processes} x {settings.memory_budget_bytes}"
+    budget = f"the budget is {processes} process(es) x {settings.memory_budget_bytes} bytes"
     if processes * settings.memory_budget_bytes + BASE_BYTES > limit:
-        found = f"{limit} bytes; {budget}, and the rest takes {BASE_BYTES}"
+        found = f"{limit} bytes are available; {budget}, and the worker itself needs {BASE_BYTES}"
         return HOST.wrong("memory", found, "lower HEIMDALL_MEMORY_BUDGET_BYTES, or give the worker more memory")
     return HOST.well("memory", f"{limit} bytes; {budget}")
 
@@ -135,7 +142,7 @@ def _folders(settings: Settings) -> Iterator[Finding]:
     remedy = "free disk space, and give the worker's user write access"
     for what, folder in (("temporary folder", _temporary_folder()), ("HEIMDALL_STATE_DIR", settings.state_dir)):
         if folder is None:
-            found = "not set: a start needs the registry"
+            found = "not set, so the worker cannot start while the registry is down"
             yield HOST.note(what, found, "set it to a persistent folder")
             continue
         try:
@@ -146,7 +153,9 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             yield HOST.wrong(what, f"{folder}: {error.strerror}", remedy)
             continue
         if free < _FREE_BYTES:
-            yield HOST.note(what, f"{folder}: {free} bytes are free", f"{remedy}: it keeps complete model versions")
+            yield HOST.note(
+                what, f"{folder}: {free} bytes are free", f"{remedy}, because this folder caches whole model versions"
+            )
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
 
@@ -176,7 +185,10 @@ async def _port(settings: Settings) -> Finding:
             asyncio.Protocol, settings.http_host, settings.http_port, reuse_address=True
         )
     except OSError as error:
-        remedy = "nothing, if this worker is running; otherwise, change HEIMDALL_HTTP_HOST or HEIMDALL_HTTP_PORT"
+        remedy = (
+            "if this worker is already running, no action is needed; otherwise, change HEIMDALL_HTTP_HOST or "
+            "HEIMDALL_HTTP_PORT"
+        )
         return HOST.note("HTTP address", f"{where}: {error.strerror or error}", remedy)
     server.close()
     return HOST.well("HTTP address", f"{where} is free")
@@ -230,5 +242,5 @@ def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
         return CLAIMS.well(prefix, f"it answers: {error}")
     except JobError as error:
         return CLAIMS.wrong(
-            prefix, str(error), "the worker needs the store's address, and credentials with read access"
+            prefix, str(error), "check the store's address, and give the worker credentials with read access"
         )

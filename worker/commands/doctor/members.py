@@ -29,7 +29,9 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
     urls = split_urls(amqp_url)
     if management_url is None:
         if len(urls) > 1:
-            yield _BROKER.note(_ALL, "not checked: a queue with one member stops with its node", _ADVICE)
+            yield _BROKER.note(
+                _ALL, "not checked; a queue without replicas becomes unavailable if its node fails", _ADVICE
+            )
         return
     vhost = vhost_of(parse_url(urls[0]))
     try:
@@ -51,18 +53,30 @@ def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
     """Check that a queue has enough replicas, given its management API record and the cluster's node count."""
     what = f"members of {queue['name']}"
     if nodes == 1:
-        return _BROKER.well(what, "1, on the broker's only node")
+        return _BROKER.well(what, "one member, on the broker's only node")
     if queue.get("type") != "quorum":
-        return _BROKER.wrong(what, "it is not a quorum queue, and stops with its node", "replace it by a quorum queue")
+        return _BROKER.wrong(
+            what,
+            "it is not a quorum queue, so it becomes unavailable if its node fails",
+            "replace it by a quorum queue",
+        )
     members = queue.get("members")
     if not members:
         return _BROKER.note(what, "the management API does not list them yet", "try again in a few seconds")
     if len(members) < _SURVIVING:
-        found = f"{len(members)} of {nodes} nodes ({', '.join(members)}): the queue stops if one member does"
-        return _BROKER.wrong(what, found, "join three nodes, and run `rabbitmq-queues grow NODE all` for each new one")
+        found = (
+            f"the queue has members on only {len(members)} of {nodes} nodes ({', '.join(members)}), so it becomes "
+            "unavailable if one of them fails"
+        )
+        return _BROKER.wrong(
+            what,
+            found,
+            "use a cluster of three nodes, and run `rabbitmq-queues grow NODE all` for each node that is not yet a "
+            "member",
+        )
     offline = sorted(set(members) - set(queue.get("online", members)))
     if offline:
         complain = _BROKER.note if 2 * len(offline) < len(members) else _BROKER.wrong
         found = f"{len(members)}; offline: {', '.join(offline)}"
-        return complain(what, found, "start what is offline: the queue needs a majority of its members")
+        return complain(what, found, "start the offline nodes, because the queue needs a majority of its members")
     return _BROKER.well(what, f"{len(members)}, all online")

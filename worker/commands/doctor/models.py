@@ -32,14 +32,16 @@ async def examine_models(settings: Settings) -> Findings:
             yield REGISTRY.wrong("answer", str(error), _registry_remedy(error, settings.model_name))
             yield MODEL.skipped("load", "the registry names no version")
             return
-        yield REGISTRY.well("answer", f"it has {settings.model_name}")
+        yield REGISTRY.well("answer", f"the registry has the model {settings.model_name}")
         yield _roll_out(view)
         if PRODUCTION in view.aliases:
             yield await _tagging(registry, view.aliases[PRODUCTION])
         for alias, version in view.aliases.items():
             if (rollback := rollback_of(version, view.records[version].tags)) is not None:
                 remedy = "heimdall ctl promote VERSION" if alias == PRODUCTION else f"heimdall ctl {alias} --off"
-                yield MODEL.note(f"{alias} {version}", str(rollback), f"register a corrected version, or: {remedy}")
+                yield MODEL.note(
+                    f"{alias} {version}", str(rollback), f"register a corrected version, or run `{remedy}`"
+                )
             async for finding in _version(registry, view.records[version], alias, settings):
                 if rollback is None or finding.state is not State.WELL:
                     yield finding
@@ -51,9 +53,12 @@ async def _tagging(registry: RegistryProcess, version: str) -> Finding:
     try:
         await asyncio.to_thread(registry.try_tagging, version)
     except HeimdallError as error:
-        found = f"a withdrawn version cannot be marked, so it returns after a restart: {error}"
-        return REGISTRY.note("tags", found, "let the worker's login edit this model's versions")
-    return REGISTRY.well("tags", "versions can be marked")
+        found = (
+            "the worker cannot tag versions, so a version that was rolled back would serve again after a restart: "
+            f"{error}"
+        )
+        return REGISTRY.note("tags", found, "allow the worker's MLflow user to edit this model's versions")
+    return REGISTRY.well("tags", "versions can be tagged")
 
 
 def _roll_out(view: RegistryView) -> Finding:
@@ -93,15 +98,21 @@ async def _loaded(directory: Path, record: VersionRecord, what: str, settings: S
         version = await asyncio.to_thread(load_proven, directory, record, load_options(settings))
     except (ModelRejected, Unavailable) as error:
         return MODEL.wrong(what, str(error), f"heimdall model check models:/{record.name}/{record.version}")
-    return MODEL.well(what, f"proven; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
+    return MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
 
 
 def _registry_remedy(error: HeimdallError, name: str) -> str:
     if isinstance(error, Unavailable) and (cure := str(error).partition(" - ")[2]):
         return cure
     if isinstance(error, ModelRejected):
-        return f"HEIMDALL_MODEL_NAME must be a registered model; {name!r} is not: `heimdall model register` creates it"
-    return "HEIMDALL_MLFLOW_TRACKING_URI must be MLflow's, and respond within HEIMDALL_REGISTRY_TIMEOUT_S"
+        return (
+            f"the registry has no model {name!r}: correct HEIMDALL_MODEL_NAME, or register one with `heimdall model "
+            "register`"
+        )
+    return (
+        "check that HEIMDALL_MLFLOW_TRACKING_URI points to MLflow, and that MLflow responds within "
+        "HEIMDALL_REGISTRY_TIMEOUT_S"
+    )
 
 
 def _files_remedy(error: HeimdallError) -> str:
@@ -109,8 +120,11 @@ def _files_remedy(error: HeimdallError) -> str:
     if cure:
         return cure
     if isinstance(error, ModelRejected):
-        return "register the version with `heimdall model register`: one ONNX file, in a store"
-    return "the worker must reach the artifact store with its credentials, within HEIMDALL_DOWNLOAD_TIMEOUT_S"
+        return "register the version again with `heimdall model register`, which stores it as a single ONNX file"
+    return (
+        "check that the worker has credentials for the artifact store, and can download from it within "
+        "HEIMDALL_DOWNLOAD_TIMEOUT_S"
+    )
 
 
 def _size(directory: Path) -> int:

@@ -23,7 +23,10 @@ from worker.telemetry.metrics import Metrics
 
 STORE: Final = Part("Redis")
 CLOCK: Final = Part("clock")
-_NO_INFO: Final = "INFO is renamed or not permitted: release, eviction policy, memory and clock are unknown"
+_NO_INFO: Final = (
+    "the command INFO is renamed or not permitted, so Redis's version, eviction policy, memory and clock cannot be "
+    "checked"
+)
 _RELEASE: Final = "7.0"
 _RESTORES_FREELY: Final = "8.6"
 """First Redis version that can reload its append-only file even if the ACL user `default` cannot write.
@@ -34,7 +37,7 @@ _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
 _BYTES_PER_JOB: Final = 12_000
 """Approximate bytes of Redis memory used by a job with one fix, including its cache entries (docs/scaling.md)."""
-_GRANT: Final = "grant the permissions of `worker` in deploy/redis/users.acl"
+_GRANT: Final = "grant this user the permissions of `worker`, as listed in deploy/redis/users.acl"
 _US_PER_S: Final = 1_000_000
 
 
@@ -68,8 +71,11 @@ async def examine_store(settings: Settings) -> Findings:
         async for finding in _check_info(info):
             yield finding
         if info and await _restart_loses_results(store, info.get("redis_version", "0")):
-            found = "a restart loses results: Redis restores them as the user `default`, who may not write them"
-            yield STORE.note("restart", found, "take over deploy/redis/users.acl, and restart Redis with it")
+            found = (
+                "a restart of Redis would lose results, because Redis reloads them as the user `default`, which lacks "
+                "write permission"
+            )
+            yield STORE.note("restart", found, "use the rules in deploy/redis/users.acl, and restart Redis")
     except FAILURES as error:
         yield _refused("connection", store.explain(error), "check that every primary runs")
     finally:
@@ -78,7 +84,9 @@ async def examine_store(settings: Settings) -> Findings:
 
 async def _url(store: StoreConnection, settings: Settings) -> Findings:
     for fault in await store.commands.sentinel_faults():
-        yield STORE.note("Sentinel", fault, "start or repair it: a failover needs a majority of the Sentinels")
+        yield STORE.note(
+            "Sentinel", fault, "start or repair this Sentinel, because a failover needs a majority of the Sentinels"
+        )
     for finding in passwords.of_redis(STORE, settings.redis_url.get_secret_value()):
         yield finding
 
@@ -156,7 +164,7 @@ async def _eviction(store: StoreConnection) -> Finding:
     try:
         await store.refuse_eviction()
     except RedisError as error:
-        return STORE.wrong(what, str(error), "set maxmemory-policy noeviction in its configuration")
+        return STORE.wrong(what, str(error), "set `maxmemory-policy noeviction` in Redis's configuration")
     return STORE.well(what, "keys are not evicted")
 
 
@@ -164,14 +172,21 @@ def _capacity(store: StoreConnection, ttl_s: int) -> Finding:
     """Report the highest job rate at which Redis can keep every result for its full TTL."""
     what = "result lifetime"
     if not store.max_memory:
-        return STORE.well(what, f"{ttl_s} s; each job per second needs about {ttl_s * _BYTES_PER_JOB / 1e6:g} MB")
+        return STORE.well(
+            what,
+            f"outcomes are kept for {ttl_s} s, which needs about {ttl_s * _BYTES_PER_JOB / 1e6:g} MB for each job per "
+            "second",
+        )
     rate = shares.FULL_LIFE_USAGE * store.max_memory / (ttl_s * _BYTES_PER_JOB)
     rounded = float(f"{rate:.2g}")
-    found = f"{ttl_s} s up to about {rounded:g} jobs/s, at {_BYTES_PER_JOB // 1000} kB per job"
+    found = (
+        f"outcomes are kept for {ttl_s} s, for which the memory suffices up to about {rounded:g} jobs/s, at "
+        f"{_BYTES_PER_JOB // 1000} kB per job"
+    )
     if store.usage <= shares.FULL_LIFE_USAGE:
         return STORE.well(what, found)
     found += f"; Redis is {store.usage:.0%} full, so results of publishers beyond their quota expire earlier"
-    return STORE.note(what, found, "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S: see docs/scaling.md")
+    return STORE.note(what, found, "raise Redis's maxmemory, or lower HEIMDALL_RESULT_TTL_S: see docs/scaling.md")
 
 
 async def _replicas(store: StoreConnection) -> Findings:
@@ -182,9 +197,11 @@ async def _replicas(store: StoreConnection) -> Findings:
             yield STORE.note("replicas", found, "use a redis+sentinel:// URL, unless this address follows the primary")
     elif 0 in counts:
         found = f"primaries without a replica: {counts.count(0)} of {len(counts)}"
-        yield STORE.note("replicas", found, "start a replica for each: no job is answered while a primary is down")
+        yield STORE.note(
+            "replicas", found, "start a replica for each primary, because no job is answered while a primary is down"
+        )
     else:
-        yield STORE.well("replicas", f"every primary has at least {min(counts)}")
+        yield STORE.well("replicas", f"every primary has at least {min(counts)} replica(s)")
 
 
 async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
@@ -225,14 +242,14 @@ def _release(version: str) -> Finding:
 
 def _memory(used: int, limit: int) -> Finding:
     if limit and used > _FULL * limit:
-        remedy = "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"
+        remedy = "raise Redis's maxmemory, or lower HEIMDALL_RESULT_TTL_S"
         return STORE.note("memory", f"{used} of {limit} bytes are in use", remedy)
     return STORE.well("memory", f"{used} bytes in use, " + (f"of {limit}" if limit else "without a limit"))
 
 
 def _clock(ahead_s: float) -> Finding:
     if abs(ahead_s) > _SKEW_S:
-        found = f"Redis' clock is {abs(ahead_s):.1f} s {'ahead of' if ahead_s > 0 else 'behind'} this machine's"
-        remedy = "synchronise both by NTP: deadlines and the flag `stale` depend on the worker's clock"
+        found = f"Redis's clock is {abs(ahead_s):.1f} s {'ahead of' if ahead_s > 0 else 'behind'} this machine's"
+        remedy = "synchronise both clocks with NTP, because deadlines and the flag `stale` depend on the worker's clock"
         return CLOCK.wrong("agreement", found, remedy)
-    return CLOCK.well("agreement", f"within {_SKEW_S:g} s of Redis'")
+    return CLOCK.well("agreement", f"within {_SKEW_S:g} s of Redis's clock")

@@ -63,7 +63,7 @@ def register(  # noqa: PLR0913 - a command's options
         o.Alias,
         option(
             "--alias production|canary|shadow|none",
-            "Role of the new version; to replace production, workers validate it first.",
+            "Role of the new version. With `production`, workers validate it before it replaces the current one.",
         ),
     ] = o.Alias.NONE,
     metric: o.Metrics = None,
@@ -71,8 +71,10 @@ def register(  # noqa: PLR0913 - a command's options
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
     no_check: Annotated[bool, option("--no-check", "Register without the checks.")] = False,
-    if_empty: Annotated[bool, option("--if-empty", "Do nothing if the model has a version.")] = False,
-    embed: Annotated[bool, option("--embed", "Not needed: weights are always put inside.")] = False,  # noqa: ARG001
+    if_empty: Annotated[
+        bool, option("--if-empty", "Do nothing if the registered model already has a version.")
+    ] = False,
+    embed: Annotated[bool, option("--embed", "Has no effect: external weights are always embedded.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, then register it as a new version with its digest, contract and metrics."""
@@ -150,15 +152,18 @@ def init(  # noqa: PLR0913 - a command's options
     ] = None,
     recording: Annotated[
         Path | None,
-        option("--recording FILE", "SigMF, as in training: gives sample rate and receivers."),
+        option(
+            "--recording FILE",
+            "A SigMF recording like those in training, from which the sample rate and the receivers are taken.",
+        ),
     ] = None,
     values: Annotated[
         list[str] | None,
-        option("--set PLACE=VALUE", "An answer, such as n_fft=512; repeatable."),
+        option("--set PLACE=VALUE", "Set a field of the contract, such as n_fft=512. Repeatable."),
     ] = None,
     like: Annotated[
         Path | None,
-        option("--like DRAFT", "Use the values of a draft, such as in examples/contracts/."),
+        option("--like DRAFT", "Start from the values of an existing contract, such as one in examples/contracts/."),
     ] = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -185,7 +190,13 @@ def familiar(  # noqa: PLR0913 - a command's options
     *,
     contract: o.Contract = None,
     false_alarm: Annotated[
-        float, option("--false-alarm NUMBER", "Share of familiar jobs that may be flagged.", min=1e-4, max=0.5)
+        float,
+        option(
+            "--false-alarm NUMBER",
+            "False-alarm rate: the fraction of in-distribution jobs that may be flagged.",
+            min=1e-4,
+            max=0.5,
+        ),
     ] = 0.01,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -211,7 +222,9 @@ def golden(  # noqa: PLR0913 - a command's options
     contract: o.Contract = None,
     expected: Annotated[
         Path | None,
-        option("--expected FILE", "JSON list: outputs of your training code, per recording."),
+        option(
+            "--expected FILE", "JSON file with the outputs of your training code: a list with one entry per recording."
+        ),
     ] = None,
     samples: Annotated[
         int | None, option("--samples N", "Number of samples to use per receiver; default: all.", min=1)
@@ -238,12 +251,18 @@ def golden(  # noqa: PLR0913 - a command's options
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input, or no recording is usable.")
 def features(  # noqa: PLR0913 - a command's options
-    model: Annotated[str, typer.Argument(metavar="MODEL_OR_CONTRACT", help="A contract, or a model as for `check`.")],
+    model: Annotated[
+        str,
+        typer.Argument(
+            metavar="MODEL_OR_CONTRACT",
+            help="A contract file, or a model in any form that `heimdall model check` accepts.",
+        ),
+    ],
     recordings: o.Recordings,
     *,
     output: Annotated[Path, option("-o --output FILE", "The .npz file to write.")],
     contract: o.Contract = None,
-    unlabelled: Annotated[bool, option("--unlabelled", "Also take recordings without ground truth.")] = False,
+    unlabelled: Annotated[bool, option("--unlabelled", "Also include recordings without ground truth.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False,
 ) -> None:
@@ -266,7 +285,11 @@ def quantize(  # noqa: PLR0913 - a command's options
     output: Annotated[Path, option("-o --output FILE", "The .onnx file to write.")],
     contract: o.Contract = None,
     force: Annotated[
-        bool, option("--force", "Write it even if it is no faster, moves the fixes too far, or the output exists.")
+        bool,
+        option(
+            "--force",
+            "Write the model even if it is no faster, if it shifts the fixes too far, or if the output file exists.",
+        ),
     ] = False,
     json: Annotated[bool, option("--json", "Print the comparison as one line of JSON.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
@@ -294,7 +317,7 @@ def solver(
     """Write a variant of the built-in model. Omitted signal options are estimated for each job."""
     with _errors():
         if file.exists() and not force:
-            raise NoSuchModel(f"{file}: exists; --force replaces it")
+            raise NoSuchModel(f"{file} already exists: give --force to replace it")
         variant.write(file)
     stdout(soft_wrap=True).print(f"written: {file}")
 
@@ -307,7 +330,7 @@ def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
     console = stdout(soft_wrap=True)
     console.print("The registry is migrated." if migrated else "The registry needs no migration.")
     if copy is not None:
-        console.print(f"Its earlier state is in {copy}")
+        console.print(f"A backup of its earlier state is in {copy}")
 
 
 def _metric(text: str) -> tuple[str, float]:

@@ -52,9 +52,15 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
     except ValueError as error:
         raise NoSuchModel(str(error)) from None
     count = len(trained) + len(held_out)
-    messages.print(f"{count} jobs; unfamiliar above {changed['checks'][-1]['above']:g}", soft_wrap=True)
+    messages.print(
+        f"{count} jobs; the out-of-distribution threshold is {changed['checks'][-1]['above']:g}", soft_wrap=True
+    )
     if count < 2 * ENOUGH:
-        messages.print(f"with fewer than {2 * ENOUGH} jobs the limit is rough", style="yellow", soft_wrap=True)
+        messages.print(
+            f"the threshold is imprecise, because there are fewer than {2 * ENOUGH} jobs",
+            style="yellow",
+            soft_wrap=True,
+        )
     return changed
 
 
@@ -77,7 +83,10 @@ def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:
     for jobs in recordings:
         min(first, second, key=len).extend(jobs)
     if first and not second:
-        raise ValueError("one recording is too few: the limit is measured on other recordings than the statistics")
+        raise ValueError(
+            "give at least two recordings, because the threshold must be measured on recordings that the statistics "
+            "did not use"
+        )
     return np.array(first).reshape(-1, len(STATISTICS)), np.array(second).reshape(-1, len(STATISTICS))
 
 

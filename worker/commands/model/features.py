@@ -63,7 +63,7 @@ def write_features(
             raise NoSuchModel(f"no recording is usable, so {output} was not written")
         if without_truth:
             messages.print(
-                f"warning: rows without ground truth, whose target is NaN: {without_truth:,}", soft_wrap=True
+                f"warning: {without_truth:,} rows have no ground truth, so their target is NaN", soft_wrap=True
             )
         versions = {"format_version": np.array(FORMAT_VERSION), "features_version": np.array(FEATURES_VERSION)}
         writer.finish({"name": np.array(names), "block": np.array(blocks), **versions})

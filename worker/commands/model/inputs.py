@@ -137,7 +137,7 @@ def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candida
 def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:
     named = _REFERENCE.fullmatch(source)
     if named is None:
-        raise NoSuchModel(f"{source}: must be {_FORMS}")
+        raise NoSuchModel(f"{source}: not a valid model URI; use {_FORMS}")
     registry = Registry(tracking_uri, named["name"])
     try:
         record = registry.find(alias=named["alias"], version=named["version"])

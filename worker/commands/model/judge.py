@@ -47,7 +47,10 @@ def judge_version(tracking_uri: str, name: str, version: str, amqp_url: str) -> 
     registry = Registry(tracking_uri, name, with_metrics=False)
     record, production = registry.find(version=version), plan_rollout(registry.view()).primary.version
     if version == production:
-        raise ModelRejected(f"version {version} is production: judge a canary or a shadow against it")
+        raise ModelRejected(
+            f"version {version} is the production version, which others are judged against: give the version of a "
+            "canary or a shadow"
+        )
     fleet = fleet_figures(amqp_url, name)
     points = fleet.judge(record, production)
     return Judgement(

@@ -88,8 +88,8 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         )
     if wanted.expected is None:
         messages.print(
-            "The expected outputs are the model's own. They prove that workers compute the same, but not that "
-            "training did: pass the outputs of your training code with --expected.",
+            "The expected outputs were computed by this model, so they cannot reveal a mismatch with training. To "
+            "check for that, pass the outputs of your training code with --expected.",
             style="yellow",
             soft_wrap=True,
         )
@@ -109,7 +109,10 @@ def _expected(file: Path | None, count: int, contract: ModelContract) -> list[di
         or len(stated) != count
         or not all(isinstance(outputs, dict) and outputs for outputs in stated)
     ):
-        raise NoSuchModel(f"{file}: must be a list of {count} objects, one per recording: output name → numbers")
+        raise NoSuchModel(
+            f"{file}: must be a list of {count} objects, one per recording, each mapping output names to lists of "
+            "numbers"
+        )
     if not all(isinstance(values, list) for outputs in stated for values in outputs.values()):
         raise NoSuchModel(f"{file}: each output must be a list of numbers")
     unknown = {name for outputs in stated for name in outputs} - set(contract.outputs)
@@ -122,7 +125,9 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
     header, body, recording = read_recording(meta)
     cut = _cut(body, recording, wanted.samples)
     if len(cut) > _LARGE_BYTES:
-        raise NoSuchModel(f"{meta}: {len(cut)} bytes are too many for a contract; use fewer with --samples")
+        raise NoSuchModel(
+            f"{meta}: the recording is too large to embed in a contract ({len(cut)} bytes): shorten it with --samples"
+        )
     metadata = orjson.loads(header)
     for field in _WHOLE_FILE_FIELDS:
         metadata["global"].pop(field, None)
@@ -169,7 +174,7 @@ def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool,
     """Print a golden vector's expected outputs, and return whether the model reproduces them."""
     shown = ", ".join(f"{name} {_brief(values)}" for name, values in golden.expected.items())
     worst = max(_deviation(got[name], values, golden.tolerance(name)) for name, values in golden.expected.items())
-    note = f"; the model is at {worst:.2g} times the tolerance" if given else ""
+    note = f"; the model's deviation is {worst:.2g} times the tolerance" if given else ""
     messages.print(f"{meta.name}: {shown}{note}", style="red" if worst > 1 else None, soft_wrap=True)
     return worst <= 1
 

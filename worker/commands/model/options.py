@@ -30,13 +30,19 @@ class Alias(StrEnum):
 ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", help=ADDRESS_HELP)]
 Contract = Annotated[
     Path | None,
-    option("--contract FILE", "The contract; default: the model's own, or contract.json beside it."),
+    option(
+        "--contract FILE",
+        "The model's contract file. Default: the contract embedded in the model, or contract.json beside it.",
+    ),
 ]
 Recordings = Annotated[
     list[Path],
-    typer.Argument(metavar="RECORDING", help="SigMF recordings, or folders of them, such as those of kept jobs."),
+    typer.Argument(
+        metavar="RECORDING",
+        help="SigMF recordings, or folders of them, such as the jobs that workers save to HEIMDALL_KEEP_TO.",
+    ),
 ]
-MaxBatch = Annotated[int, option("--max-batch N", "Largest batch to try.", min=1, max=1024)]
+MaxBatch = Annotated[int, option("--max-batch N", "Largest batch size to test.", min=1, max=1024)]
 Metrics = Annotated[
     list[str] | None,
     option("--metric KEY=VALUE", "Metric to record with the version; repeatable."),
@@ -48,9 +54,11 @@ class RunOptions:
     """Limits of the child process that runs the model."""
 
     time_limit: Annotated[
-        float, option("--time-limit SECONDS", "CPU time limit for running the model, seconds.", min=1)
+        float, option("--time-limit SECONDS", "CPU time limit for running the model, in seconds.", min=1)
     ] = 300.0
-    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, MiB.", min=256)] = 4096
+    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, in MiB.", min=256)] = (
+        4096
+    )
 
     @property
     def limits(self) -> ChildLimits:
@@ -65,7 +73,7 @@ def check_output(output: Path, *, force: bool) -> None:
     if not output.absolute().parent.is_dir():
         raise NoSuchModel(f"{output}: its folder does not exist")
     if output.exists() and not force:
-        raise NoSuchModel(f"{output}: exists; --force replaces it")
+        raise NoSuchModel(f"{output} already exists: give --force to replace it")
 
 
 @dataclass(frozen=True, slots=True)

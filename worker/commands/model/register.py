@@ -79,10 +79,10 @@ def _register(found: Candidate, registry: Registry, wanted: Registration, consol
     alias = None if joins_production else wanted.alias
     version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage)
     if created is not None:
-        console.print(f"There was no registry {created}: it was created.")
+        console.print(f"Created a new registry {created}, because none existed.")
     console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
     if TRAINING_RUN_TAG in found.lineage:
-        console.print(f"Its tag {TRAINING_RUN_TAG} leads back to the run {found.lineage[TRAINING_RUN_TAG]}.")
+        console.print(f"Its tag {TRAINING_RUN_TAG} links it to the training run {found.lineage[TRAINING_RUN_TAG]}.")
     if joins_production:
         show_warnings(warnings_about(registry, version), console)
         if wanted.alias == PRODUCTION:
@@ -111,12 +111,12 @@ def _promote(version: str, wanted: Registration, console: Console) -> bool:
         show_status(status, console)
         return status.agreed
     if wanted.max_batch is None and (reason := _refusal(rollouts, version, wanted.limits)):
-        console.print(f"It cannot serve, so {PRODUCTION} stays as it is: {reason}")
+        console.print(f"Workers cannot serve it, so {PRODUCTION} is unchanged: {reason}")
         return False
     choice = rollouts.chosen(version)
     for message in rollouts.promote(choice, choice.left).messages:
         console.print(f"registry: {message}")
-    console.print(f"No worker answers, so it was proven on this machine only. {_next(wanted, version)}")
+    console.print(f"No worker answers, so the version was validated on this machine only. {_next(wanted, version)}")
     return True
 
 

@@ -12,7 +12,7 @@ from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 from worker.commands.model.inputs import NoSuchModel
 
-_signal, _transmitter = map(panel, ("Signal", "Transmitter, for jobs that do not describe it"))
+_signal, _transmitter = map(panel, ("Signal", "Defaults for jobs that do not describe the transmitter"))
 
 
 class WeightingChoice(StrEnum):
@@ -35,26 +35,45 @@ class SolverOptions:
     """Options that customise the built-in model. An option left as None keeps the built-in behaviour."""
 
     bands: Annotated[
-        list[str] | None, _signal("--bands LOW,HIGH", "Hertz from the centre frequency, without carriers; repeatable.")
+        list[str] | None,
+        _signal(
+            "--bands LOW,HIGH",
+            "A band to use, in hertz from the centre frequency. Leave out unmodulated carriers. Repeatable.",
+        ),
     ] = None
     max_lag_ms: Annotated[
-        float | None, _signal("--max-lag-ms MS", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
+        float | None,
+        _signal(
+            "--max-lag-ms MS",
+            "Largest delay between receivers, in milliseconds. Allow 1 ms per 300 km, plus the clock errors.",
+        ),
     ] = None
     max_offset_hz: Annotated[
-        float | None, _signal("--max-offset-hz HZ", "Largest frequency difference between receivers; 0 with GPS.")
+        float | None,
+        _signal(
+            "--max-offset-hz HZ",
+            "Largest frequency difference between receivers, in hertz. Use 0 if they are locked to GPS.",
+        ),
     ] = None
     weighting: Annotated[
         WeightingChoice | None,
-        _signal("--weighting none|phat", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
+        _signal(
+            "--weighting none|phat",
+            "Weighting of the correlation. With `phat`, all frequencies count equally; it needs both --bands and "
+            "--max-lag-ms.",
+        ),
     ] = None
     receivers: Annotated[int | None, option("--receivers N", "Largest number of receivers.", min=3, max=64)] = None
     time_sigma_ns: Annotated[
-        float | None, option("--time-sigma-ns NS", "Clock error (1 sigma) of receivers that state none.")
+        float | None,
+        option("--time-sigma-ns NS", "Standard deviation of the clock error, for receivers that do not state one."),
     ] = None
     propagation: Annotated[
         PropagationChoice | None, _transmitter("--propagation ground|sky|line_of_sight", "How the signal travels.")
     ] = None
-    height_m: Annotated[float | None, _transmitter("--height-m METRES", "Height above the ellipsoid.")] = None
+    height_m: Annotated[
+        float | None, _transmitter("--height-m METRES", "The transmitter's height above the ellipsoid.")
+    ] = None
     height_sigma_m: Annotated[float | None, _transmitter("--height-sigma-m METRES", "Its 1 sigma.")] = None
 
     def write(self, file: Path) -> None:

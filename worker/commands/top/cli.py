@@ -29,12 +29,16 @@ Workers = Annotated[
 ]
 Management = Annotated[
     str | None,
-    option("--management-url URL", "URL of RabbitMQ's HTTP API, http://user:password@host:15672.", callback=check_http),
+    option(
+        "--management-url URL",
+        "URL of RabbitMQ's management API, such as http://user:password@host:15672.",
+        callback=check_http,
+    ),
 ]
-Queue = Annotated[str, option("--queue NAME", "Queue of the jobs.", envvar="HEIMDALL_QUEUE")]
+Queue = Annotated[str, option("--queue NAME", "Name of the job queue.", envvar="HEIMDALL_QUEUE")]
 Interval = Annotated[float, option("--interval SECONDS", "Seconds between updates.", min=0.2)]
-Once = Annotated[bool, option("--once", "Print one view, measured over one interval, and exit.")]
-AsJson = Annotated[bool, option("--json", "Print each view as a line of JSON.")]
+Once = Annotated[bool, option("--once", "Measure for one interval, print the figures once, and exit.")]
+AsJson = Annotated[bool, option("--json", "Print each update as a line of JSON.")]
 
 app = typer.Typer(name="top", pretty_exceptions_show_locals=False)
 
@@ -43,8 +47,10 @@ app = typer.Typer(name="top", pretty_exceptions_show_locals=False)
     invoke_without_command=True,
     subcommand_metavar="",
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Exit codes: 0 every source answered; 1 with --once, no worker or not every source answered; 2 wrong "
-    "argument; 3 the broker does not answer. Example: heimdall top --worker http://127.0.0.1:8080",
+    epilog=(
+        "Exit codes: 0 done; 1 with --once, no worker answered, or a given URL did not; 2 wrong argument; 3 the "
+        "broker does not answer. Example: heimdall top --worker http://127.0.0.1:8080"
+    ),
 )
 def top(  # noqa: PLR0913 - a command's options
     *,

@@ -52,7 +52,7 @@ def read_metrics(text: str, at: float) -> Reading:
         for sample in family.samples:
             samples.setdefault(sample.name, {})[frozenset(sample.labels.items())] = sample.value
     if "heimdall_jobs_total" not in samples and "heimdall_deliveries_total" not in samples:
-        raise ValueError("no metrics of a Heimdall worker")
+        raise ValueError("this URL serves no Heimdall worker metrics")
     return Reading(at, samples)
 
 

@@ -133,7 +133,7 @@ class Registry:
         if (digest := self.find(version=version).digest) is not None:
             self._ask(
                 lambda: self._client().set_model_version_tag(self._name, version, DIGEST_TAG, digest),
-                "the registry takes no tag",
+                "the registry does not accept the tag",
             )
 
     def records(self) -> list[VersionRecord]:
@@ -343,7 +343,7 @@ class Registry:
         files = source_files(self._client(), source, self._uri)
         graphs = [address for address, name in files.items() if name.endswith(".onnx")]
         if len(graphs) != 1:
-            raise ModelRejected(f"{label} holds {len(graphs)} .onnx files; it must be one")
+            raise ModelRejected(f"{label} contains {len(graphs)} .onnx files; it must contain exactly one")
         wanted = {address: name for address, name in files.items() if name == CONTRACT_NAME}
         if weights:  # The source may be the graph's file itself.
             beside = source_files(self._client(), graphs[0].rpartition("/")[0], self._uri)

@@ -115,9 +115,15 @@ def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
 def _remedy(error: Exception) -> str:
     """Return a hint to append to an error caused by a missing package or credentials, or else an empty string."""
     if isinstance(error, ImportError | NameError):  # hdfs:// raises NameError for the missing module.
-        return " - the client of that store is missing: install it beside MLflow (s3://: the extra s3)"
+        return (
+            " - the client library for that artifact store is missing: install it (for s3://, install Heimdall's "
+            "extra `s3`)"
+        )
     if "credential" in f"{type(error).__name__} {error}".lower():
-        return " - the artifact store needs credentials, here as environment variables or files of its client"
+        return (
+            " - the artifact store needs credentials: provide them on this machine, through its client's environment "
+            "variables or configuration files"
+        )
     return ""
 
 

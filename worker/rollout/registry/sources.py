@@ -141,9 +141,9 @@ def check_source(source: str, tracking_uri: str) -> None:
     check_server(source, tracking_uri)
     address = urlsplit(source)
     if ".." in unquote(address.path).replace("\\", "/").split("/"):
-        raise ModelRejected("the registry names a source whose path contains `..`")
+        raise ModelRejected("the model version's source is not allowed, because its path contains `..`")
     if address.scheme not in {*_STORES, *_LOCAL, *_PORTS, _PROXY}:
-        raise ModelRejected(f"the registry names a source of scheme {address.scheme!r:.40}: it is not supported")
+        raise ModelRejected(f"the model version's source has the unsupported URL scheme {address.scheme!r:.40}")
 
 
 def check_server(source: str, tracking_uri: str) -> None:
@@ -155,11 +155,11 @@ def check_server(source: str, tracking_uri: str) -> None:
             address = address._replace(scheme=registry.scheme)
         foreign = on_web and (registry.scheme not in _PORTS or _server(address) != _server(registry))
     except ValueError as error:
-        raise ModelRejected("the registry names a source that is not a valid URL") from error
+        raise ModelRejected("the model version's source is not a valid URL") from error
     if foreign:
         raise ModelRejected(
-            f"the registry names a source on {address.hostname!r:.100}: only the registry itself and object stores "
-            "are allowed"
+            f"the model version's source is on the host {address.hostname!r:.100}, but only the registry itself and "
+            "object stores are allowed"
         )
 
 

@@ -36,13 +36,13 @@ def open_folder(data: Path) -> str | None:
         stored = json.loads(marker.read_bytes())
         if stored["format_version"] > FORMAT_VERSION:
             raise LocalStackError(
-                f"{data} has format version {stored['format_version']}, from a later release: update Heimdall"
+                f"{data} has format version {stored['format_version']}, from a later release: upgrade Heimdall"
             )
         return None if stored["password"] is None else str(stored["password"])
     except (ValueError, LookupError, TypeError) as error:
         raise LocalStackError(
-            f"{marker} is damaged, and holds the servers' password. Restore it, or move {data} aside: "
-            "that loses the models, results, waiting jobs and dead letters"
+            f"{marker}, which holds the servers' password, is damaged. Restore it, or move {data} aside, which loses "
+            "the models, results, waiting jobs and dead letters"
         ) from error
 
 

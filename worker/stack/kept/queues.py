@@ -146,8 +146,8 @@ def _check_place(folder: Path) -> None:
         found = _DATA_DIRECTORY.search(config.read_text(errors="replace"))
         if found and not (Path(found[1]).exists() and folder.samefile(found[1])):
             raise StartFailed(
-                f"RabbitMQ's queues in {folder} only open at the path where they were made, {found[1]}. "
-                f"Make that path a symbolic link to them, or move them aside. {_LOSS}"
+                f"RabbitMQ's queues in {folder} can be opened only at their original path, {found[1]}. Make that path "
+                f"a symbolic link to them, or move them aside. {_LOSS}"
             )
 
 
@@ -156,7 +156,7 @@ def _left_behind(other: Queues, used: Path, version: str) -> str:
         remedy = f"move {used} aside"
     else:
         named = "the RabbitMQ that wrote them" if other.version == _UNKNOWN else f"RabbitMQ {other.version}"
-        remedy = f"start with the --servers that gives {named}"
+        remedy = f"choose the --servers value that provides {named}"
     return (
         f"{other.folder} holds waiting jobs and dead letters that this RabbitMQ {version} does not use. "
         f"To get them back, {remedy}. If you do not need them, delete that folder."

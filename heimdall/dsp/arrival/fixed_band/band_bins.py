@@ -67,7 +67,10 @@ class BandBins:
         spans = [span for band in bands if (span := bin_span(band, n_fft, spacing_hz))]
         runs = tuple(high - low for low, high in spans)
         if not sum(runs):
-            raise ValueError(f"no bin of {n_fft} samples at {sample_rate_hz:g} Hz lies within the bands {list(bands)}")
+            raise ValueError(
+                f"the bands {list(bands)} are too narrow: they contain no frequency bin of a {n_fft}-point FFT at "
+                f"{sample_rate_hz:g} Hz"
+            )
         together = int(_TURNS_IN_SUM / (max_lag_s * spacing_hz)) if max_lag_s > 0 else n_fft
         together = max(1, min(together, sum(runs) // _MIN_SUMS))
         starts = np.cumsum([0, *runs[:-1]])

@@ -115,7 +115,7 @@ class Amqp10Receiver:
         self._send(_SASL_INIT, [Symbol("PLAIN"), f"\0{user}\0{password}".encode()], _SASL_FRAME)
         outcome, _ = await self._next()
         if outcome.descriptor != _SASL_OUTCOME or outcome.value[0] != 0:
-            raise Amqp10Error("the broker refuses the login")
+            raise Amqp10Error("the broker rejects the credentials")
         await self._greet(_AMQP_HEADER)
 
     async def attach(self, vhost: str, queue: str) -> float | None:
@@ -147,7 +147,7 @@ class Amqp10Receiver:
         async with asyncio.timeout(_STEP_TIMEOUT_S):
             answer = await self._reader.readexactly(len(header))
         if answer != header:
-            raise Amqp10Error("the broker speaks no AMQP 1.0; RabbitMQ does from 4.0 on")
+            raise Amqp10Error("the broker does not support AMQP 1.0, which needs RabbitMQ 4.0 or later")
 
     async def _expect(self, descriptor: int) -> tuple[Described, bytes]:
         while True:

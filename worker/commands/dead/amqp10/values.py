@@ -106,7 +106,7 @@ class Reader:
             return self._take(size)
         count = self._number(width)
         if count > len(self.octets):  # Nulls take no space in an array.
-            raise ValueError(f"{count} values are announced in {len(self.octets)} octets")
+            raise ValueError(f"a list announces {count} values, but has only {len(self.octets)} bytes")
         if constructor in _LISTS:
             return [self.value() for _ in range(count)]
         if constructor in _MAPS:
@@ -129,7 +129,7 @@ class Reader:
     def _take(self, count: int) -> bytes:
         taken = self.octets[self.at : self.at + count]
         if len(taken) < count:
-            raise ValueError(f"{count} octets are announced and {len(taken)} are there")
+            raise ValueError(f"a value announces {count} bytes, but has only {len(taken)}")
         self.at += count
         return taken
 

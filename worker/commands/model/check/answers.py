@@ -61,7 +61,7 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
         report.fail(
             ANSWERS,
             f"a job with {label} would be refused ({error.code}): {error}",
-            "the contract contradicts itself: compare receivers, area, min_present and inputs",
+            "the contract is inconsistent: check that receivers, area, min_present and inputs fit together",
         )
     if not len(batch):
         return
@@ -75,7 +75,11 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
         )
         return
     except ValueError as error:
-        report.fail(ANSWERS, str(error), "the first axis of each output is the batch; see position and uncertainty")
+        report.fail(
+            ANSWERS,
+            str(error),
+            "make the batch the first axis of each output, and check the contract's position and uncertainty",
+        )
         return
     finite = {name: bool(np.isfinite(np.asarray(values, np.float64)).all()) for name, values in outputs.items()}
     _check_faults(batch, fixes, [name for name, all_finite in finite.items() if not all_finite], report)
@@ -116,30 +120,38 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
         if batch.unheard.issuperset(labels):
             report.warn(
                 ANSWERS,
-                f"{fault}, with {_list(labels)}: no receiver has a signal there (measurement/signal_above_db)",
-                "such jobs end as inference_failed; to answer them, the graph must accept an empty mask",
+                f"{fault} for the test recordings {_list(labels)}, in which no receiver detects a signal "
+                "(measurement/signal_above_db)",
+                "such jobs fail with inference_failed; to answer them, make the graph accept an empty mask",
                 items=labels,
             )
             continue
         hint = f"not finite: {', '.join(infinite)}; " if infinite else ""
         report.fail(
             ANSWERS,
-            f"{fault}, with {_list(labels)} ({len(labels)} of {len(batch)} recordings)",
+            f"{fault} for the test recordings {_list(labels)} ({len(labels)} of {len(batch)})",
             f"{hint}{_REMEDIES.get(fault, _ELSE)}",
             items=labels,
         )
     if not faults:
         kinds = ", ".join(dict.fromkeys(label.partition(",")[0] for label in batch.labels))
-        report.ok(ANSWERS, f"{len(batch)} recordings ({kinds}; fewest to most receivers) each give valid outputs")
+        report.ok(
+            ANSWERS,
+            f"all {len(batch)} test recordings give valid outputs ({kinds}; from the fewest to the most receivers)",
+        )
 
 
-_ELSE: Final = "jobs like these would end as inference_failed"
+_ELSE: Final = "jobs like these would fail with inference_failed"
 _REMEDIES: Final = {
-    "the model's covariance is not positive definite": "see uncertainty/kind and its order, or bound the output in the "
-    "graph (softplus on a scale, tanh on a correlation)",
-    LARGER_THAN_EARTH: "see the check uncertainty",
-    NOT_FINITE: "look for a division by the number of receivers, a log of 0, an overflow, "
-    "or a fill of empty rows that differs from training",
+    "the model's covariance is not positive definite": (
+        "check uncertainty/kind and the order of its components, or bound the output in the graph (softplus on a "
+        "scale, tanh on a correlation)"
+    ),
+    LARGER_THAN_EARTH: "see the check `uncertainty`",
+    NOT_FINITE: (
+        "look for a division by the number of receivers, a log of 0, an overflow, or empty rows that are filled "
+        "differently than in training"
+    ),
 }
 
 
@@ -149,7 +161,11 @@ def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Repor
         report.skip(PLAUSIBLE, "not run: the model works in any area; `heimdall evaluate` measures its accuracy")
         return
     if model.contract.area is None:
-        report.warn(PLAUSIBLE, "the contract has no area, so fixes cannot be checked against it", "add an area")
+        report.warn(
+            PLAUSIBLE,
+            "the contract has no area, so fixes cannot be checked against it",
+            "add an `area` to the contract",
+        )
         return
     outside = model.admission.outside_area(fixes.latitude_deg, fixes.longitude_deg) & valid
     tones = np.array(["tone" in label for label in batch.labels])
@@ -185,7 +201,7 @@ def _check_uncertainty(contract: ModelContract, runs: list[Estimates], report: R
     if high > _EARTH_M:
         report.fail(UNCERTAINTY, f"{found}: the 95 % ellipse is larger than the Earth", cause, **figures)
     elif low < _NARROWEST_M or high > _WIDEST_M:
-        report.warn(UNCERTAINTY, f"{found}: is the unit right?", cause, **figures)
+        report.warn(UNCERTAINTY, f"{found}, which is implausible: check the unit", cause, **figures)
     else:
         report.ok(UNCERTAINTY, found, **figures)
 
@@ -196,12 +212,15 @@ def _likely_cause(contract: ModelContract, *, too_large: bool) -> str:
     scaled = uncertainty.unit is None and position.scale != (1, 1)
     in_metres = not scaled and (uncertainty.unit or position.unit) == "m"
     if too_large and uncertainty.kind == "log_variance":
-        return "the output is read as the logarithm of a variance: see uncertainty/kind, then unit"
+        return "the output is read as the logarithm of a variance: check uncertainty/kind and uncertainty/unit"
     read = "scaled like the position" if scaled else "read as metres" if in_metres else "read as degrees"
     if too_large == in_metres:  # Another unit would only make it worse.
-        return f"the output is {read}: see uncertainty/kind, of and scale"
+        return f"the output is {read}: check uncertainty/kind, uncertainty/of and uncertainty/scale"
     other, unit = ("metres", "m") if too_large else ("degrees", "deg")
-    return f'the output is {read}, but may be in {other}: if so, write uncertainty/unit "{unit}", and its axes'
+    return (
+        f'the output is {read}, but may be in {other}: if so, set uncertainty/unit to "{unit}", and set '
+        "uncertainty/axes"
+    )
 
 
 def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Estimates]], report: Report) -> None:
@@ -221,14 +240,17 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
     sigmas = np.sqrt([np.diagonal(fix.covariance_m2) for fix in located])
     worst = np.argmax(steps / sigmas)
     step_m, sigma_m = float(steps.flat[worst]), float(sigmas.flat[worst])
-    found = f"positions are {raw.dtype}, in steps of {metres(step_m)} where 1 sigma is {metres(sigma_m)}"
+    found = (
+        f"positions are stored as {raw.dtype}, with a resolution of {metres(step_m)}, while 1 sigma is "
+        f"{metres(sigma_m)}"
+    )
     if step_m <= max(_FINE_M, _NOTICEABLE_STEP * sigma_m):
         report.ok(RESOLUTION, found, step_m=step_m, sigma_m=sigma_m)
         return
     add_finding = report.fail if step_m > _HARMFUL_STEP * sigma_m else report.warn
     add_finding(
         RESOLUTION,
-        f"{found}: the ellipses omit this rounding",
+        f"{found}: the ellipses do not include this rounding error",
         "keep the last layers and the output in float32, or give positions relative to an origin (delta_deg, enu_m)",
         step_m=step_m,
         sigma_m=sigma_m,
@@ -263,12 +285,12 @@ def _is_rounding(model: Model, name: str, batched: NDArray[np.generic], alone: N
 
 
 _BATCH_REMEDY: Final = (
-    "something in the graph depends on the other items: batch statistics (export in eval mode), a reduction or softmax "
-    "over axis 0, a reshape with a fixed size"
+    "an item's output depends on the other items of its batch. Look for batch statistics (export in eval mode), a "
+    "reduction or softmax over axis 0, or a reshape with a fixed size"
 )
 _QUANTISATION_REMEDY: Final = (
-    "dynamic quantisation takes its scale from the whole batch: quantise statically (quantize_static of ONNX Runtime), "
-    "or write max_batch: 1 into the contract"
+    "dynamic quantisation takes its scale from the whole batch: quantise statically (quantize_static of ONNX "
+    "Runtime), or set max_batch to 1 in the contract"
 )
 
 
@@ -297,20 +319,20 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
     excess[differences.rounded] = 0.0
     worst = int(np.argmax(excess))
     found = (
-        f"alone and in a batch of {len(batch)}: positions differ by at most {metres(float(shift.max()))}, "
-        f"sigmas by {100 * widening.max():.2g} %"
+        f"between running alone and in a batch of {len(batch)}, positions differ by at most "
+        f"{metres(float(shift.max()))}, sigmas by {100 * widening.max():.2g} %"
     )
     figures = {"shift_m": float(shift.max()), "sigma_change": float(widening.max()), "items": len(batch)}
     if differences.fix_or_none:
         report.fail(
             BATCH,
-            f"a fix only alone, or only in a batch: {_list(differences.fix_or_none)}",
+            f"these recordings give a fix either alone or in a batch, but not both: {_list(differences.fix_or_none)}",
             remedy,
             **figures,
         )
     elif excess[worst] > 1.0:
         report.fail(
-            BATCH, f"{found}; allowed are 1 m or 1 % of sigma (worst: {batch.labels[worst]})", remedy, **figures
+            BATCH, f"{found}; the tolerance is 1 m or 1 % of sigma (worst: {batch.labels[worst]})", remedy, **figures
         )
     else:
         report.ok(BATCH, found, **figures)

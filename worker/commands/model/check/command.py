@@ -30,7 +30,9 @@ def check_model(  # noqa: PLR0913 - a command's options
             report = examine_in_child(found, max_batch, limits)
     except NoWeights as error:
         report = Report(source)
-        report.fail("file", str(error), "keep the files of its weights in its folder; a version holds up to 2 GiB")
+        report.fail(
+            "file", str(error), "keep the weight files in the model's folder; a model version may have at most 2 GiB"
+        )
     if json:
         sys.stdout.buffer.write(orjson.dumps(report.document(), option=orjson.OPT_APPEND_NEWLINE))
         sys.stdout.buffer.flush()
@@ -68,7 +70,7 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
         report.fail(
             "process",
             f"the model {ended.death} during {begun}: a worker would refuse it",
-            "lower --max-batch (HEIMDALL_MAX_BATCH_SIZE), or raise --time-limit and --memory-mib; "
-            "look for a custom operator or an endless loop; try the export in plain onnxruntime",
+            "lower --max-batch (HEIMDALL_MAX_BATCH_SIZE), or raise --time-limit and --memory-mib. If that does not "
+            "help, run the model in plain onnxruntime, and look for a custom operator or an endless loop",
         )
     return report

@@ -56,7 +56,7 @@ def _parse(text: bytes, where: str, report: Report) -> dict[str, Any] | None:
         report.fail(
             CHECK,
             f"{where} is not valid JSON: line {error.lineno}, column {error.colno}: {error.msg}",
-            "correct it there",
+            "correct the JSON at that position",
         )
         return None
     if not isinstance(document, dict):
@@ -76,7 +76,7 @@ def _validate(document: dict[str, Any], where: str, report: Report) -> ModelCont
     if questions:
         report.warn(
             CHECK,
-            f"its card still has open questions of the draft, on {', '.join(questions)}",
+            f"the contract still lists open questions from `heimdall model init`, about {', '.join(questions)}",
             f"check each value, then remove card/{OPEN_QUESTIONS}",
         )
     return contract
@@ -96,7 +96,7 @@ def _report(document: dict[str, Any], error: ValidationError, report: Report) ->
         else:
             report.fail(CHECK, f"{place}: {wrong}", f"see {_PAGE}", place=place)
     for asked, places in open_.items():
-        where = places[0] if len(places) == 1 else f"{asked} ({len(places)} places)"
+        where = places[0] if len(places) == 1 else f"{asked} ({len(places)} fields)"
         report.fail(CHECK, f"{where} is not filled in", questions.get(asked, f"see {_PAGE}"), place=asked)
 
 

@@ -81,13 +81,13 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
     try:
         file = read_onnx(candidate.model)
     except ValueError as error:
-        report.fail("file", f"not an ONNX model: {error}", "is the file complete? export it again")
+        report.fail("file", f"not an ONNX model: {error}", "the file may be incomplete: export it again")
         return None
     report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
     if file.external:
         report.fail("file", external_data(file), "export it as one file")
         return file
-    weights = "weights from other files, which `register` puts inside" if candidate.embedded else "weights inside"
+    weights = "weights in external files, which `register` will embed" if candidate.embedded else "weights inside"
     report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, {weights}")
     return file
 
@@ -99,15 +99,19 @@ def _megabytes(size: int) -> str:
 def _check_version(record: VersionRecord, digest: str, report: Report, *, embedded: bool) -> None:
     again = f"register it with `heimdall model register models:/{record.name}/{record.version}`"
     if embedded:
-        report.fail("digest", f"version {record.version} has its weights in other files: a worker refuses it", again)
+        report.fail("digest", f"version {record.version} has its weights in other files, so workers reject it", again)
     elif record.digest is None:
         report.fail(
             "digest",
-            f"version {record.version} has no tag heimdall.digest: a worker refuses it",
+            f"version {record.version} has no tag heimdall.digest, so workers reject it",
             f"{again}, or set the tag",
         )
     elif record.digest != digest:
-        report.fail("digest", f"the file has {digest}, the registry has {record.digest}", "register the file again")
+        report.fail(
+            "digest",
+            f"the file's digest is {digest}, but the registry records {record.digest}",
+            "register the file again",
+        )
     else:
         report.ok("digest", "matches the registry")
 
@@ -126,7 +130,9 @@ def _load(candidate: Candidate, file: OnnxFile | None, report: Report) -> OnnxSe
     try:
         session = OnnxSession(candidate.model, SessionOptions())
     except ModelRejected as error:
-        report.fail("runtime", str(error), "export with an opset that this ONNX Runtime supports, no custom operators")
+        report.fail(
+            "runtime", str(error), "export with an opset that this ONNX Runtime supports, and without custom operators"
+        )
         return None
     report.ok("runtime", "ONNX Runtime loads it")
     return session
@@ -139,20 +145,25 @@ def _check_features(contract: ModelContract, report: Report) -> bool:
             try:
                 LogMel(bound.spec)
             except ValueError as error:
-                report.fail("features", f"inputs/{name}: {error}", "use the values of the training")
+                report.fail("features", f"inputs/{name}: {error}", "use the values from training")
                 continue
             if empty := empty_filters(bound.spec):
                 report.warn(
                     "features",
-                    f"inputs/{name}: {len(empty)} of {bound.n_mels} mel filters hold no frequency bin, the first is "
-                    f"number {empty[0]}; as in librosa, their bands are constant",
-                    "nothing, if training had them too; otherwise compare n_mels, n_fft, mel_scale and sample_rate",
+                    f"inputs/{name}: {len(empty)} of {bound.n_mels} mel filters contain no frequency bin (the first "
+                    f"is number {empty[0]}), so their output is constant, as in librosa",
+                    "if training had the same empty filters, no action is needed; otherwise, compare n_mels, n_fft, "
+                    "mel_scale and sample_rate with training",
                     empty_filters=empty,
                 )
     try:
         Admission(contract)
     except (ValueError, ShapelyError) as error:
-        report.fail("features", f"area is not a polygon: {error}", "a GeoJSON Polygon is closed, longitude comes first")
+        report.fail(
+            "features",
+            f"area is not a polygon: {error}",
+            "write a GeoJSON Polygon whose last point repeats the first, with longitude before latitude",
+        )
     if _failed(report, "features"):
         return False
     if len(report.findings) == before:
@@ -182,7 +193,7 @@ def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], N
     shown = ", ".join(f"{size}: {ms:.3g} ms" for size, ms in runs.items())
     report.ok(
         "timing",
-        f"features {features_ms:.3g} ms per item; a run of {shown} (one thread)",
+        f"features take {features_ms:.3g} ms per item; on one thread, a run of {shown}",
         features_ms=features_ms,
         run_ms={str(size): ms for size, ms in runs.items()},
     )
@@ -212,9 +223,9 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
         try:
             load_version(directory, record, LoadOptions(max_batch))
         except ModelRejected as error:
-            report.fail("worker", f"a worker refuses it: {error}", "see the checks above")
+            report.fail("worker", f"a worker would reject the model: {error}", "see the checks above")
         else:
-            report.ok("worker", f"a worker accepts it, with batches of up to {max_batch}")
+            report.ok("worker", f"a worker would accept the model, with batches of up to {max_batch}")
 
 
 def work(order: Line, tell: Tell) -> None:

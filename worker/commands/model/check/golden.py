@@ -29,13 +29,17 @@ def check_golden(model: Model, report: Report) -> None:
         report.fail(
             CHECK,
             "there are no golden vectors to show that the model computes the same as in training",
-            "add recordings with the outputs of your training code (docs/model-contract.md, golden); "
-            "workers refuse a model without them, unless HEIMDALL_REQUIRE_GOLDEN is false",
+            "add golden vectors with `heimdall model golden`, using the outputs of your training code (see "
+            "docs/model-contract.md). Workers reject a model without them, unless HEIMDALL_REQUIRE_GOLDEN is false",
         )
     for index, golden in enumerate(vectors):
         _check(model, golden, f"golden[{index}]", report)
     if vectors and all(golden.body is None for golden in vectors):
-        report.warn(CHECK, "no vector has a recording, so preprocessing is not tested", "add one with sigmf and body")
+        report.warn(
+            CHECK,
+            "no golden vector has a recording, so preprocessing is not tested",
+            "add a golden vector with the fields sigmf and body",
+        )
 
 
 def golden_answers(model: Model) -> Iterator[tuple[Outputs, Estimates]]:
@@ -54,7 +58,11 @@ def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
     try:
         outputs, _, item = model.reproduce(golden)
     except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
-        report.fail(CHECK, f"{where} cannot be run: {error}", "it needs all inputs, or a recording like those in jobs")
+        report.fail(
+            CHECK,
+            f"{where} cannot be run: {error}",
+            "give the vector all the graph's inputs, or a recording like those in real jobs",
+        )
         return
     deviations = {}
     for name in golden.expected:
@@ -74,7 +82,7 @@ def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
 
 def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Report) -> None:
     if not deviations:
-        report.fail(CHECK, f"{where} expects nothing", "add its outputs by name")
+        report.fail(CHECK, f"{where} has no expected outputs", "list them by output name in `expected`")
         return
     worst = max(deviations, key=lambda name: deviations[name])
     share = deviations[worst]
@@ -89,7 +97,8 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
     report.fail(
         CHECK,
         f"{found}, which is rtol {tolerance.rtol:g}, atol {tolerance.atol:g}",
-        f"it is {source}: compare the contract's preprocessing with that of training, and the vector with this export",
+        f"the vector's input is {source}: check that the contract's preprocessing matches training, and that the "
+        "expected outputs come from this model",
         **figures,
     )
 
@@ -106,10 +115,10 @@ def _deviation(got: NDArray[np.generic], name: str, golden: Golden, where: str, 
         return None
     values = np.asarray(got, dtype=np.float64)
     if values.shape != wanted.shape:
-        hint = "with their batch axis" if golden.tensors is not None else "of the one item, without batch axis"
+        hint = "with their batch axis" if golden.tensors is not None else "for a single item, without a batch axis"
         report.fail(
             CHECK,
-            f"{where}: the output has the shape {list(values.shape)}, expected has {list(wanted.shape)}",
+            f"{where}: the output has the shape {list(values.shape)}, but the expected output has {list(wanted.shape)}",
             f"write expected outputs {hint}",
         )
         return None
@@ -121,10 +130,16 @@ def _check_place(model: Model, recording: Batch, where: str, report: Report) -> 
     try:
         _, fixes = run_batch(model, recording)
     except (RuntimeError, ValueError) as error:
-        report.fail(CHECK, f"{where} gives no fix: {error}", "see position, uncertainty and confidence")
+        report.fail(
+            CHECK, f"{where} gives no fix: {error}", "check the contract's position, uncertainty and confidence"
+        )
         return
     if fixes.faults[0] is not None:
-        report.fail(CHECK, f"{where} gives no fix: {fixes.faults[0]}", "see position, uncertainty and confidence")
+        report.fail(
+            CHECK,
+            f"{where} gives no fix: {fixes.faults[0]}",
+            "check the contract's position, uncertainty and confidence",
+        )
     elif model.admission.outside_area(fixes.latitude_deg, fixes.longitude_deg)[0]:
         report.warn(
             CHECK,
@@ -140,7 +155,11 @@ def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -
     """
     position = model.contract.position
     if position.output not in golden.expected:
-        report.warn(CHECK, f"{where} expects no {position.output}: so the position is not tested", "add it to expected")
+        report.warn(
+            CHECK,
+            f"{where} has no expected value for the output {position.output}, so the position is not tested",
+            "add that output to `expected`",
+        )
         return
     expected = np.abs(np.asarray(golden.expected[position.output], dtype=np.float64))
     tolerance = golden.tolerance(position.output)
@@ -148,7 +167,8 @@ def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -
     if allowed.max() > _LOOSE_M:
         report.warn(
             CHECK,
-            f"{where} tolerates {metres(float(allowed.max()))}: it would pass with a very different position",
+            f"{where} has a tolerance of {metres(float(allowed.max()))}, so it would pass even with a very different "
+            "position",
             "lower rtol (0 where the outputs are absolute degrees), and give atol in the output's own unit",
         )
 

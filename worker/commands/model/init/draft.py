@@ -82,7 +82,7 @@ def draft(file: OnnxFile, known: Mapping[str, Any] | None = None, stated: Stated
     questions = {f"{place}/{inner}": text for place, guess in parts.items() for inner, text in guess.questions.items()}
     questions |= _GENERAL
     if document["confidence"]:
-        questions["confidence"] = "is it between 0 and 1? if not, use null"
+        questions["confidence"] = "is this output a confidence between 0 and 1? If not, use null"
     if known is not None:
         apply_known_values(document, questions, known, [tensor.name for tensor in file.outputs])
     if any(tensor.shape and tensor.shape[0] == 1 for tensor in file.inputs):
@@ -93,11 +93,11 @@ def draft(file: OnnxFile, known: Mapping[str, Any] | None = None, stated: Stated
 
 _MAY_BE_NULL: Final = re.compile(r"sample_rate|area|uncertainty/(unit|axes)|inputs/.+/fmax")
 _WHICH_LIBRARY: Final = (
-    "what computed the spectrogram? use --preset librosa or --preset torchaudio; for other code, answer the questions "
-    f"in card/{OPEN_QUESTIONS}"
+    "which library computed the spectrogram? Use --preset librosa or --preset torchaudio; for other code, answer the "
+    f"questions in card/{OPEN_QUESTIONS}"
 )
 _GENERAL: Final = {
-    "sample_rate": "in hertz, if the model accepts one rate only; null = any",
+    "sample_rate": "the sample rate that the model needs, in hertz, or null if it accepts any",
     "min_samples": "minimum number of samples per receiver",
     "area": "where the model is valid: [west, south, east, north] or a GeoJSON Polygon",
     "level": "`dbfs`, or `dbm` if training used the power at the antenna; each receiver must then state full_scale_dbm",
@@ -110,7 +110,10 @@ def _receivers(rows: list[Size]) -> Guess:
     if len(fixed) < len(rows) and limit == 1:
         limit = None  # This only means that inputs have no receiver axis.
     questions = {
-        "set": "does the model know a fixed network, with a row per receiver? then replace set by slots (--recording)"
+        "set": (
+            "was the model trained on a fixed network, with one row per receiver? If so, replace `set` with `slots`, "
+            "which --recording can draft"
+        )
     }
     if limit is None:
         questions["set/max"] = "maximum number of receivers, at most 64"
@@ -177,13 +180,15 @@ def show_questions(model: str, output: Path | None, file: OnnxFile, drafted: Dra
         console.print("The model already contains a contract; this draft uses only its graph.")
     for tensor in file.inputs:
         if tensor.shape and isinstance(tensor.shape[0], int):
-            result = "jobs will run one by one (max_batch)" if tensor.shape[0] == 1 else "it cannot serve"
+            result = (
+                "jobs will run one by one (max_batch)" if tensor.shape[0] == 1 else "workers cannot serve the model"
+            )
             console.print(f"The batch axis of {tensor} is fixed, so {result}. Export it with a dynamic one.")
     missing, unsure = drafted.missing, drafted.unsure
     for mel in [place.removesuffix("mel_scale") for place in missing if place.endswith("/mel_scale")]:
         missing = {mel.removesuffix("/"): _WHICH_LIBRARY} | _outside(mel, missing)
         unsure = _outside(mel, unsure)
-    _list("Fill in, in the draft or with --set PLACE=VALUE:", missing, console)
+    _list("Fill in these fields, by editing the draft or with --set PATH=VALUE:", missing, console)
     _list("Check:", unsure, console)
     command = f"check {model}" if drafted.missing else f"golden {model} RECORDING -o golden.json"
     console.print(f"\nThen: heimdall model {command} --contract {output or 'contract.json'}", soft_wrap=True)

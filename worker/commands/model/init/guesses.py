@@ -68,7 +68,10 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
         case "receiver_mask":
             question = "does true (or 1) mean `present` or `absent`?"
             document = common | {"axes": ["batch", "receiver"], "true_means": None, "of": None}
-            of = "`receivers` in the job, or only those with `signals` (see measurement)"
+            of = (
+                "which receivers count as present: all `receivers` of the job, or only those with `signals` (see "
+                "measurement)"
+            )
             return Guess(document, {"true_means": question, "of": of})
         case "receiver_ids":
             question = "{id: integer} as in training, with `unknown` for other ids; or `row`, the receiver's row number"
@@ -148,19 +151,22 @@ _LOG_MEL_QUESTIONS: Final = {
     "fmax": "highest frequency in hertz; null = half the sample rate",
     "sample_rate": "sample rate for which the filters were built in training, in hertz",
     "window": "hann, hamming, blackman or boxcar; periodic",
-    "floor/kind": "`add` before the logarithm, or `clamp`",
+    "floor/kind": "how the logarithm avoids zero: `add` a constant, or `clamp` to a minimum",
     "floor/value": "the value added before the logarithm, or the minimum power, such as 1e-9",
-    "boundary": "`none`; or if frames are centred, `zeros` (scipy.signal.stft), `centre_zeros` or `centre_reflect`",
+    "boundary": (
+        "how the signal is padded: `none`, or, if frames are centred, `zeros` (scipy.signal.stft), `centre_zeros` or "
+        "`centre_reflect`"
+    ),
     "signal": "what was transformed: `envelope` (the magnitude of the samples), `real` (their real part) or `iq`",
-    "sides": "`two`, or `one` (not for iq)",
+    "sides": "sides of the spectrum: `two`, or `one` (not possible for iq)",
     "mel_scale": "htk, slaney or linear; librosa's default is slaney",
     "filter_norm": "slaney or none; librosa's default is slaney",
-    "power_scale": "none, 1/n_fft or 1/sum(w)²: the factor on powers in the training's library",
+    "power_scale": "the factor by which your training library scales powers: none, 1/n_fft or 1/sum(w)²",
     "log": "`db` (10·lg) or `ln`",
     "normalise/kind": "none, fixed (mean, std), per_sample or per_receiver",
     "frames/place": "where to crop and pad: start or centre",
-    "frames/pad": "zeros, reflect or edge",
-    "receiver_padding": "`fill`, or `repeat`: empty rows repeat the others in turn",
+    "frames/pad": "how to pad: zeros, reflect or edge",
+    "receiver_padding": "what empty rows contain: `fill` for a constant, or `repeat` for copies of the other rows",
 }
 
 
@@ -179,8 +185,10 @@ def _iq(tensor: Tensor, common: Document) -> Guess:
         {
             "length": "number of samples per receiver in training",
             "place": "where to crop and pad: start or centre",
-            "pad": "zeros, reflect or edge",
-            "scale": "factor for samples with full scale 1, such as 1; were samples normalised in training?",
+            "pad": "how to pad: zeros, reflect or edge",
+            "scale": (
+                "factor by which training multiplied the samples, whose full scale is 1; use 1 if it did not scale them"
+            ),
         },
     )
 
@@ -249,17 +257,20 @@ def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
     chosen = next(iter(named or [tensor for tensor in others if not _named(tensor, _CONFIDENCE)]), None)
     if chosen is None:
         document = {"output": None, "kind": None}
-        return Guess(document, {"output": "which output is the uncertainty? a model without one cannot serve"})
+        return Guess(document, {"output": "which output is the uncertainty? Workers need one"})
     kind = next((kind for kind, words in _KINDS if _named(chosen, words)), None)
     questions = {
         "kind": "sigma, variance, log_variance, cholesky [l11, l21, l22], sigma_rho [s1, s2, rho], or sigma_angle "
         "[s1, s2, angle] with uncertainty/angle_unit deg or rad",
-        "unit": "add `m` or `deg`, unless it has the unit and scale of the raw position",
+        "unit": "set the unit to `m` or `deg`, unless the uncertainty has the unit and scale of the raw position",
         "axes": "add [east, north] for sigma_x and sigma_y, or [north, east]; needed with a unit",
     }
     per_axis = _components(chosen) in {_PAIR, _TRIPLE}
     if not per_axis:
-        questions["of"] = "`axis`, or `total` if it describes both axes together; each then gets half the variance"
+        questions["of"] = (
+            "`axis` if the uncertainty is per axis, or `total` if it covers both axes together (each then gets half "
+            "the variance)"
+        )
     if not named:
         questions["output"] = f"is {chosen.name} the uncertainty, and {position} the position?"
     return Guess({"output": chosen.name, "kind": kind, "of": "axis" if per_axis else None}, questions)

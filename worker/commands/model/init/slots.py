@@ -13,8 +13,8 @@ from worker.commands.model.init.guesses import Document, Questions
 _POSITION_COLUMNS: Final = ("lat", "lon", "north_m", "east_m", "delta_lat", "delta_lon")
 _COORDINATES: Final = 2
 _MAY_BE_NEEDLESS: Final = (
-    "drafted from the recording, in case the model knows its receivers only by their rows; "
-    "if its inputs hold their positions or ids, replace slots by set"
+    "the slots were drafted from the recording, assuming that each row stands for a fixed receiver. If the model's "
+    "inputs include the receivers' positions or ids, replace `slots` with `set`"
 )
 
 
@@ -29,9 +29,10 @@ def draft_slots(document: Document, questions: Questions, receivers: Sequence[Re
     rows = document["receivers"]["set"]["max"] or len(receivers)
     if not receivers or len(receivers) != rows:
         questions["receivers/set"] = (
-            f"the recording names {len(receivers)} receivers, so it cannot give the slots of the model's rows. If each "
-            "row stood for a fixed receiver in training, use a recording of all of them, in that order, or replace set "
-            "by slots: otherwise a missing receiver shifts the rows, and positions are wrong"
+            f"the recording has {len(receivers)} receivers, which does not match the model's rows, so no slots were "
+            "drafted. If each row stood for a fixed receiver in training, give a recording with all of them in that "
+            "order, or replace `set` with `slots` yourself. Otherwise a missing receiver would shift the rows, and "
+            "give wrong positions"
         )
         return
     slots = [receiver.model_dump(mode="json", include={"id", "geolocation"}) for receiver in receivers]

@@ -70,7 +70,7 @@ def parse_value(text: str) -> tuple[str, Any]:
     """
     place, _, value = (part.strip() for part in text.partition("="))
     if not place or not value:
-        raise NoSuchModel(f"--set {text!r}: it must be PLACE=VALUE, such as n_fft=512")
+        raise NoSuchModel(f"--set {text!r}: it must be PATH=VALUE, such as n_fft=512")
     return place, _parsed(value)
 
 

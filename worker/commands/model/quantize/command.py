@@ -61,7 +61,9 @@ def quantise_model(wanted: Quantisation) -> bool:
     else:
         stdout(soft_wrap=True).print("\n".join(comparison.lines()))
     if comparison.calibrated_on < _ENOUGH:
-        messages.print("warning: there are few recordings, so other jobs may shift more; give a few hundred")
+        messages.print(
+            "warning: there are few recordings, so real jobs may shift more than measured here; give a few hundred"
+        )
     for objection in objections:
         messages.print(f"{'warning' if is_written else 'heimdall'}: {objection}", style="yellow")
     messages.print(f"written: {wanted.output}" if is_written else "Nothing was written; --force writes it anyway.")
@@ -71,9 +73,15 @@ def quantise_model(wanted: Quantisation) -> bool:
 def _check_output(wanted: Quantisation) -> None:
     output = wanted.output
     if output.exists() and Path(wanted.found.name).exists() and output.samefile(wanted.found.name):
-        raise NoSuchModel(f"{output}: this is the original, which quantising cannot restore; choose another name")
+        raise NoSuchModel(
+            f"{output}: this would overwrite the original model, which cannot be recovered from the quantised one: "
+            "choose another name"
+        )
     if (beside := contract_beside(output, has_embedded=True)) is not None:
-        raise NoSuchModel(f"{output}: {beside} would override its new contract; choose another name or folder")
+        raise NoSuchModel(
+            f"{output}: the existing {beside} would override the quantised model's contract: choose another name or "
+            "folder"
+        )
 
 
 def _run(wanted: Quantisation, folder: str) -> Line:

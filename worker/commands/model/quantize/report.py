@@ -57,8 +57,8 @@ class Comparison(BaseModel):
         size = max(self.speed_up)
         if self.speed_up[size] < MIN_SPEED_UP:
             yield (
-                f"it is no faster on this processor: {self.speed_up[size]:.2f} times the speed in batches of {size}, "
-                f"where {MIN_SPEED_UP:g} is needed"
+                f"the quantised model is not faster on this processor: the speed-up is {self.speed_up[size]:.2f} in "
+                f"batches of {size}, and at least {MIN_SPEED_UP:g} is required"
             )
         if self.shift.median_sigmas > MAX_SHIFT_SIGMAS:
             yield f"the median shift is {self.shift.median_sigmas:.2f} sigma, and the limit is {MAX_SHIFT_SIGMAS:g}"

@@ -37,9 +37,8 @@ _HELD_OUT_ITEMS: Final = 500
 _SEED: Final = 1
 _WORKER_BATCH: Final = 32
 _NO_TRUNK: Final = (
-    "it has no hidden convolutional or dense layers in float32, so it cannot gain from quantising. That is true of a "
-    "model that is quantised already, and of the built-in solver: its time goes into measuring times of arrival, and "
-    "its graph is a least-squares fit that needs float64"
+    "it has no hidden float32 convolutional or dense layers to quantise. Either it is already quantised, or it is not "
+    "a neural network, like the built-in model"
 )
 
 
@@ -154,4 +153,4 @@ def _save(graph: onnx.ModelProto, document: Document, path: Path) -> None:
     try:
         load_version(path.parent, VersionRecord("", "", "", file_digest(path), "", None, 0), LoadOptions(_WORKER_BATCH))
     except ModelRejected as error:
-        raise CannotQuantise(f"a worker would refuse the quantised model: {error}") from error
+        raise CannotQuantise(f"a worker would reject the quantised model: {error}") from error

@@ -10,7 +10,8 @@ from pydantic import ValidationError
 
 from heimdall.amqp.connect import warn_if_unverified, without_password
 from heimdall.amqp.job_message import check_job_id
-from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl, reason_of
+from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl
+from heimdall.support.connection_advice import explain as explain_connection
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import RESULT_KEY_PREFIX, BatchResult, LocalizationResult
@@ -109,7 +110,9 @@ class Outcomes:
         try:
             body: bytes | None = await self._redis.execute("GET", key)
         except FAILURES as error:
-            raise StoreUnreachable(f"Redis at {self._shown}: {reason_of(error)}") from error
+            raise StoreUnreachable(
+                f"Redis at {self._shown}: {explain_connection(error, encrypted=self._redis.encrypted)}"
+            ) from error
         return body
 
 

@@ -37,6 +37,11 @@ old leader returns.
 REFUSES_ALL: Final = "it refuses every job"
 """The reason recorded when a channel is abandoned because the broker rejects every job on it."""
 
+BLOCKED: Final = "the broker blocks publishers, because it is short of memory or disk space"
+_CUT_OFF: Final = "the broker reports no resource alarm, so its node may be overloaded, or cut off from its cluster"
+_ASKING_S: Final = 1.0
+"""Seconds that a job may be held up by a question about a queue."""
+
 OnReply = Callable[[str, RawReply], None]
 """A callback that receives a job's correlation id and its reply."""
 
@@ -156,9 +161,7 @@ class JobChannel:
             refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel with {error}") from error
         except TimeoutError:
-            raise self._break(
-                f"no confirm within {timeout:.3g} s: the broker may be blocked by an alarm, or cut off from its cluster"
-            ) from None
+            raise self._break(f"no confirm within {timeout:.3g} s: {await self.why_unconfirmed()}") from None
         except Exception as error:
             raise self._break(why_lost(error) or repr(error)) from error
         except asyncio.CancelledError:
@@ -168,6 +171,32 @@ class JobChannel:
                 raise
             raise self._break("the broker stopped responding") from None
         self._confirmed = True
+
+    async def why_unconfirmed(self) -> str:
+        """Return the likely reason why the broker has not confirmed a job."""
+        try:
+            async with asyncio.timeout(0):
+                await self._bare.connection.ready()  # It waits only while the broker blocks this connection.
+        except TimeoutError:
+            return _CUT_OFF if self.lost.done() else BLOCKED
+        return _CUT_OFF
+
+    async def queue_length(self, name: str) -> int | None:
+        """Return the number of messages in a queue, or None if the broker does not tell at once."""
+        try:
+            async with asyncio.timeout(_ASKING_S):
+                channel = await self._bare.connection.channel(publisher_confirms=False)  # A refusal closes it.
+                answer = await channel.queue_declare(name, passive=True)
+                await channel.close()
+        except asyncio.CancelledError:
+            if was_cancelled():
+                raise
+            return None
+        except Exception as error:
+            if why_lost(error) is None:
+                raise
+            return None
+        return answer.message_count
 
     async def close(self) -> None:
         """Close the connection. This never raises or blocks for long, even if the connection is broken."""

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 from aio_pika.abc import AbstractConnection
 from aio_pika.exceptions import AMQPConnectionError, AMQPError, AuthenticationError, ProbableAuthenticationError
-from aiormq.exceptions import InvalidFrameError
+from aiormq.exceptions import ChannelInvalidStateError, InvalidFrameError
 from tenacity import (
     AsyncRetrying,
     RetryCallState,
@@ -20,9 +20,11 @@ from tenacity import (
 )
 from yarl import URL
 
+from heimdall.amqp.library_log import quiet_library
 from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.support.connection_advice import explain
 from heimdall.wire.urls import trusting_parameter
 
 logger = logging.getLogger(__name__)
@@ -35,6 +37,7 @@ _LONGEST_WAIT_S: Final = 2.0
 _HEAD_START_S: Final = 1.0
 """Seconds after which the next node of a cluster is tried as well. A healthy node nearby answers well within that."""
 
+_CLOSED: Final = "the broker closed the connection"
 _SILENT: Final = "it does not answer"
 _NO_VHOST: Final = (
     "the broker closed the connection after authentication: check that the virtual host exists, that this user may "
@@ -95,7 +98,7 @@ class Nodes:
         errors = self._rotation.errors
         if not errors:
             return _SILENT
-        reasons = {url: reason_of(errors[url]) if url in errors else _SILENT for url in self.urls}
+        reasons = {url: _explained(errors[url], url) if url in errors else _SILENT for url in self.urls}
         return "; ".join(f"{url.host_port_subcomponent}: {reason}" for url, reason in reasons.items())
 
 
@@ -111,19 +114,23 @@ async def connect(
     Raises:
         BrokerUnreachable: the timeout expired, or the credentials were rejected.
     """
-    failures: list[str] = []
+    failures: list[BaseException] = []
     retrying = AsyncRetrying(
         retry=retry_if_exception(lambda error: why_lost(error) is not None),
         stop=stop_after_delay(timeout),
         wait=wait_random_exponential(_FIRST_WAIT_S, _LONGEST_WAIT_S),
-        before_sleep=lambda state: failures.append(_reason(state)),
+        after=lambda state: failures.append(_error_of(state)),
     )
     try:
         async with asyncio.timeout(timeout):
             return await retrying(nodes.first, partial(_connect_once, prepare=prepare), timeout)
     except (RetryError, TimeoutError) as error:
-        last = failures[-1] if failures else nodes.reasons()
-        raise BrokerUnreachable(f"no connection to {nodes} within {timeout:.3g} s: {last}") from error
+        last = _explained(failures[-1], nodes.urls[0]) if failures else nodes.reasons()
+        raise BrokerUnreachable(f"no connection to {nodes} within {timeout:.3g} s: {last}") from (
+            failures[-1] if failures else error
+        )
+    finally:
+        failures.clear()  # Their tracebacks refer to this frame.
 
 
 async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
@@ -161,7 +168,8 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
     warn_if_unverified(url)
     connection = WatchedConnection(with_heartbeat(url, _HEARTBEAT_S), client_properties={"connection_name": name})
     try:
-        await connection.connect()
+        with quiet_library():
+            await connection.connect()
     except InvalidFrameError as error:
         # The library only says that Connection.OpenOk was expected; the broker closes the connection for no other
         # reason.
@@ -204,14 +212,21 @@ def broker_errors(message: str) -> Iterator[None]:
 def why_lost(error: BaseException) -> str | None:
     """Return a description of `error` if it signals a failed connection or channel, otherwise None."""
     if type(error) is Exception:  # For calls that are pending when the peer ends the connection without a reason.
-        return "the broker closed the connection"
+        return _CLOSED
+    if isinstance(error, ChannelInvalidStateError):  # Its text is only the channel's repr.
+        return "the connection to the broker was lost"
     lost = isinstance(error, AMQPError | OSError | RuntimeError | TimeoutError)
     return reason_of(error) if lost and not isinstance(error, BrokerUnreachable) else None
 
 
-def _reason(state: RetryCallState) -> str:
+def _error_of(state: RetryCallState) -> BaseException:
     error = state.outcome.exception() if state.outcome else None
-    return "" if error is None else why_lost(error) or reason_of(error)
+    assert error is not None
+    return error
+
+
+def _explained(error: BaseException, url: URL) -> str:
+    return _CLOSED if type(error) is Exception else explain(error, encrypted=url.scheme == "amqps")
 
 
 def without_password(url: URL) -> str:

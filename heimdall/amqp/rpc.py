@@ -47,6 +47,8 @@ class _Call:
     refusals: list[PublishRefused] = field(default_factory=list)
     confirmed: bool = False
     trouble: str = "there is no connection to the broker"
+    unconfirmed_on: JobChannel | None = None
+    """The link on which the job waits for its confirm."""
     unreachable: str | None = None
     """Why reconnecting has failed, unless it has succeeded since."""
 
@@ -96,6 +98,8 @@ class RpcClient:
                 raise BrokerUnreachable(f"{call.unreachable}; gave up after {timeout:.3g} s") from None
             if call.always_refused:
                 raise call.refusals[-1] from None
+            if call.unconfirmed_on is not None:
+                call.trouble = f"the broker has not confirmed it: {await call.unconfirmed_on.why_unconfirmed()}"
             story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
             if call.confirmed and connection.routing_key != ROUTING_KEY:
                 story += f" (if no queue is bound to {connection.routing_key}, the job is in heimdall.unrouted)"
@@ -138,18 +142,20 @@ class RpcClient:
 
 async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> None:
     call.publishes += 1
-    call.trouble = "the broker has not confirmed it: it may be blocked by an alarm, or cut off from its cluster"
+    call.unconfirmed_on = link
     try:
         await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
-        call.confirmed = True
-        call.trouble = "it is waiting in the queue, or no worker is running"
+        call.confirmed, call.unconfirmed_on = True, None
+        call.trouble = (
+            "it is waiting in the queue, or no worker is running: check with `heimdall top`, or allow more time"
+        )
     except PublishRefused as error:
         call.refusals.append(error)
-        call.trouble = str(error)
+        call.trouble, call.unconfirmed_on = str(error), None
         if call.always_refused and not call.reply.done():
             if error.retriable and (is_failing_over or call.publishes < _REFUSALS):
                 raise _NoReplyYet from error
             raise
     except LinkLost as error:
-        call.trouble = f"the connection was lost: {error}"
+        call.trouble, call.unconfirmed_on = f"the connection was lost: {error}", None
         raise

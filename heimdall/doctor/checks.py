@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.amqp.channel import nodes_of
+from heimdall.amqp.channel import BLOCKED, nodes_of
 from heimdall.amqp.connect import broker_errors, connect, open_connection
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
@@ -32,6 +32,7 @@ from heimdall.errors import (
     PublishRefused,
 )
 from heimdall.outcomes import Outcomes
+from heimdall.support.connection_advice import message_and_advice
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.urls import parse_url, split_urls
@@ -68,7 +69,8 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float, rout
     try:
         await connection.open()
     except BrokerUnreachable as error:
-        yield _BROKER.wrong("connection", str(error), _connection_remedy(error))
+        found, advice = message_and_advice(error, encrypted=url.startswith("amqps"))
+        yield _BROKER.wrong("connection", found, advice or _connection_remedy(error))
         yield _WORKER.skipped("answer", "no connection")
     else:
         yield _BROKER.well("connection", "the credentials are accepted")
@@ -195,14 +197,16 @@ async def _stored(redis_url: str) -> Finding:
 def _connection_remedy(error: BrokerUnreachable) -> str:
     if error.final:
         return "correct the user name and the password in the URL, or create that user"
-    return "correct host, port and virtual host in the URL; a TLS port needs amqps://"
+    return "check that RabbitMQ is running, and check the host, the port and the virtual host in the URL"
 
 
 def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTimeout) -> str:
     if isinstance(error, BrokerUnreachable):
         return _connection_remedy(error)
     if isinstance(error, LocalizationTimeout):
-        return "free memory or disk if `rabbitmq-diagnostics alarms` shows an alarm: it blocks publishers"
+        if BLOCKED in str(error):
+            return "free memory or disk space on the broker; `rabbitmq-diagnostics alarms` shows which is short"
+        return "check with `rabbitmq-diagnostics cluster_status` that this node can reach the others"
     if error.retriable:
         return (
             "run `heimdall top` to see whether the workers are stopped or too slow, and check that the queue's nodes "

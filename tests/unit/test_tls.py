@@ -1,10 +1,8 @@
-import ssl
-from asyncio import IncompleteReadError
 from pathlib import Path
 
 import pytest
 
-from worker.tls import check_url, explain
+from worker.tls import check_url
 
 
 @pytest.fixture
@@ -64,37 +62,3 @@ def test_malformed_url_is_rejected_without_showing_its_password() -> None:
     with pytest.raises(ValueError, match="percent-encode") as caught:
         check_url("amqp://user:canary/rest@host/")
     assert "canary" not in str(caught.value)
-
-
-def certificate_error(message: str) -> ssl.SSLCertVerificationError:
-    """Build an error as OpenSSL raises it, wrapped by a library."""
-    error = ssl.SSLCertVerificationError(1, f"certificate verify failed: {message}")
-    error.verify_message = message
-    return error
-
-
-@pytest.mark.parametrize(
-    ("cause", "encrypted", "meaning"),
-    [
-        (certificate_error("self-signed certificate"), True, "its certificate is not signed by a trusted authority"),
-        (certificate_error("certificate is not valid for 'a'"), True, "its certificate is for another host"),
-        (ssl.SSLError(1, "wrong version number"), True, "is this a TLS port?"),
-        (TimeoutError(), True, "is this a TLS port?"),
-        (ConnectionResetError(104, "reset"), False, "does this port require TLS?"),
-        (IncompleteReadError(b"", 131595), False, "does this port require TLS?"),  # Alert 10, unexpected message.
-    ],
-)
-def test_tls_failure_gets_an_explanatory_hint(*, cause: Exception, encrypted: bool, meaning: str) -> None:
-    """The hint is appended to the message even if a library has wrapped the original error."""
-    wrapped = ConnectionError("connecting failed")
-    wrapped.__cause__ = cause
-    assert explain(wrapped, encrypted=encrypted) == f"connecting failed - {meaning}"
-
-
-@pytest.mark.parametrize(
-    ("error", "encrypted"),
-    [(ConnectionRefusedError("nobody"), True), (TimeoutError("late"), False), (IncompleteReadError(b"", 7), False)],
-)
-def test_error_unrelated_to_tls_gets_no_hint(*, error: Exception, encrypted: bool) -> None:
-    """Ordinary connection errors are returned with their message unchanged."""
-    assert explain(error, encrypted=encrypted) == str(error)

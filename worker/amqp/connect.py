@@ -9,10 +9,11 @@ from yarl import URL
 
 from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
+from heimdall.support.connection_advice import explain
+from heimdall.wire.urls import split_urls
 from worker.amqp.message import tolerate_bad_content
 from worker.amqp.stream import StreamConnection
 from worker.errors import Unavailable
-from worker.tls import explain
 
 STEP_TIMEOUT_S: Final = 15.0
 LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
@@ -78,3 +79,19 @@ def _where(url: str) -> str:
 
 def _encrypted(url: str) -> bool:
     return URL(url).scheme == "amqps"
+
+
+async def connect_to_any(urls: str, name: str) -> StreamConnection:
+    """Open one connection, to the first node of a list of URLs that answers.
+
+    Raises:
+        Unavailable: no node accepts the connection.
+    """
+
+    async def connected(node: str) -> StreamConnection:
+        try:
+            return await connect(node, name)
+        except LOST as error:
+            raise unavailable(node, error) from error
+
+    return await on_next_node(Rotation(split_urls(urls)), connected)

@@ -3,30 +3,12 @@
 from contextlib import suppress
 from typing import Any, Final
 
-from heimdall.amqp.nodes import Rotation
-from heimdall.wire.urls import split_urls
-from worker.amqp.connect import LOST, connect, on_next_node, unavailable
+from worker.amqp.connect import connect_to_any
 from worker.amqp.stream import StreamConnection
 from worker.errors import Unavailable
 
 _WITHOUT_PRIORITIES: Final = "3."
 """Quorum queues ignore a message's priority before RabbitMQ 4.0."""
-
-
-async def connect_to_any(urls: str, name: str) -> StreamConnection:
-    """Open one connection, to the first node of a list of URLs that answers.
-
-    Raises:
-        Unavailable: no node accepts the connection.
-    """
-
-    async def connected(node: str) -> StreamConnection:
-        try:
-            return await connect(node, name)
-        except LOST as error:
-            raise unavailable(node, error) from error
-
-    return await on_next_node(Rotation(split_urls(urls)), connected)
 
 
 def version_of(connection: StreamConnection) -> str:

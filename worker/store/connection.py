@@ -28,8 +28,8 @@ from tenacity import (
 )
 
 from heimdall.store.client import FAILURES, RedisClient
+from heimdall.support.connection_advice import explain
 from worker.errors import Unavailable
-from worker.tls import explain
 
 log = structlog.get_logger(__name__)
 

@@ -2,6 +2,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from heimdall.amqp.channel import BLOCKED
 from heimdall.doctor import checks
 from heimdall.doctor.finding import State
 from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeout
@@ -11,8 +12,9 @@ from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeou
     ("error", "states", "cure"),
     [
         (LocalizationTimeout("j", "no worker"), [State.WELL, State.WRONG], "start a worker"),
-        (LocalizationTimeout("j", "an alarm", confirmed=False), [State.WRONG, State.SKIPPED], "alarms"),
-        (BrokerUnreachable("it is gone"), [State.WRONG, State.SKIPPED], "host, port"),
+        (LocalizationTimeout("j", BLOCKED, confirmed=False), [State.WRONG, State.SKIPPED], "alarms"),
+        (LocalizationTimeout("j", "cut off", confirmed=False), [State.WRONG, State.SKIPPED], "cluster_status"),
+        (BrokerUnreachable("it is gone"), [State.WRONG, State.SKIPPED], "the host, the port"),
     ],
 )
 async def test_queue_check_passes_only_if_the_broker_confirms_the_job(

@@ -43,7 +43,15 @@ async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = l
     await _warn(status, watch)
     if order.change is not None:
         await change_registry(status, order.change, watch)
-    await broadcast(fleet, status, timeout, watch)
+    try:
+        await broadcast(fleet, status, timeout, watch)
+    except BrokerUnreachable as error:
+        if status.change is None:
+            raise
+        raise BrokerUnreachable(
+            f"{error}. The registry was changed, so the workers will follow when they next read it: check with "
+            "`heimdall ctl info`"
+        ) from error
     return status
 
 

@@ -18,9 +18,10 @@ from heimdall.doctor import passwords
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
+from heimdall.support.connection_advice import message_and_advice
 from heimdall.wire.job import EXCHANGE
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S
-from worker.amqp.release import connect_to_any, missing_priorities, version_of
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect_to_any
+from worker.amqp.release import missing_priorities, version_of
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import (
     BINDING,
@@ -72,7 +73,8 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
     try:
         connection = await connect_to_any(url, f"heimdall doctor {settings.instance}")
     except Unavailable as error:
-        yield BROKER.wrong("connection", str(error), _connection_remedy(str(error)))
+        found, advice = message_and_advice(error, encrypted=url.startswith("amqps"))
+        yield BROKER.wrong("connection", found, advice or _connection_remedy(found))
         yield BROKER.skipped("exchanges, queues and rights", "no connection")
         return
     try:
@@ -196,7 +198,7 @@ def _connection_remedy(message: str) -> str:
         return "close unused connections, or raise the limit (`rabbitmqctl list_vhost_limits`)"
     if "NOT_ALLOWED" in message:
         return "correct the virtual host (the path) in HEIMDALL_AMQP_URL, or create it and give this user access"
-    return "correct host and port in HEIMDALL_AMQP_URL; a TLS port needs amqps://"
+    return "check that RabbitMQ is running, and check the host and the port in HEIMDALL_AMQP_URL"
 
 
 async def examine_name(settings: Settings, operator_url: str | None, *, named: bool) -> Findings:

@@ -1,5 +1,6 @@
 """Check Redis's connection, version, permissions, eviction policy, capacity, replicas, persistence and clock."""
 
+import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +13,7 @@ from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.store.client import FAILURES
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
-from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key
+from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, parse_url, redis_address
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
@@ -38,6 +39,7 @@ _FULL: Final = 0.9
 _BYTES_PER_JOB: Final = 12_000
 """Approximate bytes of Redis memory used by a job with one fix, including its cache entries (docs/scaling.md)."""
 _GRANT: Final = "grant this user the permissions of `worker`, as listed in deploy/redis/users.acl"
+_CHECK_URL: Final = "check that Redis is running, and check the host and the port in HEIMDALL_REDIS_URL"
 _US_PER_S: Final = 1_000_000
 
 
@@ -53,7 +55,7 @@ async def examine_store(settings: Settings) -> Findings:
         try:
             await store.commands.execute("PING")
         except FAILURES as error:
-            yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
+            yield await _unreachable(store.explain(error), settings)
             yield STORE.skipped("the worker's commands", "no connection")
             return
         async for finding in _url(store, settings):
@@ -146,6 +148,31 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
     except FAILURES as error:
         if "invalid expire time" not in str(error):
             return str(error)
+    return None
+
+
+async def _unreachable(explained: str, settings: Settings) -> Finding:
+    """Return the finding for a failed connection. A slow name server looks like a silent Redis, so test it first."""
+    finding = _refused("connection", explained, _CHECK_URL)
+    advice = await _slow_lookup(settings)
+    return finding if advice is None else STORE.wrong(finding.what, finding.found, advice)
+
+
+async def _slow_lookup(settings: Settings) -> str | None:
+    """Return advice if looking up a host name of the URL takes up half the time that a call to Redis may take."""
+    address = redis_address(settings.redis_url.get_secret_value())
+    hosts = [host for host, _ in address.nodes] or [parse_url(address.first_url).host]
+    limit_s = settings.redis_timeout_s / 2
+    for host in filter(None, hosts):
+        try:
+            await asyncio.wait_for(asyncio.get_running_loop().getaddrinfo(host, None), limit_s)
+        except TimeoutError:
+            return (
+                f"looking up the host name {host} takes more than {limit_s:g} s: repair this machine's name server "
+                "(DNS), use IP addresses, or raise HEIMDALL_REDIS_TIMEOUT_S"
+            )
+        except OSError:  # The connection's own error says that the name is unknown.
+            continue
     return None
 
 

@@ -10,12 +10,12 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception, stop_after_delay
 from tenacity import wait_random_exponential as backoff
 
-from heimdall.amqp.channel import LinkLost
+from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
@@ -30,6 +30,9 @@ _LONGEST_WAIT_S: Final = 5.0
 _LOG_EVERY_S: Final = 10.0
 _LAST_ERROR_S: Final = 0.25
 """Seconds beyond the patience in which an attempt that was given all of it can still fail, and say why."""
+
+
+Value = TypeVar("Value")
 
 
 class Sender:
@@ -91,9 +94,10 @@ class Sender:
             PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        await self._patiently(partial(self._attempt, job), f"the broker did not confirm job {job.job_id}")
+        link = await self._patiently(partial(self._attempt, job), f"the broker did not confirm job {job.job_id}")
+        await self._connection.routing_check.after_confirm(link)
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[None]], missed: str) -> None:
+    async def _patiently(self, attempt: Callable[[], Awaitable[Value]], missed: str) -> Value:
         """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`."""
         last: BaseException | None = None
 
@@ -116,9 +120,11 @@ class Sender:
         cause = last if isinstance(last, BrokerUnreachable) else f"{missed}: {last or 'the broker does not answer'}"
         raise BrokerUnreachable(f"{cause}; gave up after {self._patience_s:g} s") from last
 
-    async def _attempt(self, job: JobMessage) -> None:
+    async def _attempt(self, job: JobMessage) -> JobChannel:
         link = await self._connection.linked()
+        await self._connection.routing_check.before_publishing(link)
         await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s))
+        return link
 
     async def _run(self, job: JobMessage, confirmed: Callable[[], None]) -> None:
         try:

@@ -1,6 +1,7 @@
 """The client's connection to the broker, restored when it is lost."""
 
 import asyncio
+import logging
 import math
 import time
 from copy import copy
@@ -8,10 +9,13 @@ from typing import Final
 
 from heimdall.amqp.channel import REFUSES_ALL, JobChannel, OnReply, check_routing_key, nodes_of, open_channel, user_of
 from heimdall.amqp.connect import Nodes, with_heartbeat
+from heimdall.amqp.routing_check import RoutingCheck
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
 from heimdall.errors import BrokerUnreachable, HeimdallError
 from heimdall.options import DEFAULT_TIMEOUT_S
 from heimdall.wire.job import ROUTING_KEY
+
+logger = logging.getLogger(__name__)
 
 _ELECTION_S: Final = 30.0
 """Seconds after losing a broker node during which its queues may still be electing new leaders."""
@@ -39,8 +43,9 @@ class Connection:
 
     def __init__(self, url: str, timeout: float, on_reply: OnReply, routing_key: str = ROUTING_KEY) -> None:
         self.routing_key = check_routing_key(routing_key)
+        self.routing_check = RoutingCheck(routing_key)
         self._nodes = Nodes([with_heartbeat(node, JOBS_HEARTBEAT_S) for node in nodes_of(url).urls])
-        self._timeout = timeout
+        self.timeout = timeout
         self._on_reply = on_reply
         self._link: JobChannel | None = None
         self._has_connected = False
@@ -48,6 +53,9 @@ class Connection:
         self._linking = asyncio.Lock()
         self._failure: BrokerUnreachable | None = None  # The error of the last failed connection attempt.
         self._loop: asyncio.AbstractEventLoop | None = None  # Set while the connection is open.
+
+    def __str__(self) -> str:
+        return str(self._nodes)
 
     @property
     def user(self) -> str | None:
@@ -64,7 +72,7 @@ class Connection:
 
     def is_worth_retrying(self, error: BrokerUnreachable) -> bool:
         """Return whether a call that still has time should call `linked` again after this error."""
-        return self._has_connected and isinstance(self._timeout, FirstConnection) and not error.final
+        return self._has_connected and isinstance(self.timeout, FirstConnection) and not error.final
 
     def open_lazily(self) -> None:
         """Let the first call connect, so that connecting counts towards that call's timeout."""
@@ -103,11 +111,12 @@ class Connection:
             if self._link is not None and self._link.lost.done():
                 if self._link.lost.result() != REFUSES_ALL:
                     self._lost_at = time.monotonic()
+                    logger.warning("lost the connection to RabbitMQ (%s); reconnecting", self._link.lost.result())
                 lost, self._link = self._link, None
                 await lost.close()
             if self._link is None:
                 # Time spent waiting for other tasks' attempts counts towards this call's timeout.
-                left_s, min_s = self._timeout - (time.monotonic() - began), self._timeout / 10
+                left_s, min_s = self.timeout - (time.monotonic() - began), self.timeout / 10
                 failure = None if self._failure is known else self._failure
                 if failure is not None and (failure.final or left_s < min_s):
                     raise copy(failure)

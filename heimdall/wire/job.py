@@ -23,11 +23,12 @@ from heimdall.wire.claim import ClaimHeader
 from heimdall.wire.geo import Receiver
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
-from heimdall.wire.text import ShownText
+from heimdall.wire.text import ShownText, abridged
 from heimdall.wire.time import DateTime
 from heimdall.wire.transmitter import Transmitter, Within
 
 EXCHANGE: Final = "heimdall.iq"
+UNROUTED: Final = "heimdall.unrouted"
 ROUTING_KEY: Final = "localize"
 Priority = Literal["urgent", "normal"]
 """Whether a caller is waiting for a job. Urgent jobs overtake normal ones."""
@@ -225,6 +226,9 @@ class Arrivals(BaseModel):
     cache_enabled: bool | None = Field(
         None, description="Whether cached model output may be used. It overrides the message header of the same name."
     )
+
+    def __repr__(self) -> str:
+        return f"<Arrivals at {abridged(receiver.id for receiver in self.receivers)}>"
 
     @model_validator(mode="after")
     def _ids_differ(self) -> Self:

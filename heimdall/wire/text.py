@@ -1,6 +1,7 @@
 """Make text safe to display in terminals, logs and HTML."""
 
 import re
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 from pydantic import Field
@@ -14,6 +15,8 @@ Such characters can move the cursor, forge a table row, or make one name look li
 _NEEDS_ESCAPING: Final = re.compile(f"[{_UNSHOWABLE}\ud800-\udfff\ufffe\uffff]")
 """Matches a character that must be escaped for display: an unsafe one, a surrogate, or one that XML forbids."""
 
+_LISTED: Final = 3
+
 SHOWN_PATTERN: Final = f"^[^{_UNSHOWABLE}]*$"
 ShownText = Annotated[str, Field(pattern=SHOWN_PATTERN)]
 """A string without control characters, line separators or bidirectional overrides."""
@@ -22,3 +25,10 @@ ShownText = Annotated[str, Field(pattern=SHOWN_PATTERN)]
 def printable(text: str) -> str:
     """Make untrusted text safe to display: unsafe characters are escaped as in JSON strings."""
     return _NEEDS_ESCAPING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def abridged(names: Iterable[str]) -> str:
+    """List the first few names, and count the others."""
+    shown = list(map(printable, names))
+    more = f" and {len(shown) - _LISTED} more" if len(shown) > _LISTED else ""
+    return ", ".join(shown[:_LISTED]) + more

@@ -26,7 +26,7 @@ OpenChannel = Callable[[], AbstractChannel]
 """Factory that returns a new, unopened channel."""
 Act = Callable[[AbstractChannel], Awaitable[object]]
 
-UNROUTED: Final = "heimdall.unrouted"
+UNROUTED: Final = job.UNROUTED
 DEAD: Final = "heimdall.dead"
 DEAD_ROUTING_KEY: Final = "dead"
 DELIVERY_LIMIT: Final = 100

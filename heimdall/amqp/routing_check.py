@@ -1,0 +1,45 @@
+"""Warn if published jobs reach no job queue.
+
+The broker confirms such a job like any other, because it keeps it in the queue `heimdall.unrouted`. The only sign is
+that this queue grows, so its length is read before and after a client's first job. Some versions of RabbitMQ show the
+length only to users with a permission on the queue; other users get no warning.
+"""
+
+import asyncio
+import logging
+
+from heimdall.amqp.channel import JobChannel
+from heimdall.wire.job import UNROUTED
+
+logger = logging.getLogger(__name__)
+
+
+class RoutingCheck:
+    """Checks once whether a client's routing key leads to a job queue. Any number of tasks may share it."""
+
+    def __init__(self, routing_key: str) -> None:
+        self._routing_key = routing_key
+        self._published = 0
+        self._length_before: int | None = None
+        self._reading = asyncio.Lock()
+
+    async def before_publishing(self, link: JobChannel) -> None:
+        """Call this before each job. Concurrent calls return in order, so their jobs keep their order."""
+        async with self._reading:
+            self._published += 1
+            if self._published == 1:
+                self._length_before = await link.queue_length(UNROUTED)
+
+    async def after_confirm(self, link: JobChannel) -> None:
+        """Call this after each confirmed job."""
+        before, self._length_before = self._length_before, None
+        if before is None:
+            return
+        after = await link.queue_length(UNROUTED)
+        if after is not None and 0 < after - before <= self._published:  # More would be another publisher's jobs.
+            logger.warning(
+                "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: use the "
+                "workers' HEIMDALL_ROUTING_KEY",
+                self._routing_key,
+                UNROUTED,
+            )

@@ -24,6 +24,7 @@ from heimdall.support import option
 from heimdall.support.message import Message
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
+from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
@@ -90,6 +91,17 @@ class Capture:
                 "one receiver per channel"
             )
         _check_time(self.capture_time)
+
+    def __repr__(self) -> str:
+        facts = [
+            f"{self.num_channels} channel(s) of {self.length:,} samples",
+            f"{self.duration_s:.4g} s at {self.sample_rate:,.12g} S/s",
+            self.center_frequency is not None and f"{self.center_frequency / 1e6:.12g} MHz",
+            self.capture_time,
+            f"receivers {abridged(receiver.id for receiver in self.receivers)}" if self.receivers else "no receivers",
+            self.windows and f"{len(self.windows)} windows",
+        ]
+        return f"<Capture: {'; '.join(str(fact) for fact in facts if fact)}>"
 
     @property
     def num_channels(self) -> int:

@@ -43,6 +43,9 @@ class ClaimStore:
         self._prefix = prefix.rstrip("/") + "/"
         self._s3 = _s3_client() if prefix.startswith(S3) else None
 
+    def __repr__(self) -> str:
+        return f"ClaimStore({self._prefix!r}, above_bytes={self.above_bytes})"
+
     async def deposit(self, body: bytes) -> Claim:
         """Store a body without blocking the event loop, and return the claim check that refers to it.
 

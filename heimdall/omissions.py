@@ -50,6 +50,10 @@ class InputReport:
         self._warnings: dict[str, str] = {}
         self._lock = RLock()
 
+    def __repr__(self) -> str:
+        skipped = sum(omission.number for omission in self.left_out.values())
+        return f"<InputReport: {skipped:,} item(s) left out, {len(self.warnings)} warning(s); see summary()>"
+
     @property
     def left_out(self) -> dict[str, Omission]:
         """The skipped input, by its kind."""

@@ -86,3 +86,7 @@ class Transmission:
     assumed: Assumptions | None = None
     pooled: int | None = None
     has_moved: bool = False
+
+    def __repr__(self) -> str:
+        source = "" if self.source is None else f" of {self.source!r}"
+        return f"<Transmission {self.name!r}{source}: {self.job!r}>"

@@ -36,6 +36,8 @@ _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
 The merged position is a weighted mean of the fixes. The fixes with the warning must have the fraction `_TELLING_WEIGHT`
 of the total weight, or cover the fraction `_TELLING_TIME` of the time on air.
 """
+_SHOWN: Final = 5
+"""Number of transmitters in the repr of a list."""
 _MIXED: Final = "another transmitter seems to use the same time and frequency, so the fix may match neither of them"
 """Text of the `two_transmitters` warning in a search for all transmitters.
 
@@ -114,7 +116,7 @@ class LocatedTransmitter(LocalizationResult):
         width = f"{(high_hz - low_hz) / 1e3:.{int(high_hz - low_hz < 1e4)}f} kHz wide"  # noqa: PLR2004 - two digits
         active = "" if self.kind == "continuous" else f", on for {round(self.active_s, 3):g} s"
         first, last = self.first_heard, self.last_heard
-        heard = f", heard {format_period(first, last)}" if self.recordings and first and last else ""
+        heard = f", detected {format_period(first, last)}" if self.recordings and first and last else ""
         return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}{heard}"
 
 
@@ -129,6 +131,10 @@ class Transmitters(list[LocatedTransmitter]):
     def __init__(self, found: Iterable[LocatedTransmitter], unlocated: Mapping[str, int], notes: Sequence[str]) -> None:
         super().__init__(found)
         self.unlocated, self.notes = unlocated, notes
+
+    def __repr__(self) -> str:
+        more = [f"… {len(self) - _SHOWN} more"] if len(self) > _SHOWN else []
+        return "[" + ",\n ".join([*map(repr, self[:_SHOWN]), *more]) + "]"
 
     def rows(self) -> list[dict[str, Cell]]:
         """Return the rows that `--all --csv` writes, as records for a DataFrame."""

@@ -11,6 +11,7 @@ from heimdall.receivers.clock import Clock
 from heimdall.receivers.listed import clock_of, listed
 from heimdall.receivers.table import read_clocks
 from heimdall.wire.job import Arrivals
+from heimdall.wire.text import abridged
 
 Job = TypeVar("Job", Capture, Arrivals)
 
@@ -24,6 +25,9 @@ class Calibration:
     """
 
     clocks: Mapping[str, Clock] = field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        return f"<Calibration of {abridged(self.clocks) or 'no receivers'}>"
 
     @classmethod
     def read(cls, path: str | os.PathLike[str] | None) -> Self:

@@ -1,7 +1,7 @@
 """The read options and result type shared by all file formats."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Final, TypeVar
 
 from heimdall.capture import Capture, normalise_receivers_and_time
@@ -14,6 +14,7 @@ from heimdall.support.option import Option
 from heimdall.text.instants import read_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
@@ -162,6 +163,15 @@ class ReadOptions:
     def __post_init__(self) -> None:
         normalise_receivers_and_time(self)
 
+    def __repr__(self) -> str:
+        """Show only the options that are set."""
+        shown = {
+            field.name: repr(value) for field in fields(self) if (value := getattr(self, field.name)) != field.default
+        }
+        if self.receivers:
+            shown["receivers"] = f"<{abridged(receiver.id for receiver in self.receivers)}>"
+        return f"ReadOptions({', '.join(f'{name}={value}' for name, value in shown.items())})"
+
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
@@ -182,6 +192,12 @@ class Loaded:
     ignored: tuple[IgnoredReceiver, ...] = ()
     start_s: float = 0.0
     assumed: Assumptions | None = None
+
+    def __repr__(self) -> str:
+        return (
+            f"<Loaded {self.name!r}: {self.capture!r}, {len(self.notes)} note(s), {len(self.ignored)} ignored "
+            "receiver(s)>"
+        )
 
 
 Value = TypeVar("Value", str, int, float)

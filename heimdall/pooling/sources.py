@@ -83,6 +83,9 @@ class Pool:
         self._outliers, self._lock = OutlierShare(), Lock()
         self.forgotten = 0
 
+    def __repr__(self) -> str:
+        return f"<Pool of {len(self._sources)} source(s)>"
+
     def _add(self, name: str | None, job: Arrivals) -> Pooled:
         with self._lock:
             source = self._sources.setdefault(name, _Source())

@@ -164,6 +164,9 @@ class Track:
         self._late_in_a_row = 0
         self.late = 0
 
+    def __repr__(self) -> str:
+        return f"Track(shared_error={self._shared_error:g}, max_gap_s={self._max_gap_s:g})"
+
     @overload
     def update(self, result: LocalizationResult | SampleResult, /) -> TrackPoint: ...
 

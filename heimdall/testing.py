@@ -4,8 +4,8 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from copy import copy
-from dataclasses import dataclass
-from typing import Any, Self
+from dataclasses import dataclass, field
+from typing import Any, Final, Self
 
 import orjson
 
@@ -16,7 +16,7 @@ from heimdall.amqp.replies import RawReply, read_reply
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
 from heimdall.client import HeimdallClient
-from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.errors import HeimdallError, LocalizationError, LocalizationTimeout, PublishRefused
 from heimdall.local import ModelPath, load_here
 from heimdall.locating.members import encode_members
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_PATIENCE_S
@@ -27,6 +27,8 @@ from heimdall.wire.result import JobResult
 from heimdall.wire.sigmf import SigmfMetadata
 
 __all__ = ["LocalClient", "ReceivedJob"]
+
+_SIMULATED: Final = "simulated failure, requested with fail_next"
 
 
 @dataclass(slots=True)
@@ -45,7 +47,7 @@ class ReceivedJob:
 
     job_id: str
     content: Capture | Arrivals
-    headers: Mapping[str, Any]
+    headers: Mapping[str, Any] = field(repr=False)
     wants_reply: bool
     outcome: JobResult | Exception | None = None
     routing_key: str = ROUTING_KEY
@@ -84,7 +86,7 @@ class LocalClient(HeimdallClient):
         super().__init__(url, **connection)
         self.jobs = []
         self._model = load_here(model).model
-        self._failures: deque[Exception | str] = deque()
+        self._failures: deque[Exception | type[Exception] | str] = deque()
         self._stored: dict[str, tuple[object, RawReply]] = {}
         self._is_closed = False
 
@@ -95,17 +97,21 @@ class LocalClient(HeimdallClient):
     async def __aexit__(self, *_: object) -> None:
         self._is_closed = True
 
-    def fail_next(self, error: Exception | str, *, times: int = 1) -> None:
+    def fail_next(self, error: Exception | type[Exception] | str, *, times: int = 1) -> None:
         """Make the next `times` jobs fail, after any failures that are already scheduled.
 
         Args:
-            error: an exception, such as `BrokerUnreachable("down")`, is raised to the caller, and nothing is stored. An
-                `ErrorCode`, or a reason such as `no_common_signal`, becomes the worker's reply and is stored.
+            error: an exception such as `BrokerUnreachable("down")`, or an exception class, is raised to the caller, and
+                nothing is stored. An `ErrorCode`, or a reason such as `no_common_signal`, becomes the worker's reply
+                and is stored.
             times: the number of jobs that fail with this error.
 
         Raises:
             ValueError: the text is neither a code nor a reason.
+            TypeError: the class needs arguments that cannot be made up, or `error` has another type.
         """
+        if not isinstance(error, str):
+            _exception(error, "")  # Fail now rather than at the next job.
         if isinstance(error, str) and error_row(error, error) is None:
             raise ValueError(f"unknown error {error!r}; the errors are {', '.join([*ERROR_TABLE, *REASON_TABLE])}")
         self._failures.extend([error] * times)
@@ -128,9 +134,9 @@ class LocalClient(HeimdallClient):
         job.routing_key, job.priority = self._connection.routing_key, message.priority
         self.jobs.append(job)
         failure = self._failures.popleft() if self._failures else None
-        if isinstance(failure, Exception):
-            job.outcome = failure
-            raise copy(failure)
+        if failure is not None and not isinstance(failure, str):
+            job.outcome = _exception(failure, job.job_id)
+            raise copy(job.outcome)
         reply = self._reply(message, job, failure)
         try:
             job.outcome = read_reply(job.job_id, reply.content_type, reply.body, batch=is_batch(job.content))
@@ -142,7 +148,7 @@ class LocalClient(HeimdallClient):
     def _reply(self, message: JobMessage, job: ReceivedJob, failure: str | None) -> RawReply:
         job_input = (message.body, message.headers.get("sigmf"), message.headers.get("within"))
         if failure is not None:
-            refusal = _refusal(job, failure, "simulated failure, requested with fail_next")
+            refusal = _refusal(job, failure, _SIMULATED)
             self._stored.setdefault(job.job_id, (job_input, refusal))
             return refusal
         if job.job_id not in self._stored:
@@ -169,6 +175,24 @@ class _LocalSender(Sender):
 
     async def send(self, job: JobMessage) -> None:
         await self._receive(job)
+
+
+def _exception(error: Exception | type[Exception], job_id: str) -> Exception:
+    """Return the exception itself, or an instance of the class. Raise TypeError if that is not possible."""
+    if isinstance(error, Exception):
+        return error
+    if not (isinstance(error, type) and issubclass(error, Exception)):
+        raise TypeError(f"fail_next needs an exception, an exception class or an error code, not {error!r}")
+    if issubclass(error, LocalizationError):
+        raise TypeError(
+            'to simulate a LocalizationError, give its code or reason, such as fail_next("no_common_signal")'
+        )
+    try:
+        return (
+            error(job_id, _SIMULATED) if issubclass(error, PublishRefused | LocalizationTimeout) else error(_SIMULATED)
+        )
+    except TypeError:
+        raise TypeError(f"{error.__name__} needs arguments: give fail_next an instance of it") from None
 
 
 def _content(message: JobMessage) -> Capture | Arrivals:

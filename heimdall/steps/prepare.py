@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
 from functools import lru_cache
+from os import PathLike
 
 from heimdall.calibration.lapses import calibrated_channels, valid_channels
 from heimdall.capture import Capture, as_ci16
@@ -34,6 +35,10 @@ def transmission_of(given: Locatable) -> Transmission:
     if isinstance(given, Loaded):
         return Transmission(
             given.name, given.capture, ignored=given.ignored, start_s=given.start_s, assumed=given.assumed
+        )
+    if isinstance(given, str | PathLike):
+        raise TypeError(
+            "the job must be a Capture or Arrivals, not a path: read the file with heimdall.load(path) first"
         )
     if not isinstance(given, Capture | Arrivals):
         raise TypeError(f"the job must be a Capture or Arrivals, not {type(given).__name__}")

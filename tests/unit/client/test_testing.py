@@ -59,3 +59,42 @@ async def test_unknown_error_code_and_use_after_close_are_rejected():
             client.fail_next("no_signal")
     with pytest.raises(heimdall.HeimdallError, match="closed"):
         await client.locate(CAPTURE)
+
+
+@pytest.mark.parametrize(
+    "kind", [heimdall.BrokerUnreachable, heimdall.PublishRefused, heimdall.LocalizationTimeout, ConnectionError]
+)
+async def test_fail_next_takes_an_exception_class(kind):
+    """A class is raised as an instance, as by `raise`. Errors that have a job id get that of the failed job."""
+    client = LocalClient()
+    client.fail_next(kind)
+    with pytest.raises(kind, match="requested with fail_next") as caught:
+        await client.locate(CAPTURE, job_id="a")
+    assert getattr(caught.value, "job_id", "a") == "a"
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        (heimdall.LocalizationError, "give its code or reason"),
+        (UnicodeDecodeError, "give fail_next an instance"),
+        (404, "needs an exception, an exception class or an error code"),
+    ],
+)
+def test_fail_next_refuses_at_once_what_it_cannot_raise(error, advice):
+    """The mistake is reported where it is made, and not by a later job."""
+    with pytest.raises(TypeError, match=advice):
+        LocalClient().fail_next(error)
+
+
+@pytest.mark.parametrize("call", ["locate", "locate_batch", "publish", "request"])
+async def test_path_given_to_a_client_gets_advice(call):
+    """A client does not read files, and says which function does."""
+    with pytest.raises(TypeError, match=r"not a path: read the file with heimdall\.load"):
+        await getattr(LocalClient(), call)("scene.sigmf-meta")
+
+
+async def test_time_limit_that_is_no_number_is_named():
+    """The error names the option, instead of failing in arithmetic."""
+    with pytest.raises(TypeError, match="timeout must be a number of seconds, or None for no limit, not '5'"):
+        await LocalClient().locate(CAPTURE, timeout="5")

@@ -1,14 +1,14 @@
 """The client for synchronous programs."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Self, Unpack
 
 from heimdall.amqp.reconnecting import DEFAULT_CONNECT_TIMEOUT_S
 from heimdall.capture import Capture
-from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient
+from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient, PublishedJobs, set_connect_timeout
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.options import JobOptions, PublishOptions
+from heimdall.options import DEFAULT_OUTSTANDING, JobOptions, PublishOptions
 from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable
 from heimdall.support.loop_thread import LoopThread
@@ -24,7 +24,8 @@ class BlockingClient:
 
     Args:
         url: the broker's URL, as for `HeimdallClient`. In tests, pass a `heimdall.testing.LocalClient` instead.
-        connect_timeout: how long to keep trying to connect, as for `HeimdallClient`.
+        connect_timeout: how long to keep trying to connect, as for `HeimdallClient`. If you pass a client, this
+            replaces its own value.
         routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
@@ -38,18 +39,23 @@ class BlockingClient:
         self,
         url: str | HeimdallClient,
         *,
-        connect_timeout: float = DEFAULT_CONNECT_TIMEOUT_S,
+        connect_timeout: float | None = DEFAULT_CONNECT_TIMEOUT_S,
         routing_key: str = ROUTING_KEY,
     ) -> None:
         if not isinstance(url, HeimdallClient):
             self._client = HeimdallClient(url, connect_timeout=connect_timeout, routing_key=routing_key)
         elif routing_key == ROUTING_KEY:
             self._client = url
+            if connect_timeout is not DEFAULT_CONNECT_TIMEOUT_S:
+                set_connect_timeout(url, connect_timeout)
         else:
             raise CaptureError(
                 "routing_key cannot be combined with an existing client: pass it to that client's constructor instead"
             )
         self._loop: LoopThread | None = None
+
+    def __repr__(self) -> str:
+        return f"<BlockingClient of {self._client!r}>"
 
     def __enter__(self) -> Self:
         return self.open()
@@ -113,6 +119,32 @@ class BlockingClient:
     def publish(self, capture: Locatable, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
         """Publish a job, and return its id once the broker has it, as `HeimdallClient.publish` does."""
         return self._opened().run(self._client.publish(capture, job_id=job_id, **options))
+
+    def publish_many(
+        self,
+        captures: Iterable[Locatable],
+        *,
+        outstanding: int = DEFAULT_OUTSTANDING,
+        confirmed: Callable[[str], None] | None = None,
+        **options: Unpack[PublishOptions],
+    ) -> list[str]:
+        """Publish each capture as a job, and return the ids in order, as `HeimdallClient.publish_many` does.
+
+        Args:
+            captures: any iterable. It is read in the calling thread, so it may block, as a receiver's driver does.
+            outstanding: maximum number of unconfirmed jobs.
+            confirmed: called with each job id once the broker has the job. It runs in the client's background thread,
+                so it must return quickly, and must not call this client.
+            **options: see `PublishOptions`.
+        """
+        loop, jobs = self._opened(), PublishedJobs(self._client, outstanding, confirmed, options)
+        try:
+            for capture in captures:
+                loop.run(jobs.submit(capture))
+            return loop.run(jobs.confirmed_ids())
+        finally:
+            with suppress(HeimdallError):  # Closing the client has cancelled them.
+                loop.run(jobs.cancel())
 
     def _opened(self) -> LoopThread:
         if self._loop is None:

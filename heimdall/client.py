@@ -26,6 +26,7 @@ from heimdall.options import (
     PublishOptions,
     check_options,
     places,
+    time_limit_s,
     with_priority,
 )
 from heimdall.receivers.listed import clock_of
@@ -57,7 +58,7 @@ class HeimdallClient:
     Args:
         url: `amqp://user:password@host:port/vhost` or `amqps://...`. For a cluster, separate the URLs by spaces.
         connect_timeout: how long to keep trying to connect, in seconds. If you set it, it also limits reconnecting,
-            which otherwise goes on until the call's own `timeout`.
+            which otherwise goes on until the call's own `timeout`. None is no limit.
         routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
@@ -69,11 +70,16 @@ class HeimdallClient:
     """
 
     def __init__(
-        self, url: str, *, connect_timeout: float = DEFAULT_CONNECT_TIMEOUT_S, routing_key: str = ROUTING_KEY
+        self, url: str, *, connect_timeout: float | None = DEFAULT_CONNECT_TIMEOUT_S, routing_key: str = ROUTING_KEY
     ) -> None:
         self._asker = RpcClient()
-        self._connection = Connection(url, connect_timeout, self._asker.on_reply, routing_key)
+        self._connection = Connection(
+            url, time_limit_s("connect_timeout", connect_timeout), self._asker.on_reply, routing_key
+        )
         self._transport = QueueTransport(self)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: {self._connection}, routing key {self._connection.routing_key}>"
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -116,7 +122,7 @@ class HeimdallClient:
         Returns:
             A prediction or a problem per window, in order.
         """
-        if not capture.windows:
+        if not is_batch(transmission_of(capture).job):
             raise CaptureError("the capture has no windows: set Capture.windows, or use locate")
         answer = await self.request(capture, **options)
         assert isinstance(answer, BatchResult)
@@ -192,7 +198,7 @@ class HeimdallClient:
             HeimdallError: a large body could not be written to the claim store.
         """
         job = await self.prepared(capture, job_id, options)
-        await self.sender(patience_s=options.get("patience_s", DEFAULT_PATIENCE_S)).send(job)
+        await self.sender(patience_s=_patience_s(options)).send(job)
         return job.job_id
 
     async def publish_many(
@@ -217,18 +223,13 @@ class HeimdallClient:
         Raises:
             HeimdallError: as `publish` does. Jobs that were confirmed stay published.
         """
-        sender = self.sender(outstanding=outstanding, patience_s=options.get("patience_s", DEFAULT_PATIENCE_S))
-        tell = confirmed or (lambda _: None)
-        job_ids, distinct = [], DistinctJobIds()
+        jobs = PublishedJobs(self, outstanding, confirmed, options)
         try:
             async for capture in _iterate_async(captures):
-                job = await self.prepared(distinct.assign(_identified(capture, None)), None, options)
-                await sender.submit(job, partial(tell, job.job_id))
-                job_ids.append(job.job_id)
-            await sender.drain()
+                await jobs.submit(capture)
+            return await jobs.confirmed_ids()
         finally:
-            await sender.close()
-        return job_ids
+            await jobs.cancel()
 
     @property
     def user(self) -> str | None:
@@ -334,6 +335,47 @@ class ConcurrentJobs:
         if self._options.get("job_id") is None:
             transmission = self._distinct.assign(transmission)
         return replace(transmission, job=CaptureError(_SEVERAL_SAMPLES)) if is_batch(transmission.job) else transmission
+
+
+class PublishedJobs:
+    """Publishes the jobs of one `publish_many` call.
+
+    The caller passes in the captures, so that the input iterable is read in the caller's thread.
+    """
+
+    def __init__(
+        self, client: HeimdallClient, outstanding: int, confirmed: Callable[[str], None] | None, options: PublishOptions
+    ) -> None:
+        self._client = client
+        self._sender = client.sender(outstanding=outstanding, patience_s=_patience_s(options))
+        self._confirmed = confirmed or (lambda _: None)
+        self._options = options
+        self._distinct = DistinctJobIds()
+        self._job_ids: list[str] = []
+
+    async def submit(self, capture: Locatable) -> None:
+        """Start publishing a capture, first waiting if too many earlier jobs are still unconfirmed."""
+        job = await self._client.prepared(self._distinct.assign(_identified(capture, None)), None, self._options)
+        await self._sender.submit(job, partial(self._confirmed, job.job_id))
+        self._job_ids.append(job.job_id)
+
+    async def confirmed_ids(self) -> list[str]:
+        """Wait until the broker has confirmed all jobs, and return their ids in the order of the input."""
+        await self._sender.drain()
+        return self._job_ids
+
+    async def cancel(self) -> None:
+        """Stop retrying the jobs that are still unconfirmed."""
+        await self._sender.close()
+
+
+def set_connect_timeout(client: HeimdallClient, timeout: float | None) -> None:
+    """Replace the `connect_timeout` that a client was made with."""
+    client._connection.timeout = time_limit_s("connect_timeout", timeout)  # noqa: SLF001 - not part of the API
+
+
+def _patience_s(options: PublishOptions) -> float:
+    return time_limit_s("patience_s", options.get("patience_s", DEFAULT_PATIENCE_S))
 
 
 def _identified(capture: Locatable, job_id: str | None) -> Transmission:

@@ -1,8 +1,9 @@
 """Options of jobs."""
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol, TypedDict, Unpack
+from typing import Final, Protocol, SupportsFloat, TypedDict, Unpack
 
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
@@ -59,7 +60,7 @@ class JobOptions(CommonOptions, total=False):
     Attributes:
         job_id: 1 to 128 characters of `[A-Za-z0-9._-]`. Default: the `Transmission`'s id, or a new id. Sending the same
             capture with the same id again returns the stored outcome.
-        timeout: seconds to wait for the reply, including retries and reconnections. Default: 10.
+        timeout: seconds to wait for the reply, including retries and reconnections. Default: 10. None is no limit.
         attempt_timeout: seconds without a reply after which the job is republished. Default: 0.6 times `timeout`.
             Duplicates are answered from the store, without a second inference.
         expire: whether the worker may skip the job once the timeout has passed. Default: true.
@@ -71,7 +72,7 @@ class JobOptions(CommonOptions, total=False):
     """
 
     job_id: str | None
-    timeout: float
+    timeout: float | None
     attempt_timeout: float | None
     expire: bool
     resample: bool
@@ -91,13 +92,14 @@ class PublishOptions(CommonOptions, total=False):
 
     Attributes:
         deadline_ms: Unix time in milliseconds after which the job expires. By default, it never does.
-        patience_s: seconds to keep retrying if the broker rejects the job or is unreachable. Default: 60.
+        patience_s: seconds to keep retrying if the broker rejects the job or is unreachable. Default: 60. None is no
+            limit.
         store: where to put bodies that are too large for a message. By default, they are rejected.
         report: collects what is left out of the input, and what is assumed about it.
     """
 
     deadline_ms: int | None
-    patience_s: float
+    patience_s: float | None
     store: ClaimStore | None
     report: InputReport | None
 
@@ -105,6 +107,19 @@ class PublishOptions(CommonOptions, total=False):
 def with_priority(options: JobOptions, default: Priority) -> JobOptions:
     """Return the options with a priority, unless the caller has chosen one."""
     return options if options.get("priority") is not None else options | {"priority": default}
+
+
+def time_limit_s(name: str, given: float | None) -> float:
+    """Return an option's time limit in seconds, which is infinite for None.
+
+    Raises:
+        TypeError: the value is not a number.
+    """
+    if given is None:
+        return math.inf
+    if not isinstance(given, SupportsFloat):
+        raise TypeError(f"{name} must be a number of seconds, or None for no limit, not {given!r}")
+    return given
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -21,7 +21,7 @@ from pydantic import ValidationError
 from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import connect, was_cancelled, why_lost
 from heimdall.errors import BrokerUnreachable, reason_of
-from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S
+from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S, time_limit_s
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.validation import explain
 
@@ -148,8 +148,8 @@ async def follow(  # noqa: PLR0913 - options of following
     url: str,
     *,
     session_id: str | None = None,
-    connect_timeout: float = DEFAULT_TIMEOUT_S,
-    patience_s: float = 10 * DEFAULT_PATIENCE_S,
+    connect_timeout: float | None = DEFAULT_TIMEOUT_S,
+    patience_s: float | None = 10 * DEFAULT_PATIENCE_S,
     on_ready: Callable[[], None] = lambda: None,
     on_lost: Callable[[str], None] = lambda _: None,
 ) -> AsyncGenerator[Event, None]:
@@ -158,8 +158,8 @@ async def follow(  # noqa: PLR0913 - options of following
     Args:
         url: the broker's URL, `amqp://user:password@host:port/vhost`.
         session_id: if given, yield only the events of this session.
-        connect_timeout: timeout for the first connection, in seconds.
-        patience_s: how long to keep trying to reconnect, in seconds.
+        connect_timeout: timeout for the first connection, in seconds, or None for no limit.
+        patience_s: how long to keep trying to reconnect, in seconds, or None for no limit.
         on_ready: called each time that the subscription has been established.
         on_lost: called with the reason whenever the connection is lost.
 
@@ -170,7 +170,10 @@ async def follow(  # noqa: PLR0913 - options of following
         InvalidUrl: the URL is not a valid AMQP URL.
         BrokerUnreachable: no connection in time, or there is no event exchange at the start.
     """
-    options = {"connect_timeout": connect_timeout, "patience_s": patience_s}
+    options = {
+        "connect_timeout": time_limit_s("connect_timeout", connect_timeout),
+        "patience_s": time_limit_s("patience_s", patience_s),
+    }
     async with aclosing(listen(url, on_ready=on_ready, on_lost=on_lost, **options)) as events:
         async for raw in events:
             event = read_event(raw)

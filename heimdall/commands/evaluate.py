@@ -23,7 +23,7 @@ from heimdall.evaluation.locate import ask_all
 from heimdall.evaluation.plots import PlotsUnavailable, draw_all
 from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
 from heimdall.evaluation.scenes import Scene
-from heimdall.options import JobOptions
+from heimdall.options import JobOptions, time_limit_s
 from heimdall.support.message import for_command
 
 REPORT: Final = "report.json"
@@ -102,7 +102,7 @@ def _ask(
             advance(len(notes))
 
         async def run() -> list[Scene]:
-            async with backend.open(min(options["timeout"], 10.0)) as requester:
+            async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as requester:
                 at_once = 1 if backend.is_local else concurrency
                 return await ask_all(requester, labelled, options, concurrency=at_once, done=done)
 

@@ -11,7 +11,7 @@ from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.replies import WITHIN_UNKNOWN, RawReply, noting_unused_within, read_reply, unused_statements
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError, LocalizationError
-from heimdall.options import DEFAULT_TIMEOUT_S, CommonOptions, JobOptions
+from heimdall.options import DEFAULT_TIMEOUT_S, CommonOptions, JobOptions, time_limit_s
 from heimdall.steps.pipeline import Request
 from heimdall.steps.prepare import job_of
 from heimdall.steps.resample import resampled, should_resample
@@ -50,7 +50,7 @@ class QueueTransport:
 
         The errors are those of `HeimdallClient.locate`.
         """
-        timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
+        timeout = time_limit_s("timeout", options.get("timeout", DEFAULT_TIMEOUT_S))
         deadline = time.monotonic() + timeout
         try:
             return await self._ask(request, timeout, options)

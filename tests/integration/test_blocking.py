@@ -1,6 +1,9 @@
 """Tests of `BlockingClient` with busy callers, multiple threads and forked processes."""
 
+import asyncio
 import os
+import signal
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -93,8 +96,59 @@ def test_misusing_the_client_raises_a_clear_error_instead_of_hanging(monkeypatch
     with pytest.raises(heimdall.HeimdallError, match="not open"):
         client.locate(CAPTURE)
     with client, monkeypatch.context() as forked:
-        with pytest.raises(heimdall.HeimdallError, match="opened once"):
+        with pytest.raises(heimdall.HeimdallError, match="opened only once"):
             client.open()
         forked.setattr(os, "getpid", os.getppid)
-        with pytest.raises(heimdall.HeimdallError, match="open one in each process"):
+        with pytest.raises(heimdall.HeimdallError, match="open a new client in each process"):
             client.locate(CAPTURE)
+
+
+def test_publish_many_reads_its_input_in_the_calling_thread(unanswered_url):
+    """Every job is confirmed, and the ids come back in the order of the input."""
+    caller, ids, confirmed = threading.current_thread(), [f"job-{number}" for number in range(5)], []
+
+    def recordings():
+        for job_id in ids:
+            assert threading.current_thread() is caller
+            yield heimdall.Transmission(job_id, CAPTURE, job_id=job_id)
+
+    with heimdall.BlockingClient(unanswered_url, connect_timeout=PATIENCE_S) as client:
+        assert client.publish_many(recordings(), outstanding=2, confirmed=confirmed.append, patience_s=None) == ids
+    assert sorted(confirmed) == ids
+
+
+def test_connect_timeout_applies_to_a_given_client():
+    """The error names the limit that was in force."""
+    patient = heimdall.HeimdallClient(f"amqp://{NOBODY}/", connect_timeout=PATIENCE_S)
+    with pytest.raises(heimdall.BrokerUnreachable, match=r"within 0\.\d+ s"):
+        heimdall.BlockingClient(patient, connect_timeout=0.2).open()
+
+
+def test_ctrl_c_cancels_the_call_and_leaves_the_client_usable():
+    """After Ctrl-C, the call does not go on in the background."""
+    cancelled, interrupted, caller = threading.Event(), threading.Event(), threading.get_ident()
+
+    class Interrupted(LocalClient):
+        async def locate(self, *_, **__):
+            wait_until(lambda: sys._current_frames()[caller].f_code.co_name == "wait")
+            try:
+                while True:  # A thread misses a signal that comes just before it blocks.
+                    signal.pthread_kill(caller, signal.SIGINT)
+                    await asyncio.sleep(0.05)
+            finally:
+                cancelled.set()
+
+    def interrupt_once(*_):
+        if not interrupted.is_set():
+            interrupted.set()
+            raise KeyboardInterrupt
+
+    usual = signal.signal(signal.SIGINT, interrupt_once)
+    try:
+        with heimdall.BlockingClient(Interrupted()) as client:
+            with pytest.raises(KeyboardInterrupt):
+                client.locate(CAPTURE)
+            assert cancelled.wait(PATIENCE_S)
+            assert client.publish(CAPTURE, job_id="next") == "next"
+    finally:
+        signal.signal(signal.SIGINT, usual)

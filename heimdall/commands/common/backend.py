@@ -35,7 +35,7 @@ class BackendOptions:
         return self.local or self.model is not None
 
     @contextmanager
-    def opened(self, timeout: float) -> Iterator[Backend]:
+    def opened(self, timeout: float | None) -> Iterator[Backend]:
         """Open the backend: load the local model, or connect to the broker within `timeout` seconds.
 
         Raises:
@@ -45,12 +45,12 @@ class BackendOptions:
         with nullcontext(self._here()) if self.is_local else Workers.connected(self._client(timeout)) as backend:
             yield backend
 
-    def open(self, timeout: float) -> AbstractAsyncContextManager[Requester]:
+    def open(self, timeout: float | None) -> AbstractAsyncContextManager[Requester]:
         """Load the local model or connect to the broker, for a command that runs its own event loop."""
         return nullcontext(self._here()) if self.is_local else self._client(timeout)
 
     @asynccontextmanager
-    async def _client(self, timeout: float) -> AsyncIterator["HeimdallClient"]:
+    async def _client(self, timeout: float | None) -> AsyncIterator["HeimdallClient"]:
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
         try:

@@ -86,24 +86,6 @@ def surface(at: Position) -> Literal["land", "sea", "coast"]:
     return "land" if np.count_nonzero(first.real > first.imag * step.real / step.imag) % 2 else "sea"
 
 
-def swap_hint(fix: Fix) -> str | None:
-    """Return a hint if the receivers' latitudes and longitudes seem to have been swapped.
-
-    A swap is suspected if at least half the receivers are at sea, and none would be after swapping.
-    """
-    places = [
-        (receiver.geolocation.latitude, receiver.geolocation.longitude)
-        for receiver in fix.receivers_used
-        if receiver.geolocation
-    ]
-    if fix.local_position or not places or any(abs(longitude) > 90 for _, longitude in places):  # noqa: PLR2004
-        return None
-    wet = sum(surface(at) == "sea" for at in places)
-    if 2 * wet < len(places) or any(surface(at[::-1]) == "sea" for at in places):
-        return None
-    return f"{wet} of {len(places)} receivers are at sea: check whether their latitudes and longitudes are swapped"
-
-
 @cache
 def towns() -> Towns:
     """Load the towns with 30,000 or more inhabitants."""

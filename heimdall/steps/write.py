@@ -18,7 +18,7 @@ from heimdall.exports.kml import Kml
 from heimdall.exports.table import CsvTable
 from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
 from heimdall.output.page.document import Page
-from heimdall.output.places import swap_hint
+from heimdall.output.swapped import swap_hint
 from heimdall.output.wording import frame_of_fix
 from heimdall.steps.complete import Outcome
 from heimdall.steps.track import Tracking, place_in_time

@@ -17,7 +17,8 @@ from heimdall.output.page.maps import Overview, fix_maps
 from heimdall.output.page.panels import correlation_panels, spectrogram_panel
 from heimdall.output.page.svg_map import text
 from heimdall.output.page.title import Title
-from heimdall.output.places import swap_hint, whereabouts
+from heimdall.output.places import whereabouts
+from heimdall.output.swapped import swap_hint
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
 from heimdall.support.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival

@@ -1,6 +1,11 @@
+from dataclasses import replace
+
+import numpy as np
 import pytest
 
-from heimdall.output.places import nearest_town, surface, swap_hint
+import heimdall
+from heimdall.output.places import nearest_town, surface
+from heimdall.output.swapped import swap_hint
 from tests.support.answers import EUROPE, FIJI, timed
 
 
@@ -29,3 +34,23 @@ def test_swapped_coordinates_get_a_hint():
     assert "swapped" in swap_hint(timed(swapped))
     assert swap_hint(timed(EUROPE)) is None
     assert swap_hint(timed(FIJI)) is None
+
+
+@pytest.mark.parametrize(("fault", "is_hinted"), [("swap", True), ("clocks", False)])
+def test_swap_is_noticed_on_land_by_the_times_of_arrival(fault, is_hinted):
+    """Receivers around Torino are in Somalia when swapped. Clock errors make them disagree too, but give no hint."""
+    capture = heimdall.load("examples/scene.sigmf-meta").capture
+    errors_ns = np.random.default_rng(1).normal(0, 3000, len(capture.receivers))
+    receivers = [
+        heimdall.receiver(
+            receiver.id,
+            latitude=receiver.geolocation.longitude if fault == "swap" else receiver.geolocation.latitude,
+            longitude=receiver.geolocation.latitude if fault == "swap" else receiver.geolocation.longitude,
+            time_sigma_ns=100,
+            time_error_ns=0 if fault == "swap" else error_ns,
+        )
+        for receiver, error_ns in zip(capture.receivers, errors_ns, strict=True)
+    ]
+    fix = heimdall.locate(replace(capture, receivers=receivers))
+    assert "inconsistent" in fix.flags
+    assert ("in the other order" in (swap_hint(fix) or "")) == is_hinted

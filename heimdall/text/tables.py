@@ -64,6 +64,8 @@ _SUBSTITUTES: Final = {
 """Maps each required table column to the columns that are accepted in its place."""
 _PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000}
 """The accepted length units, each with its number of units per metre."""
+_RULE: Final = re.compile(r":?(-{2,}|={2,}):?")
+"""Matches a cell of the line that underlines a header."""
 _FENCE: Final = "```"
 """A Markdown code fence, which is skipped in case the table was copied from documentation."""
 _LONGEST_CELL: Final = 16 << 20
@@ -169,7 +171,7 @@ class Header:
         return csv.reader(lines, delimiter=self.delimiter, skipinitialspace=True)
 
     def row(self, written: list[str], line: int) -> TableRow | None:
-        """Map a row's cells to fields. Return None for an empty row, a repeated header or a row of units.
+        """Map a row's cells to fields. Return None for an empty row, a repeated header, or a row of units or dashes.
 
         Raises:
             CaptureError: it has more cells than the header, or states a unit that its column does not have.
@@ -185,6 +187,8 @@ class Header:
             raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
         row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
         if not row or written == self.written or cells == [_FENCE] or _holds_units(row, self.units, where):
+            return None
+        if all(map(_RULE.fullmatch, row.values())):
             return None
         return TableRow(where, row, self.delimiter, self.units)
 

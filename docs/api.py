@@ -32,6 +32,8 @@ SECTIONS: Final = {
     "Testing": "testing.LocalClient testing.ReceivedJob",
 }
 """The sections of the API reference in reading order, each with the exported names that it documents."""
+_HOOKS: Final = frozenset({"parts", "begins_s", "caption", "further_columns"})
+"""Members of results that only Heimdall's own output code calls."""
 _OPENING: Final = """# The Python API
 
 This page describes everything that `heimdall` exports. [Call workers from Python](python.md) shows the clients in use.
@@ -104,7 +106,7 @@ class _Page:
             for name, method in source.all_members.items():
                 if name == "__init__" and not dataclasses.is_dataclass(value):
                     self._note_mentions(method)
-                elif method.is_function and (name == "__call__" or not name.startswith("_")):
+                elif method.is_function and (name == "__call__" or not name.startswith("_")) and name not in _HOOKS:
                     yield self._rendered(f"{path}.{name}", f"{_name(path)}.{name}", level=4, toc_label=name)
 
     def _rendered(self, path: str, heading: str, level: int, **options: object) -> str:

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from docs import site
+from examples.map.browser import browser, emulate
 
 pytestmark = pytest.mark.slow
 
@@ -33,3 +34,12 @@ def test_the_site_builds_without_a_warning(built):
     commands = (site.SOURCE / "docs/commands.md").read_text()
     assert "### `heimdall ctl promote`" in commands
     assert "--window-ms" in commands
+
+
+def test_front_page_shows_its_code_blocks_whole(built):
+    """In a window 1,300 pixels wide, no code block on the front page needs scrolling."""
+    clipped = "return [...document.querySelectorAll('pre > code')].map(code => code.scrollWidth - code.clientWidth)"
+    with browser() as driver:
+        emulate(driver, 1300, 900)
+        driver.get((built / "index.html").as_uri())
+        assert set(driver.execute_script(clipped)) == {0}

@@ -220,7 +220,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
         Workload("network", "ci16_le", ModelPlan("network", 7, 10_000), 1_600, "7 receivers of 10,000 samples, ci16"),
         Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL),
         Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN),
-        Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 time stamps", BUILTIN),
+        Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 timestamps", BUILTIN),
         _RESNET,
         replace(_RESNET, name="resnet_int8", title="as resnet, quantised", original=_RESNET),
         Workload(

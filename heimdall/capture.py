@@ -87,8 +87,8 @@ class Capture:
         _check_length(self)
         if self.receivers and len(self.receivers) != self.num_channels:
             raise CaptureError(
-                f"{len(self.receivers)} receivers are given, but the samples have {self.num_channels} channels: give "
-                "one receiver per channel"
+                f"{len(self.receivers)} receiver(s) are given, but the samples have {self.num_channels} channel(s): "
+                "give one receiver per channel"
             )
         _check_time(self.capture_time)
 

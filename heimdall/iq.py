@@ -140,5 +140,8 @@ def _quantise(components: NDArray[np.float32]) -> NDArray[np.int16]:
     levels = np.rint(components.astype(np.float64) * _CI16_FULL_SCALE)
     clipped = int(np.count_nonzero(np.abs(levels) > _CI16_FULL_SCALE))
     if clipped:
-        logger.warning("%d values beyond full scale were clipped for ci16_le; send cf32_le, or scale them", clipped)
+        logger.warning(
+            "%d values beyond full scale were clipped for ci16_le; send cf32_le instead, or scale the samples down",
+            clipped,
+        )
     return np.clip(levels, -_CI16_FULL_SCALE, _CI16_FULL_SCALE - 1).astype("<i2")

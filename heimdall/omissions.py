@@ -75,7 +75,9 @@ class InputReport:
     def warn_of_no_fix(self) -> None:
         """Record that nothing was left to locate, with the most frequent cause."""
         most = max(self.left_out.values(), key=lambda omission: omission.number, default=None)
-        why = Message("all input was left out (", self._line(most), ")") if most else "the input has no transmission"
+        why = (
+            Message("all input was left out (", self._line(most), ")") if most else "the input contains no transmission"
+        )
         self.warn("no_fix", Message("there is no fix, because ", why))
 
     def _line(self, omission: Omission) -> str:
@@ -143,4 +145,4 @@ def reporting(given: InputReport | None, prefix: str = "") -> Iterator[InputRepo
 def log_summary(report: InputReport, prefix: str = "") -> None:
     """Log each line of a report's summary as a warning."""
     for line in report.summary():
-        logger.warning("%s%s", prefix, line)
+        logger.warning("%s%s", "" if line.startswith(prefix) else prefix, line)

@@ -23,7 +23,9 @@ def check_url(url: str) -> str:
     """
     parsed = parse_url(url)
     if name := trusting_parameter(parsed):
-        raise ValueError(f"{name} would trust any server; omit it, and give the server's CA certificate instead")
+        raise ValueError(
+            f"{name} turns off certificate verification: remove it, and give the server's CA certificate instead"
+        )
     given = [name for name in (*_FILES, *_DIRECTORIES, "cadata", "ssl_ca_data") if name in parsed.query]
     if given and parsed.scheme not in _ENCRYPTED:
         raise ValueError(f"{given[0]} has no effect without TLS: the scheme must be {' or '.join(_ENCRYPTED)}")

@@ -48,7 +48,7 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     ours_m, scipy_m = (_errors_m(found[:fitted], truth[:fitted]) for found in (positions(output), fits))
     return markdown(
         [
-            ["time stamps", "CPU per fix, µs", "over scipy's", "error, m", f"MiB for {long:,}"],
+            ["timestamps", "CPU per fix, µs", "over scipy's", "error, m", f"MiB for {long:,}"],
             ["`--json`", f"{np.median(ours_us):,.0f}", str(estimate(ours_us, scipy_us)), ours_m, f"{memory_mib:.0f}"],
             ["scipy's `least_squares`", f"{np.median(scipy_us):,.0f}", "1", scipy_m, "-"],
         ]

@@ -20,6 +20,7 @@ from heimdall.amqp.connect import Nodes, connect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
+from heimdall.support.connection_advice import described
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from heimdall.wire.urls import parse_url, split_urls
 
@@ -37,8 +38,8 @@ old leader returns.
 REFUSES_ALL: Final = "it refuses every job"
 """The reason recorded when a channel is abandoned because the broker rejects every job on it."""
 
-BLOCKED: Final = "the broker blocks publishers, because it is short of memory or disk space"
-_CUT_OFF: Final = "the broker reports no resource alarm, so its node may be overloaded, or cut off from its cluster"
+BLOCKED: Final = "it is blocking all publishers, because it is short of memory or disk space"
+_CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
 _ASKING_S: Final = 1.0
 """Seconds that a job may be held up by a question about a queue."""
 
@@ -146,13 +147,13 @@ class JobChannel:
         except PublishError:
             raise PublishRefused(
                 job.job_id,
-                f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}: start a worker with that "
+                f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}. Start a worker with that "
                 "routing key, which declares the queue",
             ) from None
         except DeliveryError:
             if not self._confirmed and time.monotonic() > self._opened_at + REFUSES_ALL_S:
                 self._break(REFUSES_ALL)
-            why = "the queue is full, or too many of its nodes are down: try again later"  # A nack gives no reason.
+            why = "the queue is full, or too many RabbitMQ nodes are down"  # A nack gives no reason.
             raise PublishRefused(job.job_id, why, retriable=True) from None
         except ChannelClosed as error:
             size = _refused_size(error)
@@ -204,7 +205,7 @@ class JobChannel:
         await self._connection.close()
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
-        self._break(f"{reason}" if reason else "the connection closed")
+        self._break(described(reason) if reason else "the connection closed")
 
     def _break(self, reason: str) -> LinkLost:
         if not self.lost.done():

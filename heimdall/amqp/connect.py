@@ -23,8 +23,8 @@ from yarl import URL
 from heimdall.amqp.library_log import quiet_library
 from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import WatchedConnection
-from heimdall.errors import BrokerUnreachable, reason_of
-from heimdall.support.connection_advice import explain
+from heimdall.errors import BrokerUnreachable
+from heimdall.support.connection_advice import described, explain
 from heimdall.wire.urls import trusting_parameter
 
 logger = logging.getLogger(__name__)
@@ -38,9 +38,9 @@ _HEAD_START_S: Final = 1.0
 """Seconds after which the next node of a cluster is tried as well. A healthy node nearby answers well within that."""
 
 _CLOSED: Final = "the broker closed the connection"
-_SILENT: Final = "it does not answer"
+_SILENT: Final = "the broker does not answer"
 _NO_VHOST: Final = (
-    "the broker closed the connection after authentication: check that the virtual host exists, that this user may "
+    "the broker closed the connection after authentication. Check that the virtual host exists, that this user may "
     "access it, and that its connection limit is not reached"
 )
 
@@ -216,7 +216,7 @@ def why_lost(error: BaseException) -> str | None:
     if isinstance(error, ChannelInvalidStateError):  # Its text is only the channel's repr.
         return "the connection to the broker was lost"
     lost = isinstance(error, AMQPError | OSError | RuntimeError | TimeoutError)
-    return reason_of(error) if lost and not isinstance(error, BrokerUnreachable) else None
+    return described(error) if lost and not isinstance(error, BrokerUnreachable) else None
 
 
 def _error_of(state: RetryCallState) -> BaseException:

@@ -265,7 +265,9 @@ def confidence_header(confidence: float | Sequence[float] | None) -> Decimal | l
 
 def _level(confidence: float) -> Decimal:
     if not 0 < confidence <= MAX_CONFIDENCE:
-        raise CaptureError(f"confidence {confidence:g}: it must be above 0 and at most {MAX_CONFIDENCE}, such as 0.95")
+        raise CaptureError(
+            f"the confidence {confidence:g} is not valid: it must be above 0 and at most {MAX_CONFIDENCE}, such as 0.95"
+        )
     # The AMQP library sends floats with 32 bits, which would turn 0.9 into 0.8999999761581421.
     return Decimal(str(round(confidence, _DECIMALS)))
 

@@ -142,7 +142,7 @@ class Sender:
         if time.monotonic() - self._logged_at < _LOG_EVERY_S:  # All outstanding jobs would report the same.
             return
         self._logged_at = time.monotonic()
-        logger.info("waiting for the broker: %s", error)
+        logger.info("waiting for the broker: %s; retrying", error)
 
 
 def _is_transient(error: BaseException) -> bool:

@@ -99,8 +99,9 @@ class RpcClient:
             if call.always_refused:
                 raise call.refusals[-1] from None
             if call.unconfirmed_on is not None:
-                call.trouble = f"the broker has not confirmed it: {await call.unconfirmed_on.why_unconfirmed()}"
-            story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
+                call.trouble = f"the broker has not confirmed the job: {await call.unconfirmed_on.why_unconfirmed()}"
+            how_often = "once" if call.publishes == 1 else f"{call.publishes} times"
+            story = f"waited {timeout:.3g} s, published {how_often}; {call.trouble}"
             if call.confirmed and connection.routing_key != ROUTING_KEY:
                 story += f" (if no queue is bound to {connection.routing_key}, the job is in heimdall.unrouted)"
             raise LocalizationTimeout(
@@ -147,7 +148,7 @@ async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> N
         await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
         call.confirmed, call.unconfirmed_on = True, None
         call.trouble = (
-            "it is waiting in the queue, or no worker is running: check with `heimdall top`, or allow more time"
+            "the job is waiting in the queue, or no worker is running. Check with `heimdall top`, or allow more time"
         )
     except PublishRefused as error:
         call.refusals.append(error)

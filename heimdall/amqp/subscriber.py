@@ -239,7 +239,9 @@ async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
         await _bind(queue, sentinel)
     except ChannelNotFoundEntity:
         raise BrokerUnreachable(
-            f"the exchange {EXCHANGE} does not exist: start a worker, which declares it", final=True
+            f"events cannot be followed, because the exchange {EXCHANGE} does not exist: start a worker, which "
+            "declares it",
+            final=True,
         ) from None
     return Feed(connection, channel, queue, sentinel)
 

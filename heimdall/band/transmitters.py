@@ -116,7 +116,7 @@ class LocatedTransmitter(LocalizationResult):
         width = f"{(high_hz - low_hz) / 1e3:.{int(high_hz - low_hz < 1e4)}f} kHz wide"  # noqa: PLR2004 - two digits
         active = "" if self.kind == "continuous" else f", on for {round(self.active_s, 3):g} s"
         first, last = self.first_heard, self.last_heard
-        heard = f", detected {format_period(first, last)}" if self.recordings and first and last else ""
+        heard = f", heard {format_period(first, last)}" if self.recordings and first and last else ""
         return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}{heard}"
 
 

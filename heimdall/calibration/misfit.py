@@ -118,9 +118,11 @@ def refuse_misfit(
         fault = f"the references do not fit: {_scatters(worst, fitted[worst], sigma_ns)}"
     elif outliers > _MOST_OUTLIERS:
         fault = f"the references do not fit: {outliers:.0%} of their arrivals disagree with the others"
-    elif wrong := [f"{name} {ppm - middle:+.4g}" for name, ppm in drifts.items() if abs(ppm - middle) > max_drift_ppm]:
+    elif wrong := [
+        f"{ppm - middle:+.4g} ppm at {name}" for name, ppm in drifts.items() if abs(ppm - middle) > max_drift_ppm
+    ]:
         fault = (
-            f"the clock drift is implausibly large (in ppm: {', '.join(wrong)}); the limit is {max_drift_ppm:g} "
+            f"the clock drift is implausibly large: {', '.join(wrong)}. The limit is {max_drift_ppm:g} ppm "
             "(--max-drift)"
         )
         cause = (
@@ -162,8 +164,8 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
         yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the calibration table uses the measured value"
     for name, ppm in _mistuned(fitted).items():
         yield (
-            f"the clock drift of {name} differs from its frequency error by {ppm:+.2f} ppm, although one oscillator "
-            "should cause both: it may have lost samples"
+            f"{name} may have lost samples: its clock drift differs from its frequency error by {ppm:+.2f} ppm, "
+            "although both come from one oscillator"
         )
 
 

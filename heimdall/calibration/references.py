@@ -109,7 +109,9 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
             )
         )
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):
-        raise CaptureError(f"a reference needs {least} samples per receiver; this one has {capture.length}")
+        raise CaptureError(
+            f"a reference recording needs at least {least} samples per receiver, but this one has {capture.length}"
+        )
     references = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))
     if not references:
         raise CaptureError(

@@ -66,7 +66,7 @@ def demo(  # noqa: PLR0913 - a command's options
     model = model or (TORINO_MODEL if network is NetworkName.TORINO else BUILTIN)
     try:
         out.mkdir(parents=True, exist_ok=True)
-        console.print(f"simulating {jobs} scenes of {NETWORKS[network].title}: {conditions} …", soft_wrap=True)
+        console.print(f"simulating {jobs} scenes ({NETWORKS[network].title}; {conditions}) …", soft_wrap=True)
         scenes = list(fresh_scenes(NETWORKS[network], jobs, seed, conditions=conditions))
         complete = run(scenes, model, out, console, local=local)
     except (CaptureError, ModelRejected) as error:

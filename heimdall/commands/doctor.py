@@ -62,6 +62,10 @@ _OF_CLIENT: Final = {
     "timeout": "--timeout",
     "routing_key": "--routing-key",
 }
+_NOT_FOR_CLIENTS: Final = "it applies only to a worker's checks: omit it, or omit --client"
+_NOT_FOR_WORKERS: Final = (
+    "it applies only with --client: add that, or set the worker's HEIMDALL_… environment variables instead"
+)
 _OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url", "management_url": "--management-url"}
 
 app = command_app()
@@ -110,8 +114,7 @@ def _refuse_unused(context: typer.Context, *, client: bool) -> None:
     for name, typed in (_OF_WORKER if client else _OF_CLIENT).items():
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
-            where = "not possible with" if client else "a worker's settings are read from the environment; or add"
-            raise typer.BadParameter(f"{where} --client", param_hint=typed)
+            raise typer.BadParameter(_NOT_FOR_CLIENTS if client else _NOT_FOR_WORKERS, param_hint=typed)
 
 
 async def _collect(examination: Findings, tell: Callable[[Finding], None]) -> list[Finding]:

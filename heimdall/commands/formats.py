@@ -8,7 +8,7 @@ from heimdall.commands.common.tables import print_table
 from heimdall.files.sources import FORMATS
 
 app = command_app()
-COLUMNS = ("FORMAT", "FILES", "THE FILE STATES", "NEEDS")
+COLUMNS = ("FORMAT", "FILES", "METADATA IN THE FILE", "NEEDS")
 
 
 @app.command()
@@ -19,4 +19,4 @@ def formats() -> None:
         for entry in FORMATS
     ]
     print_table(stdout(), COLUMNS, rows)
-    typer.echo("Options supply what a file does not state: --rate --freq --datatype --time --rx.", err=True)
+    typer.echo("If a file does not state a value, give it with --rate, --freq, --datatype, --time or --rx.", err=True)

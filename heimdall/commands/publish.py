@@ -205,8 +205,8 @@ def _meant_as_windows(rate: str) -> bool:
     if not is_window_rate(parse_rate(rate, "--rate")):
         return False
     warn(
-        f"--rate {rate} is too low for a sample rate, so it is read in its old meaning: write --windows-per-s {rate} "
-        "instead"
+        f"{rate} is too low for a sample rate, so it is read as windows per second, as in earlier releases: write "
+        f"--windows-per-s {rate} instead"
     )
     return True
 

@@ -261,7 +261,7 @@ class Publishing:
                 expire=False,  # The job may wait for the first worker to start and must not expire.
             )
         except LocalizationTimeout:
-            fallback = f"publishing at the recording's {source.sample_rate:.12g} S/s"
+            fallback = f"publishing at the recording's own sample rate, {source.sample_rate:.12g} S/s"
             logger.info("%s: no reply from a worker within %g s; %s", source.name, self._how.ask_s, fallback)
             self._next_query_at = time.monotonic() + ASK_AGAIN_S
             return None

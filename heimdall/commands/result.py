@@ -49,8 +49,10 @@ def result(
                 report.add([answered(jobs[index], outcome) for index, outcome in found.items() if outcome])
     if missing := [jobs[index] for index, outcome in found.items() if outcome is None]:
         for job in missing:
-            why = "the job is unfinished (see --wait), its outcome expired, or the id is wrong"
-            messages.print(f"{job}: no outcome is stored: {why}", soft_wrap=True)
+            why = (
+                "Either the job is unfinished (wait for it with --wait), or its outcome has expired, or the id is wrong"
+            )
+            messages.print(f"{job}: no outcome is stored. {why}", soft_wrap=True)
         raise typer.Exit(ExitCode.UNREACHABLE)
     raise typer.Exit(report.exit_code)
 

@@ -47,6 +47,10 @@ _NO_ANSWER: Final = (
     "start a worker; `heimdall top` lists the running ones. If workers are running but the queue heimdall.unrouted "
     "grows, the job queue has lost its binding: import deploy/rabbitmq/definitions.json"
 )
+_GRANT_EVENTS: Final = (
+    "for `heimdall follow` and `heimdall map`, grant this user the permissions of `client`, as listed in "
+    "docs/permissions.md"
+)
 _RATE: Final = 50_000.0
 _SAMPLES: Final = 64
 
@@ -162,7 +166,7 @@ def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Fin
                     "agreement", found, "synchronise both clocks with NTP, because jobs' deadlines depend on them"
                 )
             else:
-                yield _CLOCK.well("agreement", f"within {_SKEW_S:g} s of the worker's")
+                yield _CLOCK.well("agreement", f"this machine's clock is within {_SKEW_S:g} s of the worker's")
 
 
 async def _events(url: str, timeout_s: float) -> Finding:
@@ -170,11 +174,7 @@ async def _events(url: str, timeout_s: float) -> Finding:
     try:
         feed = await connect(nodes_of(url), subscribe, timeout=timeout_s)
     except BrokerUnreachable as error:
-        return _BROKER.note(
-            what,
-            str(error),
-            "`heimdall follow` and `heimdall map` need the permissions of `client` in docs/permissions.md",
-        )
+        return _BROKER.note(what, str(error), _GRANT_EVENTS if "ACCESS_REFUSED" in str(error) else "")
     await feed.connection.close()
     return _BROKER.well(what, "live results can be followed")
 
@@ -188,8 +188,11 @@ async def _stored(redis_url: str) -> Finding:
             with suppress(BadReply):
                 await outcomes.get("heimdall-doctor")
     except HeimdallError as error:
+        found, advice = message_and_advice(error, encrypted=redis_url.startswith("rediss"))
         return _STORE.wrong(
-            what, str(error), "use the URL of the workers' Redis, with a user that may read the keys heimdall:result:*"
+            what,
+            found,
+            advice or "use the URL of the workers' Redis, with a user that may read the keys heimdall:result:*",
         )
     return _STORE.well(what, "outcomes can be read")
 

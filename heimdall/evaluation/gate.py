@@ -46,8 +46,8 @@ def parse_gate(text: str, metrics: tuple[str, ...]) -> Gate:
     match = _FORM.fullmatch(text)
     if match is None:
         raise CaptureError(
-            f"--fail-if {text!r}: it must be METRIC COMPARATOR NUMBER with <, <=, >, >=, == or !=, "
-            "such as coverage90<0.8"
+            f"--fail-if {text!r}: it must compare a metric with a number, such as coverage90<0.8. The operators are "
+            "<, <=, >, >=, == and !="
         )
     metric, comparator, number = match.groups()
     if metric not in metrics:

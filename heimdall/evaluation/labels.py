@@ -191,7 +191,9 @@ def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | 
     if not labels:
         raise _unlabelled(where)
     if len(labels) > 1:
-        raise CaptureError(f"{where}: {len(labels)} different labels; each window must have exactly one {TRUTH}")
+        raise CaptureError(
+            f"{where}: one window has {len(labels)} different ground truths; each window must have exactly one {TRUTH}"
+        )
     return labels.pop()
 
 

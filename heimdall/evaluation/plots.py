@@ -42,7 +42,10 @@ def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
         CaptureError: a file cannot be written.
     """
     if find_spec("matplotlib") is None:
-        raise PlotsUnavailable(f"no plots: matplotlib is not installed (pip install '{EXTRA}'); the report is complete")
+        raise PlotsUnavailable(
+            "the report was written without plots, because matplotlib is not installed: for plots, run pip install "
+            f"'{EXTRA}'"
+        )
     if not evaluation.located:
         return []
     pictures = {

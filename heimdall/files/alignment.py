@@ -282,7 +282,7 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
     if faulty and len(streams) - len(faulty) < UNAMBIGUOUS_RECEIVERS:
         first, fault = faulty[0]
-        raise CaptureError(Message(f"{first.title}: ", fault, "; without it the recordings cannot be aligned"))
+        raise CaptureError(Message(f"{first.title}: ", fault, ". Without this recording, too few remain to be aligned"))
     kept: list[Stream] = [
         [capture for capture in stream if capture.clock_fault is None] or stream
         for stream, fault in zip(streams, faults, strict=True)
@@ -379,7 +379,7 @@ def _untimed_notes(streams: Sequence[Stream]) -> Iterator[LeftOut]:
 def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span]) -> Iterator[LeftOut]:
     for rest in chain.from_iterable(rests_of(streams, spans)):
         title, duration_s = rest.capture.title, rest.duration_ns / NANOSECONDS
-        part = f"{duration_s:.3g} s from {write_instant(rest.start_ns, title)} on"
+        part = f"the {duration_s:.3g} s starting at {write_instant(rest.start_ns, title)}"
         yield LeftOut(f"{title}: {part} are left out: too few receivers recorded that time and band", "unmatched parts")
 
 

@@ -334,7 +334,8 @@ def _timeline(captures: _Captures) -> _Captures:
             and overlap(earlier, later)
         ):
             raise CaptureError(
-                f"{earlier.title} and {later.title} are both named after {earlier.receivers[0].id}, but overlap in time"
+                f"{earlier.title} and {later.title} both belong to the receiver {earlier.receivers[0].id}, going by "
+                "their names, but they overlap in time: give only one of them"
             )
     return [*timed, *(capture for capture in captures if capture.start_ns is None)]
 
@@ -344,7 +345,10 @@ def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterato
     # Only receivers started by GPS begin exactly at such a time.
     coarse = [capture.title for capture in firsts if capture.start_ns is not None and not has_exact_time(capture)]
     if coarse:
-        what = "the start time looks rounded to a millisecond; locating by time of arrival needs it to the microsecond"
+        what = (
+            "the start time looks rounded to a millisecond; locating by time of arrival needs it to the microsecond. "
+            "Ignore this if the time is exact"
+        )
         yield f"{', '.join(coarse)}: {what}"
     # Long recordings overlap in spite of leap seconds, but their signals do not match.
     dated = [capture for capture in firsts if capture.start_ns is not None]

@@ -222,9 +222,9 @@ def _load(
     if len(sources) > 1:
         others_s = sum(other.duration_s for other in sources) - source.duration_s
         choice = Message(
-            f"{source.title}: the recording was retuned or interrupted, and has the captures {_numbers(sources)}; "
-            f"using capture {source.index} ({source.duration_s:.3g} s), so {others_s:.3g} s are left out; choose "
-            "another with ",
+            f"{source.title}: the recording has several captures ({_numbers(sources)}), because it was retuned or "
+            f"interrupted. Using capture {source.index} ({source.duration_s:.3g} s); the other {others_s:.3g} s are "
+            "left out. Choose another with ",
             option.CAPTURE,
         )
         if options.capture is None:
@@ -273,9 +273,9 @@ def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
                 return source
         raise CaptureError(
             Message(
-                f"{first.title}: there is no capture {options.capture}; set ",
+                f"{first.title}: there is no capture {options.capture}; the recording has only capture "
+                f"{_numbers(sources)}: correct ",
                 option.CAPTURE,
-                f" to one of {_numbers(sources)}",
             )
         )
     if (window.start_s or not window.is_open) and window.fits(first.duration_s, first.sample_rate):
@@ -294,6 +294,8 @@ def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
 
 def _numbers(sources: Sequence[Source]) -> str:
     indices = sorted(source.index for source in sources)
+    if len(indices) == 1:
+        return str(indices[0])
     has_gaps = indices[-1] - indices[0] >= len(indices)
     return (
         ", ".join(map(str, indices))

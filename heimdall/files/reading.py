@@ -89,16 +89,12 @@ class Window:
             usable = left if self.at_most is None else min(left, self.at_most)
             return self._by_default(first, usable, rate, frame_bytes, name)
         if wanted < 1:
-            raise CaptureError(
-                Message(
-                    f"{name}: the chosen part has {wanted} samples: increase ",
-                    option.DURATION if self.samples is None else option.SAMPLES,
-                )
-            )
+            length_option = option.DURATION if self.samples is None else option.SAMPLES
+            raise CaptureError(Message(f"{name}: ", length_option, f" must cover at least one sample, not {wanted}"))
         if wanted > left:
             raise CaptureError(
-                f"{name}: {wanted} samples requested, but only {left} are left from {self.start_s:g} s on "
-                f"({left / rate:g} s)"
+                f"{name}: {wanted} samples were requested, but after the start at {self.start_s:g} s, the recording "
+                f"has only {left} ({left / rate:g} s)"
             )
         return first, wanted, None
 
@@ -235,14 +231,14 @@ def given_start_ns(options: ReadOptions) -> int | None:
 
 def unknown_rate(title: str) -> Message:
     """Return the error message for a recording that does not state its sample rate."""
-    return Message(f"{title}: its sample rate is unknown: give it, such as ", option.RATE.set_to(2.4e6, "2.4M"))
+    return Message(f"{title}: its sample rate is unknown: give it, as in ", option.RATE.set_to(2.4e6, "2.4M"))
 
 
 def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:
     """Raise CaptureError if the options contradict a header's datatype, sample rate or number of channels."""
-    file_or_option(title, "its header's datatype", datatype, option.DATATYPE, given_datatype(options))
-    file_or_option(title, "its header's sample rate", rate, option.RATE, options.sample_rate)
-    file_or_option(title, "its header's number of IQ channels", channels, option.CHANNELS, options.channels)
+    file_or_option(title, "the datatype in its header", datatype, option.DATATYPE, given_datatype(options))
+    file_or_option(title, "the sample rate in its header", rate, option.RATE, options.sample_rate)
+    file_or_option(title, "the number of IQ channels in its header", channels, option.CHANNELS, options.channels)
 
 
 def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: float) -> tuple[float, float] | None:

@@ -35,12 +35,15 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
         found = [] if as_one else _separate_recordings(session, window)
         recordings += found or ([] if all(span.is_further for span in session) else [session])
     kept = {span.index for recording in recordings for span in recording}
-    why = "only one recording is located here" if as_one else "it is too short"
+    why = "only one capture is located" if as_one else "it is too short"
     notes = [
         *spans[0].notes,
         *(
             LeftOut(
-                Message(f"{_title(span)}: capture {span.index} is left out: {why}; choose it with ", option.CAPTURE),
+                Message(
+                    f"{_title(span)}: capture {span.index} is left out, because {why}; to use it, choose it with ",
+                    option.CAPTURE,
+                ),
                 "captures",
             )
             for span in spans

@@ -40,7 +40,7 @@ def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
 
 def missing(path: Path) -> str:
     """Return the error message for a path that is not a file."""
-    return "a folder, not a file" if os.path.isdir(path) else "no such file or folder"  # noqa: PTH112 - see `is_file`
+    return "this is a folder, but a file is needed" if os.path.isdir(path) else "no such file or folder"  # noqa: PTH112 - see `is_file`
 
 
 def sibling(path: Path, suffix: str) -> Path:
@@ -64,5 +64,7 @@ def below(file: Path, name: str, where: str) -> Path:
     """
     parts = PurePosixPath(name.replace("\\", "/"))
     if not parts.name or parts.is_absolute() or ".." in parts.parts or "\0" in name:
-        raise CaptureError(f"{where}: {name[:100]!r}: the file must be in the same folder, or in a subfolder")
+        raise CaptureError(
+            f"{where} is {name[:100]!r}, but it must name a data file in the same folder, or in a subfolder"
+        )
     return file.parent / parts

@@ -131,7 +131,7 @@ class EventHub:
                     self.trouble = await self._until_lost(backlog)
             except Exception as error:  # Mostly `BrokerUnreachable`. Nobody else would try again.
                 self.trouble = reason_of(error)
-            logger.warning("no events are received: %s", self.trouble)
+            logger.warning("cannot receive events from RabbitMQ (%s); retrying", self.trouble)
             await asyncio.sleep(_RETRY_S)
 
     def take(self, raw: RawEvent) -> None:

@@ -108,7 +108,7 @@ def count_sites(count: int, shared: Sequence[Sequence[int]]) -> int:
 def describe_sites(receivers: Sequence[Receiver], shared: Sequence[Sequence[int]]) -> str:
     """Return a message that names each group of co-located receivers."""
     groups = (", ".join(receivers[index].id for index in site) for site in shared)
-    return "; ".join(f"{names} are at the same site, and count as one" for names in groups)
+    return "; ".join(f"{names} are at the same site, so they count as one receiver" for names in groups)
 
 
 @lru_cache(maxsize=4096)

@@ -333,5 +333,6 @@ def _check_receivers(receivers: Sequence[Receiver] | None, channels: int) -> Non
             f"`receivers` has {len(receivers)} entries, but the IQ has {channels} channels: give one receiver per "
             "channel"
         )
-    if len({receiver.id for receiver in receivers}) != channels:
-        raise MalformedMetadata("two receivers have the same id")
+    ids = [receiver.id for receiver in receivers]
+    if len(set(ids)) != channels:
+        raise MalformedMetadata(f"two receivers have the same id, {max(ids, key=ids.count)!r}")

@@ -63,11 +63,11 @@ _REASONS: Final = {
     "unfamiliar": "unlike the training data",
 }
 _QUANTITIES: Final = {
-    "inconsistent": "consistency",
-    "unfamiliar": "unfamiliarity",
-    "dop": "dilution",
-    "gap_deg": "gap in degrees",
-    "axis_ratio": "axis ratio",
+    "inconsistent": "consistency test's p-value",
+    "unfamiliar": "out-of-distribution score",
+    "dop": "dilution of precision",
+    "gap_deg": "azimuthal gap in degrees",
+    "axis_ratio": "ellipse's axis ratio",
 }
 """The names that messages use for the quantities tested by quality checks.
 
@@ -210,8 +210,8 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"but the job has {sites}: check their positions, and that time_sigma_ns is less than the signal's "
-                "travel time between them"
+                f"but the job has {sites}. Check the receivers' positions. Receivers also count as one site if the "
+                "signal's travel time between them is below their time_sigma_ns"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
@@ -419,8 +419,10 @@ def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:
 
 
 def _reason(check: Check, value: float | None) -> str:
-    quantity = _QUANTITIES.get(check.value or check.flag, check.output or "unfamiliarity")
-    return f"{_REASONS[check.flag]}: {quantity} {value:.3g}, {check.limit}"
+    quantity = _QUANTITIES.get(
+        check.value or check.flag, f"output {check.output}" if check.output else _QUANTITIES["unfamiliar"]
+    )
+    return f"{_REASONS[check.flag]}: the {quantity} is {value:.3g}, which is {check.limit}"
 
 
 def _value(check: Check, row: Row, fix: Estimate, geometry: Mapping[str, float | None]) -> float | None:

@@ -34,7 +34,7 @@ _RECORDING_FAULTS: Final = {
     Fault.CLIPPED: ("clipped_recording", "the samples of {} are clipped, which distorts the signal: reduce the gain"),
     Fault.MIRRORED: (
         "iq_swapped",
-        "I and Q seem to be swapped at {}, where the spectrum is a mirror image of the others': swap them back",
+        "I and Q seem to be swapped at {} (the spectrum is mirrored): swap I and Q back",
     ),
 }
 _AMBIGUOUS: Final = (
@@ -80,7 +80,7 @@ def clock_offsets(row: Row, names: Mapping[int, str]) -> dict[str, str]:
         faults, _, late_s = row[FAULTS][:, index].tolist()
         if int(faults) & Fault.CLOCK_OFFSET:
             reasons[name] = (
-                f"it has the signal, but its timestamps are about {1000 * abs(late_s):.3g} ms "
+                f"it detects the signal, but its timestamps are about {1000 * abs(late_s):.3g} ms "
                 f"{'late' if late_s > 0 else 'early'}: correct its clock, or measure that with `heimdall calibrate`"
             )
     return reasons

@@ -94,8 +94,11 @@ class Admission:
 
     def _check_arrivals(self) -> None:
         if self._needs_iq_for or self._timing is None:
-            why = f"needs IQ for {', '.join(self._needs_iq_for)}" if self._needs_iq_for else "does not use them"
-            raise NeedsIq(f"the job has times of arrival, but the model {why}: send IQ, or use the built-in model")
+            why = f"needs IQ for {' and '.join(self._needs_iq_for)}" if self._needs_iq_for else "does not use them"
+            raise NeedsIq(
+                f"the job has times of arrival, but the model {why}: send IQ, or use the built-in model, as `heimdall "
+                "locate --local` does"
+            )
 
     def _required_samples(self, rate: float, *job: Any) -> int:
         timed = required_samples(self._timing, rate, *job) if self._timing else 0
@@ -108,7 +111,9 @@ class Admission:
             wanted = self._required(rate)
         else:
             if transmitter and transmitter.band_hz and (refused := self._timing.refuse_band(transmitter.band_hz, rate)):
-                raise MalformedMetadata(f"transmitter/band_hz is relative to the centre frequency: {refused}")
+                raise MalformedMetadata(
+                    f"transmitter/band_hz must be given as offsets from the centre frequency, but {refused}"
+                )
             wanted = self._required(rate, recording.receivers, recording.center_frequency_hz, transmitter)
         for index, (_, count) in enumerate(recording.ranges):
             if count < wanted:

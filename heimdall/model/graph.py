@@ -54,7 +54,7 @@ def differences(inputs: Sequence[Tensor], outputs: Sequence[Tensor], contract: M
     """Yield every difference between a contract and a graph with these inputs and outputs."""
     graph = {tensor.name: tensor for tensor in inputs}
     for name in sorted(contract.inputs.keys() - graph.keys()):
-        yield Difference(f"the graph has no input {name!r}; it has {names(inputs)}", f"rename inputs/{name}")
+        yield Difference(f"the graph has no input {name!r}; its inputs are {names(inputs)}", f"rename inputs/{name}")
     for name in sorted(graph.keys() - contract.inputs.keys()):
         remedy = f"describe it in the contract's inputs/{name}, or export the graph without it"
         yield Difference(f"the contract does not describe the graph's input {graph[name]}", remedy)
@@ -106,7 +106,7 @@ def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator
             remedy = "export with a dynamic batch axis (dynamic_axes or dynamic_shapes of the exporter)"
             yield Difference(found, remedy if size != 1 else f"{remedy}, or set max_batch to 1 in the contract")
         elif sizes.get(axis, size) != size:
-            found = f"{where}: the axis {axis} is {size} in the graph, but {sizes[axis]} in the contract"
+            found = f"{where}: the axis `{axis}` has the size {size} in the graph, but {sizes[axis]} in the contract"
             yield Difference(found, f"correct {_SET_BY[axis]}")
 
 
@@ -133,10 +133,13 @@ def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence
         yield Difference(found, f"name the right output in {what.split()[0]}/output")
         return
     if tensor.dtype not in _REAL:
-        yield Difference(f"the {what} is {tensor}, which does not contain real numbers", "export it as float32")
+        yield Difference(f"the output for the {what} does not contain real numbers ({tensor})", "export it as float32")
     got = _components(tensor)
     if got is not None and got not in components:
-        found = f"the {what} is {tensor}: {got} numbers per item, but {' or '.join(map(str, components))} are expected"
+        found = (
+            f"the output for the {what} has {got} numbers per item, but {' or '.join(map(str, components))} are "
+            f"expected ({tensor})"
+        )
         yield Difference(found, "correct the contract (uncertainty/kind, or the output), or the export")
 
 

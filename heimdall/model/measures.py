@@ -164,8 +164,9 @@ def fit(trained: Floats, held_out: Floats, false_alarm: float) -> Check:
     """
     if len(trained) <= 2 * len(CURRENT) or len(held_out) * false_alarm < 1:
         raise ValueError(
-            f"too few jobs: the statistics have {len(trained)} and need more than {2 * len(CURRENT)}; the threshold "
-            f"has {len(held_out)} and needs at least {np.ceil(1 / false_alarm):.0f}"
+            f"too few jobs: give more recordings. The statistics need more than {2 * len(CURRENT)} jobs, and have "
+            f"{len(trained)}. The threshold needs at least {np.ceil(1 / false_alarm):.0f} others, and has "
+            f"{len(held_out)}"
         )
     spread = dict(zip(STATISTICS, trained.std(axis=0), strict=True))
     names = [name for name in CURRENT if spread[name] > 0]

@@ -13,7 +13,7 @@ from heimdall.wire.result import Fix
 from heimdall.wire.time import NANOSECONDS
 
 _POLE_DEG: Final = 90.0
-_ADVICE: Final = "check whether their latitudes and longitudes are swapped"
+_ADVICE: Final = "check whether their latitudes and longitudes are swapped (GeoJSON and SigMF put longitude first)"
 _FEWEST_ARRIVALS: Final = 5
 """Two more than the unknowns. With only one to spare, the wrong order fits well by chance too often."""
 _FAR_BETTER: Final = 5.0

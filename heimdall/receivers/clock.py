@@ -14,7 +14,10 @@ MOST_ERROR_NS: Final = 2.0**63
 """The largest accepted clock error: 292 years, the range of a 64-bit nanosecond timestamp."""
 _MOST_PPM: Final = 500_000.0
 """The largest accepted drift or frequency error. No oscillator is 50 % off, and at -100 % a clock would stop."""
-_ADVICE: Final = "calibrate with references that are nearer in time, or with a greater `heimdall calibrate --max-age`"
+_ADVICE: Final = (
+    "calibrate again with references that are nearer in time, or extend the validity with `heimdall calibrate "
+    "--max-age`"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

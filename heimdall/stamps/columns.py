@@ -227,8 +227,8 @@ class Columns:
         if time_ns is None and self._reads_times:
             self._reads_times = False
             logger.warning(
-                "%s: time: %r is neither seconds nor a plausible date such as 2026-03-04T12:00:00Z; "
-                "such times are ignored",
+                "%s: time: %r is neither a number of seconds nor a plausible date such as 2026-03-04T12:00:00Z; such "
+                "times are ignored",
                 self.where(line),
                 printable(cell[:40]),
             )

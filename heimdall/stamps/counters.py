@@ -153,7 +153,7 @@ class Counter:
         else:
             raise CaptureError(
                 Message(
-                    f"the column {column} needs the counter's ticks per second: give them, such as ",
+                    f"the column {column} needs the counter's rate: give it, as in ",
                     option.TICK_RATE.set_to(12e6, "12M"),
                 )
             )

@@ -40,7 +40,7 @@ After a choice based on n rows, the next choice waits for n/16 new rows. Each ro
 most, even if no rule fits.
 """
 _LATE: Final = (
-    f"its row arrived more than {_QUIET_S:g} s after the others, when the transmission had already been located"
+    f"this row arrived more than {_QUIET_S:g} s after the others, when the transmission had already been located"
 )
 
 

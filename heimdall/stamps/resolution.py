@@ -204,13 +204,13 @@ def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
     if step < float_step and _is_no_chance(float_step / step, len(distinct)) and all(map(_is_float, distinct)):
         step = float_step
     if step == float_step:
-        return step, "; it was stored as floating point: keep the column as text or 64-bit integers"
+        return step, ". The column was probably stored as floating point: keep the column as text or 64-bit integers"
     if last_digit > 0 or largest.adjusted() - round(math.log10(step)) == _SPREADSHEET_DIGITS - 1:
         return (
             step,
             (
-                "; a spreadsheet may have rounded it: import the column as text, or subtract a recent start time to "
-                "shorten the numbers"
+                ". A spreadsheet may have rounded the column: import the column as text, or subtract a recent start "
+                "time to shorten the numbers"
             ),
         )
     return step, ""
@@ -243,7 +243,7 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
         return None
     step_ns = max(steps_ns.values())
     names = [name for name, own_ns in steps_ns.items() if own_ns == step_ns]
-    whose = "the stamps" if len(names) == len(heard) else f"the timestamps of {', '.join(names)}"
+    whose = "the timestamps" if len(names) == len(heard) else f"the timestamps of {', '.join(names)}"
     return (
         f"{whose} have a resolution of {duration(step_ns)}, which adds {duration(step_ns / STEPS_PER_SIGMA, 2)} to "
         f"their standard deviation{cause}"

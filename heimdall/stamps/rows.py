@@ -111,7 +111,7 @@ class RowReader:
         row = self.header.row(cells, line)
         self.filled(cells)
         if row and self.columns.name not in row.cells:
-            self.report.announce("rows without a name", f"{row.where}: no transmission")
+            self.report.announce("rows without a name", f"{row.where}: the column `transmission` is empty")
         return row.cells.get(self.columns.name) if row else None
 
     def filled(self, cells: list[str]) -> list[str]:
@@ -156,7 +156,7 @@ class RowReader:
             self._set_stamps(receptions, stamps)
             transmitter, place, fault = self.columns.described(rows)
             if fault:
-                self.report.announce("faulty heights and places", fault)
+                self.report.announce("invalid heights and positions", fault)
             fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
             if source and len(source) <= MAX_SESSION_ID:  # Followers know a source by its session.
                 fields["session_id"] = source

@@ -243,7 +243,7 @@ class JsonReader:
         elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
         if self._count_skipped(why, where):  # Said at once, because a live stream has no end.
-            logger.warning("%s: skipping this uplink and others like it: %s", where, why)
+            logger.warning("%s: skipping this uplink and similar ones, because %s", where, why)
 
 
 def _object_in(text: str, where: str) -> dict[str, Any]:

@@ -25,7 +25,8 @@ ASSUMPTION_CODES: Final = frozenset(
 """The codes of the warnings that name an assumption about the input."""
 
 _CHOOSE_PART: Final = (
-    "locate only the marked part (`heimdall locate --start {start} --duration {duration}`, or a Window in Python)"
+    "locate only the marked part. In Python, use a Window; on the command line, give --start {start} --duration "
+    "{duration}"
 )
 _CONTRADICTING_SIGMAS: Final = 4.0
 """Residual, in sigmas, that the consistency check would hardly miss. It fires at about 2.6."""
@@ -95,9 +96,9 @@ def _clock_drift(
     yield (
         "clock_drift",
         (
-            f"the receivers' frequencies differ by {apart_ppm:.2g} ppm, and their timestamps are up to "
-            f"{times_s.max():.3g} s old. If their sample clocks drift alike, the ranges are about "
-            f"{max(np.ptp(errors_m), staggered_m):,.0f} m off, which the ellipse does not include: use the first "
-            "samples of recordings that start together, or measure the drift with `heimdall calibrate`"
+            f"clock drift may have caused range errors of about {max(np.ptp(errors_m), staggered_m):,.0f} m, which "
+            f"the ellipse does not include. The receivers' oscillators differ by {apart_ppm:.2g} ppm, and the signal "
+            f"comes up to {times_s.max():.3g} s after their last timestamp. Use the first samples of recordings that "
+            "start together, or measure the drift with `heimdall calibrate`"
         ),
     )

@@ -31,7 +31,9 @@ def track_window_s(recordings: Sequence[Transmission]) -> float | None:
     if len(recordings) > 1 or not isinstance(first, Capture) or first.windows:
         return None
     window_s = min(_TRACK_WINDOW_S, first.duration_s / _LEAST_TRACK_FIXES)
-    logger.info("locating every %.4g ms of the recording; choose another length with --window-ms", 1000 * window_s)
+    logger.info(
+        "computing one fix per %.4g ms of the recording; choose another window length with --window-ms", 1000 * window_s
+    )
     return window_s
 
 

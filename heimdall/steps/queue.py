@@ -85,7 +85,8 @@ class QueueTransport:
         if unused := [name for name in unused_statements(job, result) if name not in self._warned_of]:
             self._warned_of.update(unused)
             logger.warning(
-                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model does not use that",
+                "the worker ignored the transmitter's %s: either the worker is older than 0.3.0, or its model does "
+                "not use this information",
                 " and ".join(unused),
             )
         return result

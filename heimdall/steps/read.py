@@ -81,7 +81,7 @@ class Recordings:
                 reread = None if STDIN in self.files else partial(read_again, index)
                 transmissions.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
-                notes.append("for a fix from every capture, give --each-capture")
+                notes.append("to get a fix from every capture, give --each-capture")
         finally:
             log_notes(logger, notes, self.report)
         if self.job_id is not None and len(transmissions) > 1:
@@ -164,7 +164,10 @@ def read_recording(
     paths = [files] if isinstance(files, str | PathLike) or not isinstance(files, Iterable) else list(files)
     for path in paths:
         if not isinstance(path, str | PathLike):
-            raise TypeError(f"give a Capture, Arrivals or the paths of recordings, not {type(path).__name__}")
+            raise TypeError(
+                f"give a Capture, Arrivals or the paths of recordings, not {type(path).__name__}. To locate an array "
+                "of samples, wrap it in heimdall.Capture"
+            )
     if not paths:
         raise CaptureError("no files are given")
     overrides: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}

@@ -7,6 +7,8 @@ from asyncio import IncompleteReadError
 from collections.abc import Iterator
 from typing import Final
 
+from heimdall.errors import reason_of
+
 _SEPARATOR: Final = " - "
 _ALERTS: Final = range(0x20100, 0x20300)
 """Frame sizes that result when a TLS alert (RFC 8446, section 6) is misread as an AMQP frame header.
@@ -51,9 +53,16 @@ def explain(error: BaseException, *, encrypted: bool) -> str:
         error: exception of the library, which contains no secrets.
         encrypted: whether the URL asks for TLS.
     """
-    message = " ".join(str(error).split()) or type(error).__name__
+    message = " ".join(described(error).split())
     advice = advice_for(error, encrypted=encrypted)
     return f"{message}{_SEPARATOR}{advice}" if advice else message
+
+
+def described(error: BaseException) -> str:
+    """Return an error's text. If it only wraps the repr of its cause, as aiormq's errors do, return the cause's."""
+    while error.__cause__ is not None and repr(error.__cause__) in str(error):
+        error = error.__cause__
+    return reason_of(error)
 
 
 def advice_for(error: BaseException, *, encrypted: bool) -> str:

@@ -17,18 +17,19 @@ class Option(NamedTuple):
     query: str = ""
 
     def set_to(self, number: float, typed: str | None = None) -> "Option":
-        """Return the option with a value, such as `--rate 2.4M` and `ReadOptions.sample_rate=2400000`.
+        """Return the option with a value, such as `--rate 2.4M` and `ReadOptions(sample_rate=2400000)`.
 
         Args:
             typed: the value as the command takes it, if that has a prefix or a unit.
         """
         value = f"{number:.12g}"
-        return Option(
-            f"{self.flag} {typed or value}", f"{self.parameter}={value}", self.query and f"{self.query}={value}"
-        )
+        owner, dot, name = self.parameter.rpartition(".")
+        parameter = f"{owner}({name}={value})" if dot else f"{name}={value}"
+        return Option(f"{self.flag} {typed or value}", parameter, self.query and f"{self.query}={value}")
 
 
 ALL: Final = Option("--all", "heimdall.locate_all")
+ARRIVALS: Final = Option("--arrivals", "heimdall.read_arrivals")
 BAND: Final = Option("--band", "ReadOptions.band_hz", "band_hz")
 BITS: Final = Option("--bits", "ReadOptions.bits", "bits")
 CAPTURE: Final = Option("--capture", "ReadOptions.capture", "capture")
@@ -40,8 +41,8 @@ DURATION: Final = Option("--duration", "Window.duration_s", "duration_s")
 FREQUENCY: Final = Option("--freq", "ReadOptions.center_frequency", "center_frequency")
 MARK: Final = Option("--mark", "marks")
 RATE: Final = Option("--rate", "ReadOptions.sample_rate", "sample_rate")
-RECEIVERS: Final = Option("--receivers", "receivers", "receivers")
-RX: Final = Option("--rx", "receivers", "rx")
+RECEIVERS: Final = Option("--receivers", "`receivers`", "`receivers`")
+RX: Final = Option("--rx", "`receivers`", "rx")
 SAMPLES: Final = Option("--samples", "Window.samples")
 START: Final = Option("--start", "Window.start_s", "start_s")
 TICK_RATE: Final = Option("--tick-rate", "tick_rate_hz")

@@ -138,7 +138,7 @@ def read_place(value: Any, where: str) -> Place:
     try:
         point = Point.model_validate({"type": "Point", "coordinates": position[:_AXES]})
     except ValidationError as error:
-        raise CaptureError(f"{where}: {explain(error)}; longitude comes first") from None
+        raise CaptureError(f"{where}: {explain(error)}. In GeoJSON, longitude comes first") from None
     return Place(point, tuple(_left_out(value, position, where)))
 
 
@@ -151,7 +151,9 @@ def _position(value: Mapping[str, Any], where: str) -> list[Any]:
             )
         kind, coordinates = "Point", coordinates[0]
     if kind != "Point":
-        raise CaptureError(f"{where}: type is {str(kind)[:32]!r}; it must be a GeoJSON Point; longitude comes first")
+        raise CaptureError(
+            f"{where}: type is {str(kind)[:32]!r}; it must be a GeoJSON Point. In GeoJSON, longitude comes first"
+        )
     if not isinstance(coordinates, list):
         raise CaptureError(f"{where}: coordinates must be [longitude, latitude] or [longitude, latitude, altitude]")
     known_altitude = len(coordinates) >= _AXES and coordinates[_AXES - 1] is not None

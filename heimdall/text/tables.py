@@ -113,7 +113,7 @@ class TableRow:
             field, cell = next(iter(marked.items()))
             raise CaptureError(
                 f"{self.where}: {field}: it is unclear whether the {name} in {cell} marks thousands or decimals: "
-                "remove it if it marks thousands, or else append a 0"
+                "remove it if it marks thousands, and append a 0 to the number if it marks decimals"
             )
         return {field: _number(cell, field, self.units.get(field), self.where) for field, cell in cells.items()}
 
@@ -178,19 +178,20 @@ class Header:
         """
         where, cells, width = f"{self.where}: line {line}", [cell.strip() for cell in written], len(self.fields)
         if any(cells[width:]):
-            cause = (
-                "because of decimal commas: write numbers like 45.04"
-                if self.delimiter == ","
-                else f"because a cell contains {self.delimiter!r}: put that cell in quotes"
-            )
             count = max(index for index, cell in enumerate(cells, 1) if cell)
-            raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
+            raise CaptureError(f"{where}: the row has {count} cells for {width} columns, {self._why_too_wide(cells)}")
         row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
         if not row or written == self.written or cells == [_FENCE] or _holds_units(row, self.units, where):
             return None
         if all(map(_RULE.fullmatch, row.values())):
             return None
         return TableRow(where, row, self.delimiter, self.units)
+
+    def _why_too_wide(self, cells: Sequence[str]) -> str:
+        """Return the likely cause of a row with more cells than the header, and what to do about it."""
+        if self.delimiter == "," and not any("." in cell for cell in cells):
+            return "probably because of decimal commas: write numbers like 45.04"
+        return f"so name every column in the header, and quote any cell that contains {self.delimiter!r}"
 
 
 def read_text(path: Path, where: str, if_too_large: str = "") -> str:

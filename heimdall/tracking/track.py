@@ -317,7 +317,9 @@ def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: Ar
     except (TypeError, ValueError):
         covariance = np.empty(0)
     if covariance.shape != (2, 2) or not np.isfinite(covariance).all():
-        raise CaptureError(f"covariance_m2 must be finite [[ee, en], [en, nn]], not {covariance_m2!r}")
+        raise CaptureError(
+            f"covariance_m2 must be a 2 x 2 matrix of finite numbers (east, north), not {covariance_m2!r}"
+        )
     covariance = (covariance + covariance.T) / 2
     least, greatest = np.linalg.eigvalsh(covariance)
     floor = max(_LEAST_VARIANCE_M2, _LEAST_VARIANCE_RATIO * greatest)

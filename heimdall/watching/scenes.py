@@ -113,7 +113,10 @@ class SceneWatcher:
         first = captures[0]
         times = [(capture.start_ns, capture.duration_s) for capture in captures if capture.start_ns is not None]
         if not times:
-            raise CaptureError(f"{first.title}: it states no time, so no other file can be matched with it")
+            raise CaptureError(
+                f"{first.title}: the file has no start time, so it cannot be matched with the other receivers' files: "
+                "record the time in its metadata or its name"
+            )
         named = self._named(path)
         if named is None and not first.receivers:
             if path not in self._unnamed:
@@ -161,7 +164,7 @@ class SceneWatcher:
         for number, (since, held) in list(self._partial.items()):
             if now - since >= self._patience_s:
                 del self._partial[number]
-                why = "it was already used, and other files of the same time have since changed or been removed"
+                why = "already located before; other files of the same time have since changed or been removed"
                 self._report.skip("files", f"{_names(held)}: {why}", len(held))
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):

@@ -92,8 +92,8 @@ class JobHeaders(BaseModel):
     frame: Json[tuple[Metres, Metres]] | None = Field(
         None,
         description=(
-            "For receivers in local coordinates: the [x, y], in metres, that corresponds to 0° N 0° E, as JSON text. "
-            "The result then has a `local_position`."
+            "Receivers with local coordinates are sent as positions near 0° N 0° E. This header gives the local point "
+            "that was placed there, as the JSON text `[x, y]` in metres. The result then has a `local_position`."
         ),
     )
     # These two are headers, because released workers refuse unknown fields of a body.

@@ -92,7 +92,7 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ),
         ErrorRow(
             ErrorCode.MALFORMED_METADATA,
-            "The SigMF metadata or the JSON body is not valid",
+            "The job's metadata is not valid",
             "Correct the field that `errors` names; see schemas/heimdall.sigmf-ext.md.",
         ),
         ErrorRow(
@@ -108,7 +108,7 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.TOO_FEW_SAMPLES,
             "The recording is shorter than the model needs",
-            "Record longer: `detail` gives the minimum number of samples per receiver.",
+            "Make a longer recording. The error states the minimum number of samples per receiver.",
         ),
         ErrorRow(
             ErrorCode.TOO_LARGE,

@@ -142,9 +142,9 @@ class SigmfGlobal(BaseModel):
     def _is_transport_form(self) -> Self:
         for name in _REFUSED_GLOBAL:
             if (self.model_extra or {}).get(name):
-                raise ValueError(f"{name} describes a file, but a message contains only the dataset: omit it")
+                raise ValueError(f"{name} applies only to files, not to messages: omit it")
         if self.offset:
-            raise ValueError("core:offset must be 0: the body is the whole dataset")
+            raise ValueError("core:offset must be 0, because a message contains the whole dataset")
         return self
 
     @model_validator(mode="after")
@@ -153,12 +153,15 @@ class SigmfGlobal(BaseModel):
         uses = self.receivers is not None or self.samples is not None or self.transmitter is not None
         if uses and EXTENSION_NAME not in declared:
             raise ValueError(
-                "heimdall:* fields need the extension declared: core:extensions = "
-                f'[{{"name": "{EXTENSION_NAME}", "version": "{EXTENSION_VERSION}", "optional": false}}]'
+                'the metadata uses heimdall:* fields without declaring the extension: add core:extensions = [{"name": '
+                f'"{EXTENSION_NAME}", "version": "{EXTENSION_VERSION}", "optional": false}}]'
             )
         for extension in self.extensions:
             if not extension.optional and extension.name != EXTENSION_NAME:
-                raise ValueError(f"extension {extension.name!r} is not optional, and this worker does not know it")
+                raise ValueError(
+                    f"the metadata requires the extension {extension.name!r}, which this worker does not support: "
+                    "remove it, or mark it as optional"
+                )
             if extension.name == EXTENSION_NAME and extension.version.split(".")[0] != EXTENSION_VERSION.split(".")[0]:
                 raise ValueError(
                     f"the extension heimdall must have the version {EXTENSION_VERSION}, not {extension.version!r}"
@@ -198,7 +201,7 @@ class SigmfCapture(BaseModel):
     def _is_transport_form(self) -> Self:
         for name in _REFUSED_CAPTURE:
             if (self.model_extra or {}).get(name):
-                raise ValueError(f"{name} describes a file, but a message contains only the dataset: omit it")
+                raise ValueError(f"{name} applies only to files, not to messages: omit it")
         return self
 
 

@@ -121,7 +121,7 @@ def redis_address(text: str) -> RedisAddress:
     first = f"{scheme}://{login}{parsed[0].host_subcomponent}:{nodes[0][1]}"
     if kind == "cluster":
         if path not in ("", "/", "/0"):
-            raise ValueError("must have no path: a Redis Cluster has only database 0")
+            raise ValueError("must have no path, because a Redis Cluster has only database 0")
         return RedisAddress(first + query, "cluster", nodes)
     service, _, database = path.removeprefix("/").partition("/")
     if not service or (service.isdigit() and not database):

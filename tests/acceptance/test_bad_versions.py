@@ -98,11 +98,11 @@ def untouched(_: Path) -> None:
 
 BAD: dict[str, tuple[Callable[[Path], None], dict[str, float], str]] = {
     "corrupt file": (corrupt, {}, "cannot load"),
-    "wrong shape": (wrong_shape, {}, "axis mel is 17"),
+    "wrong shape": (wrong_shape, {}, "axis `mel` has the size 17"),
     "external data": (external_data, {}, "cannot load"),
     "no number": (nan_output, {}, "golden[0], output position"),
     "wrong golden vector": (untouched, {"golden_error": 0.5}, "golden[0], output position"),
-    "too slow": (slow, {}, "does not end within"),
+    "too slow": (slow, {}, "does not finish within"),
 }
 
 
@@ -146,7 +146,7 @@ async def test_version_that_fails_validation_is_never_served(own_station: Statio
             assert phrase in await refused(own_station, jobs), kind
         version = own_station.registry.register(write_model(tmp_path / "other.onnx"))
         own_station.registry._client().set_model_version_tag("heimdall", version, DIGEST_TAG, "sha256:0000")
-        assert "the registry says sha256:0000" in await refused(own_station, jobs)
+        assert "the registry records sha256:0000" in await refused(own_station, jobs)
     assert left_behind(downloads, worker.pid) == []
 
 

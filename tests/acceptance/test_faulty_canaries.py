@@ -50,7 +50,7 @@ def lacking_a_receiver(path):
 FAULTS = {
     "raises": (raising, "", "inference_failed: the model failed"),
     "NaN": (giving("position", 0.0, 0.0), "", "inference_failed: the model's position is not finite"),
-    "off the globe": (giving("position", 123.0), "", "not a place on Earth"),
+    "off the globe": (giving("position", 123.0), "", "has an invalid latitude"),
     "negative variance": (giving("sigma", -1.0, kind="variance"), "", "not positive definite"),
     "infinite variance": (giving("sigma", 1.0, 0.0), "", "inference_failed"),
     "missing row": (cutting(axis=0), "", "failed where production did not"),

@@ -35,8 +35,8 @@ NEEDS_TORCH = pytest.mark.skipif(
 EXPECTED = {
     "export": [],
     "draft": ["Then: heimdall model golden"],
-    "prove": [r"the model is at 0\.\d+ times the tolerance"],
-    "promote": ["weights from other files", r"can serve: \d+ ok\n", "promote 2: 1 of 1 workers agree", "version 2"],
+    "prove": [r"the model's deviation is 0\.\d+ times the tolerance"],
+    "promote": ["weights in external files", r"can serve: \d+ ok\n", "promote 2: 1 of 1 workers agree", "version 2"],
 }
 
 

@@ -338,4 +338,4 @@ def test_example_page_submits_a_recording_and_draws_the_fix(shared_station: Stat
         assert text("position").startswith("44.9")
         assert len(driver.find_elements(By.CSS_SELECTOR, "#drawing path")) == 2
         submit(f"{scene}.sigmf-data")
-        wait_until(lambda: "files belong to one recording" in text("problem"))
+        wait_until(lambda: "files do not form one recording" in text("problem"))

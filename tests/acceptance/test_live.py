@@ -31,7 +31,7 @@ def test_each_live_recording_produces_a_fix_in_the_follow_command(own_station, t
         heimdall(tmp_path, url, *following) as follow,
         heimdall(tmp_path, url, "publish", "--watch", "--together", "--session", "dcf77", folder) as publish,
     ):
-        follow.wait_ready(lambda: "Ctrl-C ends" in follow.log.read_text(), PATIENCE_S, "following")
+        follow.wait_ready(lambda: "press Ctrl-C to stop" in follow.log.read_text(), PATIENCE_S, "following")
         options = ["--freq", "77.5k", "--duration", "14", "--repeat", str(ROUNDS), "--out", str(folder)]
         recorded = CliRunner().invoke(app, ["record", *named, *options])
         assert recorded.exit_code == 0, recorded.output

@@ -235,7 +235,7 @@ async def test_map_shows_results_errors_and_workers(page: Page, jobs: Publisher)
     page.until_contains(".map-workers", "serving", "production 1")
     screenshot(page.driver, OUT / "map.png")
     page.press(".map-errors tbody button", refused["job_id"])
-    page.until_contains(".map-problem", "What to do: Record longer")
+    page.until_contains(".map-problem", "What to do: Make a longer recording")
 
     page.driver.refresh()
     page.until_shown(receivers=3, sessions=2, fixes=3, ellipses=4)
@@ -304,7 +304,7 @@ def test_map_works_with_custom_tiles_and_a_read_only_broker_user(
         with running_map(login, tmp_path / "map.log", *options) as live_map:
             page = loaded(driver, live_map)
             page.until_contains(
-                ".map-workers .map-note", "known only from their results", "publish to heimdall.control"
+                ".map-workers .map-note", "workers that have sent results are listed", "publish to heimdall.control"
             )
             page.until_contains(".leaflet-control-attribution", "Tiles by somebody")
             assert until(lambda: "/2/2/1.png" in asked, PATIENCE_S), asked

@@ -55,7 +55,7 @@ def test_every_window_of_a_kiwisdr_recording_gives_one_fix(
     windows = 147
     following = ("follow", "--session", "dcf77", "--geojson-seq", "--count", windows, "--timeout", 2 * PATIENCE_S)
     with heimdall(tmp_path, url, *following) as follow:
-        follow.wait_ready(lambda: "Ctrl-C ends" in follow.log.read_text(), PATIENCE_S, "following")
+        follow.wait_ready(lambda: "press Ctrl-C to stop" in follow.log.read_text(), PATIENCE_S, "following")
         with heimdall(
             tmp_path, url, "publish", collection, "--window-ms", WINDOW_S * 1000, "--ask", PATIENCE_S
         ) as publish:

@@ -114,7 +114,7 @@ def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(
         urls = json.loads((folder / "up/state.json").read_text())["urls"]
         assert not store.answers(str(URL(urls["redis"]).with_user(None)))
         stranger = heimdall(folder, "locate", SCENE, "--amqp-url", str(URL(urls["rabbitmq"]).with_password("guest")))
-        assert "refused the login" in " ".join(stranger.stderr.split())
+        assert "rejected the credentials" in " ".join(stranger.stderr.split())
         assert heimdall(folder, "locate", SCENE, "--job-id", "kept").returncode == 0
         assert heimdall(folder, "ctl", "pause").returncode == 0
     for file in folder.rglob("*.incr.aof"):
@@ -136,5 +136,5 @@ def test_demo_locates_every_job_through_a_broker(tmp_path):
     """`heimdall demo` prints the figures shown in README.md."""
     ran = heimdall(tmp_path, "demo")
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert "no servers" not in ran.stdout
+    assert "the servers cannot be started" not in ran.stdout
     assert ran.stdout.splitlines()[-1].startswith("demo: jobs=60 results=60 errors=0 median_error_m=34 ")

@@ -45,7 +45,7 @@ def test_help_shows_nothing_after_a_flag_or_an_argument():
     """Only an option with a value is followed by a placeholder. Typer would print `<bool>` and `<list[str]>`."""
     page = help_page("locate")
     assert re.search(r"--help +-h +Show this message", page)
-    assert re.search(r"FILE +WAV", page)
+    assert re.search(r"FILE +Recordings", page)
     assert re.search(r"--map +FILE +Write a map", page)
 
 

@@ -57,7 +57,7 @@ async def test_locate_command_prints_a_human_readable_result(
         assert shown in ran.stdout
     assert "Genova (too weak)" in ran.stdout
     assert "few receivers" in ran.stdout
-    assert "taken for cu8" in ran.stderr
+    assert "read as cu8" in ran.stderr
     metadata = orjson.loads(str(worker.jobs[0].headers["sigmf"]))
     assert metadata["global"]["core:sample_rate"] == 2.4e6
     assert metadata["captures"][0]["core:frequency"] == 433.92e6
@@ -80,7 +80,12 @@ async def test_error_reply_is_printed_with_a_remedy(locate: Locate, worker: Fake
     worker.answer = lambda message: problem(message.message_id or "", ErrorCode.TOO_FEW_SAMPLES)
     ran = await locate(recording, "--rate", "2.4M")
     assert (ran.exit_code, ran.stdout) == (1, "")
-    for shown in ("door.cu8: The recording is shorter", "what was wrong with it", "Record longer", "too_few_samples"):
+    for shown in (
+        "door.cu8: The recording is shorter",
+        "what was wrong with it",
+        "Make a longer recording",
+        "too_few_samples",
+    ):
         assert shown in ran.stderr
 
 
@@ -126,7 +131,7 @@ async def test_recording_is_resampled_after_a_sample_rate_mismatch(
     np.save(tmp_path / "iq.npy", np.ones((2, 500), dtype=np.complex64))
     ran = await locate(tmp_path / "iq.npy", "--rate", "50k")
     assert ran.exit_code == 0, ran.output
-    assert "the model takes 48000 S/s, not 50000" in ran.stderr
+    assert "the model needs 48000 S/s, not 50000" in ran.stderr
     assert len(worker.jobs[1].body) == 2 * 480 * 8
 
 
@@ -151,5 +156,5 @@ async def test_missing_virtual_host_is_reported_clearly(locate: Locate, recordin
     url = str(URL(amqp_url).with_path("/nowhere"))
     ran = await locate(recording, "--rate", "1M", "--amqp-url", url, "--timeout", 1)
     assert ran.exit_code == 3, ran.output
-    assert "the virtual host does not exist" in ran.stderr
+    assert "Check that the virtual host exists" in ran.stderr
     assert "OpenOk" not in ran.output

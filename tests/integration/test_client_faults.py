@@ -129,7 +129,7 @@ async def test_wrong_password_fails_immediately(amqp_url: str) -> None:
         parts._replace(netloc=f"{parts.username or 'guest'}:s3cret@{parts.hostname}:{parts.port or 5672}")
     )
     async with asyncio.timeout(5):
-        with pytest.raises(BrokerUnreachable, match="login") as caught:
+        with pytest.raises(BrokerUnreachable, match="rejected the credentials") as caught:
             async with HeimdallClient(wrong):
                 pass
     assert "s3cret" not in str(caught.value)

@@ -161,7 +161,7 @@ async def test_unencodable_dead_letter_does_not_block_other_replays(
         "odd": "kept",
         "behind": "replayed",
     }
-    assert "cannot be written again" in next(letter["why"] for letter in done["letters"] if letter["job_id"] == "odd")
+    assert "cannot be encoded" in next(letter["why"] for letter in done["letters"] if letter["job_id"] == "odd")
     await world.json("drop", "odd", "--yes")
     assert await world.listed() == []
 
@@ -356,11 +356,11 @@ async def test_dead_letters_from_a_newer_worker_can_be_listed_and_dropped(world:
 WRONG = [
     (["replay"], "--all"),
     (["drop"], "--all"),
-    (["drop", "a", "--all"], "not both"),
-    (["list", "--since", "yesterday"], "RFC 3339"),
+    (["drop", "a", "--all"], "or only --all"),
+    (["list", "--since", "yesterday"], "neither an age"),
     (["list", "--url", "amqp://127.0.0.1:PORT/"], "its port must be a number"),
     (["replay", "a", "--redis-url", "redis://127.0.0.1:PORT/0"], "its port must be a number"),
-    (["replay", "a", "--redis-url", "redis://127.0.0.1/0?foo=bar"], "invalid parameter"),
+    (["replay", "a", "--redis-url", "redis://127.0.0.1/0?foo=bar"], "invalid query parameter"),
 ]
 
 
@@ -384,7 +384,7 @@ async def test_unreachable_server_or_missing_queue_exits_with_code_3(amqp_url: s
     await (await world.channel.get_queue(DEAD)).delete(if_unused=False, if_empty=False)
     done = await world.run("list")
     assert done.exit_code == 3
-    assert "was a worker ever started" in done.stderr
+    assert "start a worker" in done.stderr
 
 
 DEADLY = """
@@ -420,13 +420,13 @@ async def test_explain_command_reports_the_step_in_which_a_job_crashes(
 @pytest.mark.parametrize(
     ("letter", "last_step", "verdict"),
     [
-        ({}, "fix", "not reproduced: run again, alone, the job is located by version 1; replay it"),
+        ({}, "fix", "not reproduced: when run again by itself, the job is located by version 1. You can replay it"),
         ({"heimdall-model-version": "1", "heimdall-model-digest": "sha256:1"}, "fix", "is located by version 1"),
-        ({"body": tone(1, n=300)}, "admission", "fails in the step admission: too_few_samples"),
+        ({"body": tone(1, n=300)}, "admission", "fails in the step `admission` with too_few_samples"),
         ({"body": gzip.compress(tone(1)), "encoding": "gzip"}, "fix", "is located by version 1"),
-        ({"body": BODY[:-1]}, "metadata", "fails in the step metadata"),
-        ({"sigmf": "{"}, "metadata", "fails in the step metadata"),
-        ({"confidence": "much"}, "envelope", "fails in the step envelope: malformed_envelope"),
+        ({"body": BODY[:-1]}, "metadata", "fails in the step `metadata`"),
+        ({"sigmf": "{"}, "metadata", "fails in the step `metadata`"),
+        ({"confidence": "much"}, "envelope", "fails in the step `envelope` with malformed_envelope"),
     ],
 )
 async def test_explain_command_reruns_a_job_step_by_step(
@@ -452,10 +452,10 @@ async def test_exit_code_of_explain_command_shows_why_the_model_is_unavailable(
     await world.die("b", **{"heimdall-model-version": "7", "heimdall-code": "malformed_metadata"}, sigmf="{")
     here, nowhere = (f"--tracking-uri=sqlite:///{file}" for file in (registry_file, tmp_path / "nowhere.db"))
     reported = await world.run("explain", "a", here)
-    assert re.search("fail +model +no model to try it with: the registry refuses", reported.stdout)
+    assert re.search("fail +model +no model is available to run the job: the registry refuses", reported.stdout)
     assert "undecided" in reported.stdout
     assert reported.exit_code == 1
     assert (await world.run("explain", "a", nowhere)).exit_code == 3
     assert (await world.run("explain", "a", here, "--version", "latest")).exit_code == 2
     needless = await world.run("explain", "b", nowhere)
-    assert ("reproduced: fails in the step metadata" in needless.stdout, needless.exit_code) == (True, 0)
+    assert ("reproduced: fails in the step `metadata`" in needless.stdout, needless.exit_code) == (True, 0)

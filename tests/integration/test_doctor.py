@@ -171,8 +171,8 @@ def test_invalid_settings_exit_with_code_2(examine: Callable[..., Diagnosis], ow
 @pytest.mark.parametrize(
     ("url", "cure"),
     [
-        pytest.param(f"amqp://{NOBODY}/", "host and port", id="nobody"),
-        ("amqp://nobody:wrong@HOST/", "user and password"),
+        pytest.param(f"amqp://{NOBODY}/", "the host and the port", id="nobody"),
+        ("amqp://nobody:wrong@HOST/", "the user name and the password"),
         ("amqp://guest:guest@HOST/nowhere", "virtual host"),
     ],
 )
@@ -308,10 +308,10 @@ def test_duplicate_worker_names_are_reported(own_station: Station, examine: Call
     own_station.worker(HEIMDALL_INSTANCE="twin")
     noted = examine("--only", "name", INSTANCE="twin")
     assert noted.code == 0
-    assert "a worker twin is running" in noted.of("note")["name: another worker of this name"]["found"]
+    assert "a worker named twin is already running" in noted.of("note")["name: another worker of this name"]["found"]
     own_station.worker(HEIMDALL_INSTANCE="twin")
     fault = examine("--only", "name", INSTANCE="twin").one_fault("name: another worker of this name")
-    assert fault["found"] == "2 workers answer to twin"
+    assert fault["found"] == "2 workers have the name twin"
     assert "HEIMDALL_INSTANCE" in fault["cure"]
 
 
@@ -573,8 +573,8 @@ def test_missing_provider_of_the_alternative_variable_is_only_a_note(
     monkeypatch.setenv("ONNXRUNTIME_PROVIDERS", "CUDAExecutionProvider")
     diagnosis = examine("--only", "machine")
     (finding,) = [finding for finding in diagnosis.findings if finding["what"] == "ONNX Runtime providers"]
-    assert finding["found"] == "CUDAExecutionProvider not here; models will run without it"
-    assert (finding["cure"].split()[0], diagnosis.code) == ("ONNXRUNTIME_PROVIDERS", 0)
+    assert finding["found"] == "CUDAExecutionProvider is not available; models will run without it"
+    assert (finding["cure"].split()[1], diagnosis.code) == ("ONNXRUNTIME_PROVIDERS", 0)
 
 
 def test_unusable_state_directory_is_reported(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:

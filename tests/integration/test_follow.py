@@ -116,7 +116,7 @@ async def test_follow_command_times_out_when_too_few_events_arrive(heimdall: Run
     """If fewer than `--count` events arrive within `--timeout`, `follow` says how many arrived and exits with 3."""
     ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
     assert ran.exit_code == 3
-    assert "0 of 5 results within 0.5 s" in ran.stderr
+    assert "0 of 5 results arrived within 0.5 s" in ran.stderr
 
 
 async def test_event_of_a_batch_job_includes_the_batch_item_index(amqp_url: str, teller: Teller) -> None:
@@ -223,7 +223,7 @@ async def test_result_command_prints_stored_outcomes(heimdall: Run, redis_url: s
     ran = await heimdall("result", "one", "bad", "--json")
     assert ran.exit_code == 1
     assert [orjson.loads(line)["job_id"] for line in ran.stdout.splitlines()] == ["one", "bad"]
-    assert "Record longer" in ran.stderr
+    assert "Make a longer recording" in ran.stderr
     ran = await heimdall("result", *(f"none-{number}" for number in range(150)))
     assert ran.exit_code == 3
     assert ran.stderr.count("no outcome is stored") == 150

@@ -152,7 +152,7 @@ async def test_error_names_the_missing_query_parameter(http: httpx.AsyncClient) 
     """An error about missing metadata names the query parameter instead of the CLI option."""
     answer = await http.post(PREDICT, files={"file": ("x.npy", saved(np.ones(1024, "<c8")))})
     assert (answer.status_code, answer.json()["code"]) == (400, "malformed_request")
-    assert "give sample_rate" in answer.json()["detail"]
+    assert "as in sample_rate=2400000" in answer.json()["detail"]
 
 
 async def test_batch_endpoint_returns_predictions_and_errors_in_order(http: httpx.AsyncClient) -> None:

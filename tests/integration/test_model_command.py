@@ -90,7 +90,7 @@ def test_check_command_passes_for_the_demo_model(run: Run) -> None:
     """`model check` passes for the demo model, and prints every check followed by an overall verdict."""
     ran = run("check", DEMO)
     assert (ran.exit_code, ran.stderr) == (0, ""), ran.output
-    assert re.search(r"ok +batch +alone and in a batch of 32: positions differ by at most", ran.stdout)
+    assert re.search(r"ok +batch +batching 32 items changes the positions by at most", ran.stdout)
     assert re.search(r"can serve: \d+ ok$", ran.stdout.strip())
     assert file_digest(DEMO)[:19] in ran.stdout
 
@@ -100,7 +100,7 @@ def test_check_exits_with_code_1_for_a_faulty_model(run: Run, bad: Path) -> None
     ran = run("check", bad)
     assert ran.exit_code == 1
     assert re.search(r"fail +answers +the model's covariance is not positive definite", ran.stdout)
-    assert "→ see uncertainty/kind" in ran.stdout
+    assert "→ check uncertainty/kind" in ran.stdout
     assert "cannot serve" in ran.stdout
 
 
@@ -129,7 +129,7 @@ def test_registered_version_can_be_loaded_by_a_worker(run: Run, model: Path, tra
     ran = run("register", model, "--alias", "production", "--metric", "accuracy_m=2536.5", "--metric", "loss=1e-3")
     assert ran.exit_code == 0, ran.output
     assert f"{name} version 1 is registered, {file_digest(model)}" in ran.stdout
-    assert "Workers load it on `heimdall ctl reload`" in ran.stdout
+    assert "load it now, run `heimdall ctl reload`" in ran.stdout
     registry = Registry(tracking_uri, name)
     record = registry.find(alias="production")
     assert (record.version, record.digest) == ("1", file_digest(model))
@@ -145,7 +145,7 @@ def test_missing_registry_file_is_reported(run: Run, model: Path, name: str, tmp
     ran = run("check", f"models:/{name}@production", *there)
     assert (ran.exit_code, file.parent.exists()) == (2, False)
     assert f"there is no registry: the file {file} does not exist" in ran.stderr
-    reported = f"There was no registry {file}: it was created."
+    reported = f"Created a new registry {file}, because none existed."
     assert reported in run("register", model, "--no-check", "--alias", "production", *there).stdout
     assert reported not in run("register", model, "--no-check", *there).stdout
 
@@ -167,7 +167,7 @@ def test_register_command_stores_the_given_contract_file(
 def test_register_command_reports_the_alias_that_it_set(run: Run, model: Path, name: str, alias: str) -> None:
     """The output names the alias, and the version can then be checked through that alias."""
     ran = run("register", model, "--alias", alias, "--no-check")
-    assert f"The alias {alias} points to it" in ran.stdout
+    assert f"The alias {alias} points to this version" in ran.stdout
     assert run("check", f"models:/{name}@{alias}").exit_code == 0
 
 
@@ -240,7 +240,7 @@ def test_check_detects_a_modified_model_file(run: Run, model: Path, tracking_uri
     onnx.save(damaged, source / "model.onnx")
     ran = run("check", f"models:/{name}@production")
     assert ran.exit_code == 1
-    assert re.search(r"fail +digest +the file has sha256:", ran.stdout)
+    assert re.search(r"fail +digest +the file's digest is sha256:", ran.stdout)
 
 
 def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_path: Path, monkeypatch) -> None:
@@ -259,14 +259,14 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("check none.onnx", "heimdall: none.onnx: no such file"),
         ("check .", "heimdall: .: not a file"),
         ("check MODEL --contract none.json", "heimdall: none.json: no such file"),
-        ("check models:/x", "must be models:/NAME@ALIAS or models:/NAME/VERSION"),
+        ("check models:/x", "use models:/NAME@ALIAS or models:/NAME/VERSION"),
         ("init MODEL -o none/contract.json", "heimdall: none/contract.json: its folder does not exist"),
         ("golden MODEL none.sigmf-meta -o . --force", "heimdall: .: is a folder"),
-        ("check models:/../etc@production", "must be models:/NAME@ALIAS"),
+        ("check models:/../etc@production", "use models:/NAME@ALIAS"),
         ("check models:/nobody@production", "the registry refuses"),
         ("check models:/nobody/7", "the registry refuses"),
         ("check models:/x/1 --tracking-uri http://NOBODY", "the registry does not answer"),
-        ("register runs:/", "must be models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/"),
+        ("register runs:/", "use models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/"),
         ("register runs:/abc/model", "runs:/abc/model: the registry refuses"),
         ("register models:/m-abc", "models:/m-abc: the registry refuses"),
         ("register none.onnx", "none.onnx: no such file"),
@@ -280,9 +280,9 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("init MODEL --like none.json", "none.json: no such file"),
         ("init MODEL --like MODEL", "not valid JSON"),
         ("init MODEL --like LIST", "not a contract"),
-        ("init MODEL --set n_fft", "it must be PLACE=VALUE"),
-        ("init MODEL --set nfft=512", "--set nfft: no input has this field"),
-        ("init MODEL --set position/scale/0=2", "position/scale has no fields"),
+        ("init MODEL --set n_fft", "it must be PATH=VALUE"),
+        ("init MODEL --set nfft=512", "--set nfft: no input has a field of this name"),
+        ("init MODEL --set position/scale/0=2", "position/scale is not an object"),
         ("init MODEL --recording none.sigmf-meta", "none.sigmf-meta: no such file"),
         ("init runs:/abc/model", "runs:/abc/model: the registry refuses"),
         ("golden DEMO SCENE --expected WORDS", "each output must be a list of numbers"),
@@ -291,9 +291,9 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("golden DEMO SCENE --expected MODEL", "not valid JSON"),
         ("golden DEMO SCENE --expected SCENE", "must be a list of 1 objects"),
         ("golden DEMO SCENE --samples 10", "the model needs at least"),
-        ("golden DEMO SCENE -o MODEL", "exists; --force replaces it"),
-        ("init MODEL -o MODEL", "exists; --force replaces it"),
-        ("solver MODEL", "exists; --force replaces it"),
+        ("golden DEMO SCENE -o MODEL", "already exists: give --force"),
+        ("init MODEL -o MODEL", "already exists: give --force"),
+        ("solver MODEL", "already exists: give --force"),
         ("solver MODEL --force --bands 5", "it must be LOW,HIGH"),
         ("solver MODEL --force --bands 400,5", "bands"),
         ("solver MODEL --force --height-sigma-m 5", "height_sigma_m needs height_m"),
@@ -324,7 +324,7 @@ def test_draft_contract_passes_check_once_it_is_filled_in(run: Run, model: Path,
     out = tmp_path / "contract.json"
     ran = run("init", bare, "-o", out)
     assert (ran.exit_code, ran.stdout) == (0, ""), ran.output
-    assert "inputs/mel: what computed the spectrogram? use --preset librosa" in ran.stderr
+    assert "inputs/mel: which library computed the spectrogram? Use --preset librosa" in ran.stderr
     assert f"Then: heimdall model check {bare} --contract {out}" in ran.stderr
     checked = run("check", bare, "--contract", out)
     assert checked.exit_code == 1
@@ -407,7 +407,7 @@ def test_version_registered_directly_in_mlflow_can_be_imported(
     assert f"heimdall model register models:/{name}/1" in run("check", f"models:/{name}/1").stdout
     client.set_model_version_tag(name, "1", "heimdall.digest", file_digest(outside))
     ran = run("check", f"models:/{name}/1", "--max-batch", 2)
-    assert (ran.exit_code, "has its weights in other files: a worker refuses it" in ran.stdout) == (1, True)
+    assert (ran.exit_code, "has its weights in other files, so workers reject it" in ran.stdout) == (1, True)
     client.delete_model_version_tag(name, "1", "heimdall.digest")
     for source in (
         f"models:/{name}/1",
@@ -449,7 +449,7 @@ def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path
     ran = run("golden", DEMO, SCENE, "-o", first)
     assert ran.exit_code == 0, ran.output
     assert "scene.sigmf-meta: position [" in ran.stderr
-    assert "not that training did" in ran.stderr
+    assert "cannot reveal a mismatch with training" in ran.stderr
     vector = json.loads(first.read_text())["golden"]
     assert (len(vector), set(vector[0]["expected"])) == (1, {"position", "cholesky"})
     ran = run("golden", DEMO, SCENE, "--contract", first, "--add", "-o", both)
@@ -458,7 +458,7 @@ def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path
     assert golden == 2 * vector
     ran = run("check", DEMO, "--contract", both, "--max-batch", 2)
     assert ran.exit_code == 0, ran.output
-    assert re.search(r"golden\[1\]: largest deviation is 0 % of the tolerance", ran.stdout)
+    assert re.search(r"golden\[1\]: the largest deviation is 0 % of the tolerance", ran.stdout)
 
 
 def test_golden_command_compares_the_model_with_training_outputs(run: Run, tmp_path: Path) -> None:
@@ -473,12 +473,12 @@ def test_golden_command_compares_the_model_with_training_outputs(run: Run, tmp_p
     ran = run("golden", DEMO, SCENE, "--expected", right)
     assert ran.exit_code == 0, ran.output
     assert set(json.loads(ran.stdout)["golden"][0]["expected"]) == {"position"}
-    assert "not that training did" not in ran.stderr
+    assert "cannot reveal a mismatch with training" not in ran.stderr
     ran = run("golden", DEMO, SCENE, "--expected", wrong)
     assert ran.exit_code == 1
-    assert re.search(r"the model is at \d+ times the tolerance", ran.stderr)
+    assert re.search(r"the model's deviation is \d+ times the tolerance", ran.stderr)
     wrong.write_text(json.dumps([{"nothing": [1]}]))
-    assert "are not among the contract's outputs" in run("golden", DEMO, SCENE, "--expected", wrong).stderr
+    assert "are unknown; the contract's outputs are" in run("golden", DEMO, SCENE, "--expected", wrong).stderr
 
 
 def test_golden_vector_is_cut_to_the_requested_length(run: Run, model: Path, tmp_path: Path) -> None:
@@ -635,7 +635,7 @@ def test_register_command_warns_if_the_new_version_has_stricter_input_requiremen
     run("register", write_model(tmp_path / "first.onnx"), "--no-check", "--alias", "production")
     ran = run("register", write_model(tmp_path / "strict.onnx", min_samples=1024), "--no-check", "--alias", alias)
     assert ran.exit_code == 0, ran.output
-    assert ran.stdout.index("version 2 refuses jobs with a length below 1024") < ran.stdout.index(f"The alias {alias}")
+    assert ran.stdout.index("version 2 rejects jobs with a length below 1024") < ran.stdout.index(f"The alias {alias}")
     assert Registry(tracking_uri, name).view().aliases[alias] == "2"
 
 
@@ -651,7 +651,7 @@ def test_list_command_shows_registered_versions_without_a_broker(run, model, tra
     listing = json.loads(run("list", "--json").stdout)
     rows = [[row[key] for key in ("version", "role", "training_run_id", "verdict")] for row in listing["versions"]]
     assert rows == [["2", "canary", None, "rolled back"], ["1", "production", "run-1", None]]
-    assert listing["warnings"][0].startswith("there are no figures")
+    assert listing["warnings"][0].startswith("no statistics are available")
     assert "rolled back: [red]drifts\\u001b[2J" in run("list").stdout
 
 
@@ -685,7 +685,7 @@ def test_evaluate_takes_the_addresses_and_contracts_of_the_model_commands(
         (("--model", f"models:/{name}/1", "--tracking-uri", "mlflow:5000"), "--tracking-uri must"),
         (("--model", model, "--contract", tmp_path / "none.json"), "none.json: No such file"),
         (("--model", "builtin", "--contract", wider), "the graph has no input"),
-        (("--contract", wider), "--contract does not apply without --model"),
+        (("--contract", wider), "--contract cannot be used without --model"),
     ):
         refused = evaluate(*arguments)
         assert (refused.exit_code, words in refused.stderr) == (2, True), refused.output

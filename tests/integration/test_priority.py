@@ -74,11 +74,11 @@ async def has_priorities(amqp_url):
 async def test_users_are_told_if_the_broker_has_no_priorities(own_station):
     """`up`, `make load` and `doctor` say so on RabbitMQ 3, and only there."""
     is_missing = not await has_priorities(own_station.amqp_url)
-    assert ("only from RabbitMQ 4" in (await priority_note(own_station.amqp_url) or "")) == is_missing
+    assert ("only in RabbitMQ 4" in (await priority_note(own_station.amqp_url) or "")) == is_missing
     environment = {"HEIMDALL_AMQP_URL": own_station.amqp_url}
     ran = await asyncio.to_thread(CliRunner().invoke, app, ["doctor", "--only", "rabbitmq", "--json"], env=environment)
     assert ran.exit_code == 0, ran.output
-    assert ("only from RabbitMQ 4" in ran.stdout) == is_missing
+    assert ("only in RabbitMQ 4" in ran.stdout) == is_missing
 
 
 @pytest.mark.usefixtures("slow_model")

@@ -117,7 +117,7 @@ async def test_windows_are_resampled_to_the_rate_the_worker_requests(
     )
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE)
     assert ran.exit_code == 0, ran.output
-    assert "the model takes 48000 S/s, not 10000" in ran.stderr
+    assert "resampling to 48000 S/s, which the model needs (the recording has 10000)" in ran.stderr
     await until(lambda: len(worker.jobs) > 10)  # Confirmed jobs may not be delivered yet.
     refused, *others = worker.jobs
     assert len(others) == 10
@@ -352,7 +352,7 @@ async def test_publish_command_fails_if_the_recording_is_shorter_than_one_window
     """A recording shorter than a window gives a message and an error code."""
     ran = await publish(drive, "--window-ms", 5000, "--rate", RATE)
     assert ran.exit_code == 1, ran.output
-    assert "the last 2 s do not fill a window" in ran.stderr
+    assert "the last 2 s, which do not fill a window" in ran.stderr
     assert "warning: partial windows left out: 1;" in ran.stderr
     assert "nothing published" in ran.stderr
     assert worker.jobs == []
@@ -375,4 +375,4 @@ async def test_folder_publish_skips_dataset_files_and_unknown_formats(
     ran = await publish(tmp_path)
     assert ran.exit_code == 0, ran.output
     assert [job.body for job in worker.jobs] == [b"\x40" * 4096]
-    assert "1 file(s) ignored, as their names are not those of recordings: notes.txt" in ran.stderr
+    assert "1 file(s) ignored, because their names match no known recording format: notes.txt" in ran.stderr

@@ -81,7 +81,7 @@ def test_locate_and_doctor_use_the_routing_key_option(station, recording):
     table = ("--arrivals", CORPUS / "sources.csv", "--receivers", CORPUS / "receivers.csv", "--time-sigma", "30ns")
     assert "localize.uhf" in run(station, "locate", *table, "--routing-key", "localize.uhf", "--timeout", 2).output
     local = run(station, "locate", recording, "--local", "--routing-key", KEY)
-    assert (local.exit_code, "--routing-key does not apply" in local.output) == (2, True)
+    assert (local.exit_code, "--routing-key cannot be used" in local.output) == (2, True)
 
 
 @pytest.mark.slow
@@ -111,5 +111,5 @@ def test_local_client_records_its_routing_key():
     with heimdall.BlockingClient(local) as client:
         client.publish(CAPTURE)
     assert [job.routing_key for job in local.jobs] == [KEY]
-    with pytest.raises(heimdall.CaptureError, match="routing_key does not apply"):
+    with pytest.raises(heimdall.CaptureError, match="routing_key cannot be combined"):
         heimdall.BlockingClient(local, routing_key="localize.uhf")

@@ -129,9 +129,9 @@ async def test_connection_errors_list_every_node_and_omit_the_password(own_stati
     """If all nodes fail, client and worker report each node's error and omit the password."""
     live = URL(own_station.amqp_url).with_password(SECRET)
     urls = behind(NOBODY, str(live))
-    with pytest.raises(heimdall.BrokerUnreachable, match=f"{NOBODY}: .*refused the login") as raised:
+    with pytest.raises(heimdall.BrokerUnreachable, match=f"{NOBODY}: .*rejected the credentials") as raised:
         await heimdall.HeimdallClient(urls, connect_timeout=2).__aenter__()
-    with pytest.raises(heimdall.BrokerUnreachable, match="refused the login") as refused:
+    with pytest.raises(heimdall.BrokerUnreachable, match="rejected the credentials") as refused:
         await heimdall.HeimdallClient(f"{live} {live}").__aenter__()
     async with running_service(own_station, ready=False, amqp_url=urls) as worker:
         (line, *_) = await until(lambda: worker.logged("broker.unavailable"))

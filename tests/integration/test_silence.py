@@ -177,14 +177,14 @@ async def test_the_timeout_of_a_call_governs_reconnecting(amqp_url, comes_back):
     proxy = Outage(amqp_url)
     async with fake_worker(amqp_url), proxy.running() as url, heimdall.HeimdallClient(url) as client:
         connection = client._connection
-        assert isinstance(connection._timeout, FirstConnection)
-        connection._timeout = FirstConnection(0.05)
+        assert isinstance(connection.timeout, FirstConnection)
+        connection.timeout = FirstConnection(0.05)
         proxy.is_down = True
         proxy.cut()
         call = asyncio.create_task(client.locate(capture(), timeout=PATIENCE_S if comes_back else 2))
         await until(lambda: connection._failure)
         if comes_back:
-            connection._timeout, proxy.is_down = FirstConnection(PATIENCE_S), False
+            connection.timeout, proxy.is_down = FirstConnection(PATIENCE_S), False
             assert (await call).position
         else:
             with pytest.raises(heimdall.BrokerUnreachable, match="gave up after 2 s"):
@@ -195,7 +195,7 @@ async def test_explicit_connect_timeout_still_limits_reconnecting(amqp_url):
     """A program that sets `connect_timeout` learns of an outage after that time."""
     proxy = Outage(amqp_url)
     async with proxy.running() as url, heimdall.HeimdallClient(url, connect_timeout=10) as client:
-        client._connection._timeout /= 200
+        client._connection.timeout /= 200
         proxy.is_down = True
         proxy.cut()
         async with asyncio.timeout(PATIENCE_S):

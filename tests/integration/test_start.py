@@ -64,7 +64,7 @@ def test_misspelt_variable_warns_and_busy_port_is_fatal(taken: str) -> None:
     assert (warning["event"], warning["level"]) == ("settings.unknown", "warning")
     assert (warning["variable"], warning["resembles"]) == ("HEIMDALL_PREFETCH", "HEIMDALL_PREFETCH_COUNT")
     assert (refusal["event"], refusal["level"], done.returncode) == ("settings.refused", "critical", 2)
-    assert f"HEIMDALL_HTTP_HOST '127.0.0.1', HEIMDALL_HTTP_PORT {taken}: " in refusal["error"]
+    assert f"HEIMDALL_HTTP_HOST '127.0.0.1', HEIMDALL_HTTP_PORT {taken} (" in refusal["error"]
 
 
 @pytest.mark.slow

@@ -27,11 +27,11 @@ EXPECTED = {
     ("RabbitMQ", "wrong CA"): "self-signed certificate in certificate chain",
     ("RabbitMQ", "wrong host name"): "certificate is not valid for '127.0.0.1'",
     ("RabbitMQ", "plaintext server"): "[SSL: WRONG_VERSION_NUMBER]",
-    ("RabbitMQ", "plaintext client"): "does this port require TLS?",
-    ("Redis", "wrong CA"): "its certificate is not signed by a trusted authority",
-    ("Redis", "wrong host name"): "its certificate is for another host",
-    ("Redis", "plaintext server"): "is this a TLS port?",
-    ("Redis", "plaintext client"): "does this port require TLS?",
+    ("RabbitMQ", "plaintext client"): "if this port requires TLS",
+    ("Redis", "wrong CA"): "the server's certificate is not signed by a trusted authority",
+    ("Redis", "wrong host name"): "the server's certificate is for another host",
+    ("Redis", "plaintext server"): "TLS port",
+    ("Redis", "plaintext client"): "if this port requires TLS",
 }
 
 

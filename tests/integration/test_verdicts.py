@@ -117,7 +117,9 @@ async def test_beacons_keep_a_canary_that_corrects_production(own_station, tmp_p
     await operator.locate(300, beacons=True)
     await operator.reached("compared_count", SAMPLES)
     await operator.reached("truth_count", 300)
-    assert "the beacons overrule this" in await operator.run("model judge 3", None)
+    assert "ignored, because the beacons show that this version is accurate" in await operator.run(
+        "model judge 3", None
+    )
     assert await operator.objections() == {}
 
 
@@ -141,4 +143,4 @@ async def test_the_builtin_model_passes_as_a_canary_of_the_example_network(own_s
     await operator.locate(300)
     await operator.reached("compared_count", SAMPLES)
     assert await operator.objections() == {}
-    assert "is production" in await operator.run("model judge 2", 2)
+    assert "is the production version" in await operator.run("model judge 2", 2)

@@ -148,7 +148,7 @@ async def test_locate_gives_the_same_fix_for_every_input_and_output_type(run, sc
     """Every combination works both locally and through the queue."""
     ran = await run(f"locate {where} {asking(output, scene)} {LOCATE[way]}")
     if way == "uplinks" and scene.in_metres:
-        assert (ran.exit_code, "JSON has places on Earth" in ran.stderr) == (2, True)
+        assert (ran.exit_code, "uplinks have latitudes and longitudes" in ran.stderr) == (2, True)
     else:
         check_output(output, ran, scene)
 
@@ -187,7 +187,7 @@ async def test_warning_is_shown_when_several_sources_share_one_session(run, scen
     for options, is_said in (("--session hall", True), ("", False), ("--session hall --local", False)):
         ran = await run(f"locate --json {options} {STAMPS} two.csv")
         assert {json.loads(line)["source"] for line in ran.stdout.splitlines()} == {"van", "bus"}
-        assert ("because of --session" in ran.stderr) == is_said
+        assert ("--session gives all these sources the same label" in ran.stderr) == is_said
 
 
 def loaded():
@@ -293,7 +293,7 @@ async def test_ground_truth_is_sent_with_every_input_type(run, scene, way, truth
     line = f"publish {PUBLISH[way]}" if way in PUBLISH else f"locate --timeout=120 {LOCATE[way]}"
     ran = await run(f"{line} --truth {scene.mark.removeprefix('Van=')}")
     if way.endswith("all"):
-        assert (ran.exit_code, "--truth does not apply with --all" in ran.stderr, await truths()) == (2, True, [])
+        assert (ran.exit_code, "--truth cannot be used with --all" in ran.stderr, await truths()) == (2, True, [])
     else:
         check_truths(await truths(), scene)
 
@@ -318,7 +318,7 @@ async def test_python_client_sends_ground_truth(scene, shared_station, truths):
             await client.publish_many([job], truth=scene.truth)
             check_truths(await truths(), scene)
             assert (told.position, told.input_digest) == (plain.position, plain.input_digest)
-    with pytest.raises(heimdall.CaptureError, match="truth is the place of one transmitter"):
+    with pytest.raises(heimdall.CaptureError, match="is the position of a single transmitter"):
         heimdall.locate_all(loaded(), truth=scene.truth)
 
 
@@ -450,7 +450,7 @@ def test_option_without_effect_is_reported(rule, tmp_path, monkeypatch):
             beside = [word for conflicting in rule.not_with.split()[:1] for word in typed(conflicting)]
             stopping = ["--json", "--csv"] if "--csv" in options else []
             ran = CliRunner().invoke(app, [name, *needed.get(name, []), *typed(option), *beside, *stopping])
-            said = f"{option} has no effect" if rule.is_harmless else f"heimdall: {option} does not apply"
+            said = f"{option} has no effect" if rule.is_harmless else f"heimdall: {option} cannot be used"
             assert (ran.exit_code, said in ran.stderr) == (2, True), ran.output
 
 

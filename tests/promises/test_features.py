@@ -48,7 +48,7 @@ def test_golden_vector_from_an_older_release_passes_if_its_fix_matches(stored_mo
     """An old golden vector passes if the fix agrees, even when raw outputs differ, and `model check` says so."""
     model = stored_model()
     ran = heimdall(f"model check {model} --contract {model.with_name('contract.json')} --max-batch 1 --json")
-    assert (ran.exit_code, "judged by its fix" in ran.stdout) == (0, True), ran.output
+    assert (ran.exit_code, "the fixes are compared instead" in ran.stdout) == (0, True), ran.output
 
 
 def test_new_golden_vector_records_the_features_version(stored_model):

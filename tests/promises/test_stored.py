@@ -273,5 +273,5 @@ def test_files_from_a_newer_release_are_rejected_with_a_clear_error(tmp_path):
     with pytest.raises(CaptureError, match="format version 2"):
         read_report(tmp_path / "report.json")
     (tmp_path / "journal").write_text('{"format": "heimdall publish journal 3"}\n')
-    with pytest.raises(CaptureError, match="a later release wrote it"):
+    with pytest.raises(CaptureError, match="written by a later release"):
         Journal(tmp_path / "journal")

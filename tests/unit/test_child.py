@@ -48,7 +48,7 @@ def test_child_messages_are_unaffected_by_other_output():
         ("os.kill(os.getpid(), signal.SIGSEGV)", "crashes the process that runs it (SIGSEGV)"),
         ("import atexit; atexit.register(os.abort)", "crashes the process that runs it (SIGABRT)"),
         ("sys.exit('bad luck')", "ends its process with code 1: bad luck"),
-        ("os._exit(0)", "ends its process without a verdict"),
+        ("os._exit(0)", "ends its process without reporting a result"),
         (f"bytearray({1024 * MIB})", "needs more than 512 MiB of memory"),
     ],
 )
@@ -65,7 +65,7 @@ def test_child_is_killed_at_its_time_limit(monkeypatch, code, share, death):
     """A busy loop hits the CPU time limit, and an endless wait hits the wall-clock limit."""
     monkeypatch.setattr(child, "_SHARE", share)
     before = psutil.Process().children()
-    assert run(code, ChildLimits(0.1, LIMITS.data_bytes)).death == f"does not end {death}"
+    assert run(code, ChildLimits(0.1, LIMITS.data_bytes)).death == f"does not finish {death}"
     assert set(psutil.Process().children()) <= set(before)
 
 
@@ -83,7 +83,7 @@ def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
 @pytest.mark.parametrize("end", [lambda _: end_all(), lambda line: os.kill(line["pid"], signal.SIGTERM)])
 def test_child_killed_from_outside_raises_unavailable(end):
     """A worker shutdown or an external SIGTERM is not blamed on the child's task."""
-    with pytest.raises(Unavailable, match="killed from outside"):
+    with pytest.raises(Unavailable, match="was killed"):
         run(WAITS, on_line=end)
 
 

@@ -139,10 +139,10 @@ def test_redis_database_number_is_optional(url):
     [
         ("redis://h/abc", "must end in a database number"),
         ("redis://h/0/1", "must end in a database number"),
-        ("redis://h/0?foo=bar", r"its parameters \(foo\)"),
-        ("redis://h/?db=x", r"its parameters \(db\)"),
-        ("redis://h/0?retry=x", r"its parameters \(retry\)"),
-        ("redis://h/0?ssl_check_hostname=true", r"its parameters \(ssl_check_hostname\)"),
+        ("redis://h/0?foo=bar", r"does not accept \(foo\)"),
+        ("redis://h/?db=x", r"does not accept \(db\)"),
+        ("redis://h/0?retry=x", r"does not accept \(retry\)"),
+        ("redis://h/0?ssl_check_hostname=true", r"does not accept \(ssl_check_hostname\)"),
     ],
 )
 def test_unusable_redis_url_is_rejected(url, message):
@@ -208,7 +208,7 @@ def test_prefetch_must_cover_four_batches():
     A smaller prefetch would leave pipeline stages idle. The error gives both numbers.
     """
     Settings(prefetch_count=128, max_batch_size=32)
-    assert "HEIMDALL_PREFETCH_COUNT 127 is less than 4 x HEIMDALL_MAX_BATCH_SIZE 32" in str(
+    assert "HEIMDALL_PREFETCH_COUNT (127) must be at least 4 x HEIMDALL_MAX_BATCH_SIZE (32)" in str(
         refusal(prefetch_count=127, max_batch_size=32)
     )
 
@@ -217,7 +217,7 @@ def test_prefetched_jobs_must_fit_the_memory_budget():
     """The budget must hold the prefetched bodies and one decoded batch, to the byte."""
     fits = {"prefetch_count": 128, "max_body_bytes": 2**20, "memory_budget_bytes": 2**28}
     Settings(**fits)
-    assert "over HEIMDALL_MEMORY_BUDGET_BYTES" in str(refusal(**fits | {"max_body_bytes": 2**20 + 1}))
+    assert "but must be at least" in str(refusal(**fits | {"max_body_bytes": 2**20 + 1}))
 
 
 @pytest.mark.parametrize(
@@ -313,7 +313,7 @@ def test_kubernetes_service_address_in_redis_port_is_ignored(monkeypatch):
         ({"RABBITMQ_URL": "http://h"}, "RABBITMQ_URL: must start with amqp://"),
         ({"REDIS_HOST": "h", "REDIS_DB": "x"}, "REDIS_HOST, REDIS_DB: must end in a database number"),
         ({"RABBITMQ_URL": "amqp://h", "heimdall_amqp_url": "http://h"}, "HEIMDALL_AMQP_URL: must start with amqp://"),
-        ({"HEIMDALL_PREFETCH_COUNT": "1"}, "HEIMDALL_PREFETCH_COUNT 1 is less"),
+        ({"HEIMDALL_PREFETCH_COUNT": "1"}, "HEIMDALL_PREFETCH_COUNT (1) must be at least"),
     ],
 )
 def test_error_names_the_variable_that_was_set(monkeypatch, variables, message):

@@ -189,7 +189,7 @@ def test_it_works_in_a_spawned_process_and_its_errors_return():
 def test_input_that_a_worker_would_refuse_is_refused_with_the_reason():
     """Each error says what is wrong with the capture or the position."""
     preprocess, capture = heimdall.Preprocessor(contract(inputs={"mel": mel_input(frames=None)})), simulated()
-    with pytest.raises(heimdall.LocalizationError, match="the model takes 48000 Hz"):
+    with pytest.raises(heimdall.LocalizationError, match="the model needs a sample rate of 48000 Hz"):
         preprocess(replace(capture, sample_rate=50_000))
     with pytest.raises(heimdall.CaptureError, match="several windows"):
         preprocess(replace(capture, windows=windows((0, 500), (500, 500))))

@@ -34,7 +34,7 @@ def test_disabling_certificate_verification_is_rejected(query: str) -> None:
 
     These include `no_verify_ssl=false`, which disables verification despite its value.
     """
-    with pytest.raises(ValueError, match=f"^{query.partition('=')[0]} would trust any server"):
+    with pytest.raises(ValueError, match=f"^{query.partition('=')[0]} turns off certificate verification"):
         check_url(f"amqps://u:p@host/?{query}")
 
 

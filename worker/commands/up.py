@@ -121,7 +121,11 @@ def _checked(model: str | None) -> Path | None:
 
     if read_onnx(Path(model)).external:
         remedy = "start without --model, and use `heimdall model register`"
-        raise error_exit("up", f"--model {model}: its weights are in other files: {remedy}", ExitCode.USAGE)
+        raise error_exit(
+            "up",
+            f"--model {model}: the model's weights are in separate files, which --model does not support: {remedy}",
+            ExitCode.USAGE,
+        )
     return Path(model)
 
 

@@ -355,18 +355,22 @@ class Settings(BaseSettings):
     def _fits(self) -> Self:
         if self.prefetch_count < _BATCHES_PREFETCHED * self.max_batch_size:
             raise ValueError(
-                f"HEIMDALL_PREFETCH_COUNT {self.prefetch_count} is less than {_BATCHES_PREFETCHED} x "
-                f"HEIMDALL_MAX_BATCH_SIZE {self.max_batch_size}, which is too few jobs to keep the worker busy: raise "
-                "the prefetch count, or lower the batch size"
+                f"HEIMDALL_PREFETCH_COUNT ({self.prefetch_count}) must be at least {_BATCHES_PREFETCHED} x "
+                f"HEIMDALL_MAX_BATCH_SIZE ({self.max_batch_size}) to keep the worker busy: raise the prefetch count, "
+                "or lower the batch size"
             )
         held = (self.prefetch_count + _DECODED * self.max_batch_size) * self.max_body_bytes
         fetched = (1 + _DECODED) * self.claim_memory_bytes if self.claim_sources else 0
         if held + fetched > self.memory_budget_bytes:
-            more = f" and {1 + _DECODED} x HEIMDALL_CLAIM_MEMORY_BYTES {fetched} bytes" if fetched else ""
+            more = (
+                f", and claim checks need {1 + _DECODED} x HEIMDALL_CLAIM_MEMORY_BYTES = {fetched} bytes"
+                if fetched
+                else ""
+            )
             raise ValueError(
-                f"HEIMDALL_MEMORY_BUDGET_BYTES {self.memory_budget_bytes} is too small for these settings: raise it, "
-                f"or lower one of the others. Jobs in progress can take (HEIMDALL_PREFETCH_COUNT + {_DECODED} x "
-                f"HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES = {held} bytes{more}"
+                f"HEIMDALL_MEMORY_BUDGET_BYTES is {self.memory_budget_bytes}, but must be at least {held + fetched}. "
+                "Raise it, or lower one of the following settings. Jobs in progress need (HEIMDALL_PREFETCH_COUNT + "
+                f"{_DECODED} x HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES = {held} bytes{more}"
             )
         return self
 

@@ -116,7 +116,7 @@ def _file_error(url: str, error: OSError) -> Exception:
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
         return ClaimRefused(f"{url} has a symbolic link in its path, or a file in place of a folder")
     if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENAMETOOLONG):
-        return ClaimMissing(f"{url} does not exist, or this worker may not read it")
+        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it")
     return ClaimUnavailable(f"{url}: {error.strerror}")
 
 
@@ -177,7 +177,7 @@ def _s3_error(url: str, error: Exception) -> Exception:
     response = getattr(error, "response", None)
     code = str(response["Error"].get("Code", "")) if isinstance(response, dict) and "Error" in response else ""
     if code in _NOT_THERE:
-        return ClaimMissing(f"{url} does not exist, or this worker may not read it ({code})")
+        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it ({code})")
     return ClaimUnavailable(f"{url}: the store failed: {type(error).__name__} {error}"[:500])
 
 

@@ -53,8 +53,8 @@ def count_processes(settings: Settings) -> int:
     needed = count * settings.memory_budget_bytes + BASE_BYTES
     if count > 1 and needed > limit:
         raise SettingRefused(
-            f"HEIMDALL_PROCESSES {count} x HEIMDALL_MEMORY_BUDGET_BYTES {settings.memory_budget_bytes}, plus the "
-            f"worker's own memory, is {needed} bytes; only {limit} are available: lower one of these settings"
+            f"the worker would need {needed} bytes of memory, but only {limit} are available: lower "
+            f"HEIMDALL_PROCESSES ({count}) or HEIMDALL_MEMORY_BUDGET_BYTES ({settings.memory_budget_bytes})"
         )
     if count > (cores := usable_cores()):
         log.warning("processes.more_than_cores", processes=count, cores=cores)

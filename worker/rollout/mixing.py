@@ -100,10 +100,10 @@ def _compare(model: Model, alone: Outputs, batched: Outputs, size: int) -> None:
         excess = np.abs(got - expected) / _tolerance(model, name, expected)
         if not np.all(excess <= 1.0):  # NaN must fail, too.
             raise ModelRejected(
-                f"the model mixes the items of a batch: output {name!r} of a golden vector's item is "
-                f"{expected.ravel()[:3].tolist()} alone and {got.ravel()[:3].tolist()} in a batch of {size}. Export "
-                "it in eval mode with a dynamic batch axis, and avoid dynamic quantisation and reshapes to a fixed "
-                "batch size. Alternatively, set max_batch to 1 in its contract"
+                f"the model mixes the items of a batch: for the same input, its output {name!r} is "
+                f"{expected.ravel()[:3].tolist()} alone, but {got.ravel()[:3].tolist()} in a batch of {size}. Export "
+                "it in eval mode with a dynamic batch axis, avoid reshapes to a fixed batch size, and use static "
+                "instead of dynamic quantisation. Alternatively, set max_batch to 1 in its contract"
             )
 
 

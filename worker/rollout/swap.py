@@ -349,7 +349,10 @@ class Swapper:
             await self._installer.install_last_known()  # After a quick restart, serve what running workers serve.
         plan = plan_rollout(self.failures.marked(view))
         if expect is not None and plan.primary.version != expect:
-            raise ModelRejected(f"the registry names version {plan.primary.version} for production, not {expect}")
+            raise ModelRejected(
+                f"the command expects version {expect} in production, but the registry names version "
+                f"{plan.primary.version}: promote the expected version first"
+            )
         before = self._models.current
         try:
             failed = await self._installer.install(plan)

@@ -122,4 +122,7 @@ class VersionSource:
                 raise
             except Exception as error:
                 log.exception("model.load_failed", version=record.version)
-                raise ModelRejected(f"loading failed unexpectedly: {type(error).__name__}: {error}") from error
+                raise ModelRejected(
+                    f"loading failed unexpectedly ({type(error).__name__}: {error}); test the version with `heimdall "
+                    "model check`"
+                ) from error

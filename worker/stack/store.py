@@ -152,7 +152,8 @@ class RedisProcess(SignalledProcess):
                 raise
             raise StartFailed(
                 f"{error.headline}; see {self._process.log}\nIf its data is damaged, as after a power cut or a full "
-                f"disk, move {self._home} aside. That loses the stored results, but no jobs, dead letters or models."
+                f"disk, rename the folder {self._home}, and start again. That loses the stored results, but no jobs, "
+                "dead letters or models."
             ) from error
 
     def stop(self) -> None:

@@ -31,7 +31,7 @@ RULES: Final = (
     ),
     Rule("locate", "--window-ms", "it applies only to IQ recordings", not_with="--arrivals"),
     Rule("locate", "--all", "it searches a band, which needs IQ recordings", not_with="--arrivals"),
-    Rule("locate", "--stationary", "it pools timestamps, and cannot improve a fix from IQ", needs="--arrivals"),
+    Rule("locate", "--stationary", "it applies only to timestamps, not to IQ recordings", needs="--arrivals"),
     Rule("locate", "--stationary", "tracks are for transmitters that move", not_with="--tracks"),
     Rule("locate", "--watch", "to follow a stream of timestamps, pipe it into --arrivals -", not_with="--arrivals"),
     Rule(
@@ -51,7 +51,7 @@ RULES: Final = (
     Rule(
         "locate",
         "--each-capture",
-        "that option uses only one capture of a recording",
+        "the latter uses only one capture of a recording",
         not_with="--capture --job-id --watch",
     ),
     Rule(
@@ -82,7 +82,7 @@ RULES: Final = (
     Rule(
         "locate publish",
         "--ci16 --ask",
-        "each emission is sent as a small job of its own",
+        "it applies only when whole recordings or windows are sent, but --all sends single emissions",
         not_with="--all",
         is_harmless=True,
     ),
@@ -103,7 +103,7 @@ RULES: Final = (
     Rule(
         "evaluate",
         "--contract",
-        "workers use the contract of the model version that they serve",
+        "without --model, workers locate, and they use their own model's contract",
         needs="--model --local",
     ),
     Rule("evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True),

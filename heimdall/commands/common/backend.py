@@ -58,7 +58,9 @@ class BackendOptions:
                 yield client
         except BrokerUnreachable as error:
             if self.url != DEFAULT_URL:
-                raise
+                if error.final:
+                    raise
+                raise BrokerUnreachable(f"{error}. To locate without a broker, give --local instead.") from None
             raise BrokerUnreachable(
                 f"{error}. No broker is configured: add --local to locate in this process, start the servers with "
                 "`heimdall up`, or name a broker with --amqp-url."

@@ -79,9 +79,9 @@ class ArrivalSpec:
             minimum = max(MIN_SEGMENT, int(2 * self.max_lag_s * sample_rate_hz))
             if segment < minimum:
                 return (
-                    f"max_offset_hz {self.max_offset_hz:g} is too large: at a sample rate of {sample_rate_hz:g} Hz, "
-                    f"it may be at most {_CYCLES * sample_rate_hz / minimum:.4g}. It limits a segment to {segment} "
-                    f"samples, but {minimum} are needed (at least {MIN_SEGMENT}, and twice max_lag_s)"
+                    f"max_offset_hz {self.max_offset_hz:g} is too large: with this max_lag_s and a sample rate of "
+                    f"{sample_rate_hz:g} Hz, it may be at most {_CYCLES * sample_rate_hz / minimum:.4g}. Lower "
+                    "max_offset_hz"
                 )
         return None
 
@@ -90,7 +90,10 @@ def refuse_bands(bands: Sequence[Band], sample_rate_hz: float) -> str | None:
     """Return an error message if a band extends beyond half the sample rate, otherwise None."""
     for low, high in bands:
         if low < -sample_rate_hz / 2 or high > sample_rate_hz / 2:
-            return f"the band [{low:g}, {high:g}] Hz lies beyond ±{sample_rate_hz / 2:g} Hz, half the sample rate"
+            return (
+                f"the band [{low:g}, {high:g}] Hz is outside the recorded range of ±{sample_rate_hz / 2:g} Hz around "
+                "the centre frequency"
+            )
     return None
 
 

@@ -109,8 +109,9 @@ def _check_band(sample_rate_hz: float, n_mels: int, fmin_hz: float, fmax_hz: flo
         raise ValueError(f"n_mels must be 1 or more, not {n_mels}")
     if not lowest_hz <= fmin_hz < fmax_hz <= sample_rate_hz / 2:
         raise ValueError(
-            f"the band {fmin_hz:g} to {fmax_hz:g} Hz must ascend and lie within {lowest_hz:g} to "
-            f"{sample_rate_hz / 2:g} Hz (sides {sides!r}, sample rate {sample_rate_hz:g} Hz)"
+            f"fmin and fmax are {fmin_hz:g} and {fmax_hz:g} Hz, but must be in ascending order, and within "
+            f"{lowest_hz:g} to {sample_rate_hz / 2:g} Hz (with sides {sides!r} and a sample rate of "
+            f"{sample_rate_hz:g} Hz)"
         )
 
 

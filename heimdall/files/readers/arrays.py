@@ -105,7 +105,10 @@ def open_npz(path: Path, options: ReadOptions) -> list[StoredCapture]:
     except Exception as error:  # See `open_npy`.
         raise _no(path, "archive of numpy arrays", error) from None
     if size > options.unpacked_bytes:
-        raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {options.unpacked_bytes}")
+        raise CaptureError(
+            f"{path}: the unpacked data has {size} bytes, but the limit is {options.unpacked_bytes}: unpack the file "
+            "first"
+        )
     return [_of(path, one_array(path, named), options)]
 
 

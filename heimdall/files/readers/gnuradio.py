@@ -111,7 +111,7 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
     captures = []
     for index, run in enumerate(runs):
         head = run[0]
-        file_or_option(title, "its header's datatype", head.datatype, option.DATATYPE, given_datatype(options))
+        file_or_option(title, "the datatype in its header", head.datatype, option.DATATYPE, given_datatype(options))
         extents = [(segment.first, segment.size - segment.size % segment.item_bytes) for segment in run]
         samples = Interleaved(data.select(extents), head.datatype, _channels(head, options, title))
         captures.append(

@@ -6,6 +6,8 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.samples import Bytes
+from heimdall.support import option
+from heimdall.support.message import Message
 
 WAVE: Final = (b"RIFF", b"RF64", b"BW64", b"RIFX")
 HDF5: Final = b"\x89HDF\r\n\x1a\n"
@@ -65,10 +67,12 @@ def refuse_container(data: Bytes, name: str) -> None:
     elif _is_vita49(data, ">") or _is_vita49(data, "<"):
         what = OTHERS[b"VRLP"]
     if what is not None:
-        raise CaptureError(f"{name}: it is {what}, not raw IQ: its header would be read as samples")
+        raise CaptureError(f"{name}: it is {what}, not raw IQ: extract the samples first")
     text = data.read(0, min(_TEXT_BYTES, data.size))
     if b"\n" in text and _TEXT.issuperset(text):
-        raise CaptureError(f"{name}: it is text, not raw IQ")
+        raise CaptureError(
+            Message(f"{name}: it is text, not raw IQ; for a table of times of arrival, use ", option.ARRIVALS)
+        )
 
 
 def is_gnuradio(data: Bytes) -> bool:

@@ -100,7 +100,7 @@ def _too_slow(title: str, rate: float) -> Message:
 def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
     """Yield an error message for each required parameter that is unknown."""
     if rate is None:
-        yield Message("its sample rate is unknown: give it, such as ", option.RATE.set_to(2.4e6, "2.4M"))
+        yield Message("its sample rate is unknown: give it, as in ", option.RATE.set_to(2.4e6, "2.4M"))
     if datatype is None:
         yield Message(
             "its datatype is unknown: give ",

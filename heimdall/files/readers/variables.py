@@ -212,7 +212,7 @@ def _reason(error: Exception) -> str:
 def _check_size(sizes: Iterable[int], limit: int) -> None:
     size = sum(sizes)
     if size > limit:
-        raise MemoryError(f"{size} bytes when unpacked; the limit is {limit}")
+        raise MemoryError(f"the unpacked data has {size} bytes, but the limit is {limit}")
 
 
 def _limit_resources(unpacked_bytes: int) -> None:

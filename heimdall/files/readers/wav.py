@@ -116,14 +116,17 @@ def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) ->
     chunk = next((candidate for candidate in found if candidate.name == b"fmt "), None)
     size = struct.calcsize(f"{order}{_FMT}")
     if chunk is None or chunk.size < size:
-        raise CaptureError(f"{title}: a WAV file without a complete `fmt ` chunk")
+        raise CaptureError(f"{title}: the WAV file is damaged: its `fmt ` chunk is missing or incomplete")
     tag, channels, rate, _, _, bits = struct.unpack(f"{order}{_FMT}", whole.read(chunk.first, size))
     if tag == _EXTENSIBLE and chunk.size >= _SUBFORMAT_AT + 2:
         (tag,) = struct.unpack(f"{order}H", whole.read(chunk.first + _SUBFORMAT_AT, 2))
     name = _TYPES.get((tag, bits))
     packed = bits == _PACKED_BITS
     if name is None or (packed and order == ">"):
-        raise CaptureError(f"{title}: a WAV file of format {tag} with {bits} bits; it must be PCM or floating point")
+        raise CaptureError(
+            f"{title}: the WAV format {tag} with {bits} bits is not supported: convert the file to PCM or floating "
+            "point"
+        )
     if channels == 0 or channels % 2:
         raise CaptureError(
             f"{title}: the file has {channels} channel(s), so it looks like audio; IQ needs two channels (I and Q) "

@@ -90,9 +90,12 @@ def _within_limit(path: Path, pieces: Iterator[bytes], limit: int) -> Iterator[b
         stated = 0 if size else _stated_size(piece)
         size += len(piece)
         if max(size, stated or 0) > limit:
-            raise CaptureError(f"{path}: at least {max(size, stated or 0)} bytes when unpacked; the limit is {limit}")
+            raise CaptureError(
+                f"{path}: the unpacked data has at least {max(size, stated or 0)} bytes, but the limit is {limit}: "
+                "unpack the archive first"
+            )
         if stated is None:
-            raise CaptureError(f"{path}: not a SigMF archive: it must unpack to a tar file; the limit is {limit} bytes")
+            raise CaptureError(f"{path}: not a SigMF archive: it does not contain a tar file")
         yield piece
 
 
@@ -116,7 +119,9 @@ def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
         if len(members) > _MAX_MEMBERS:
             raise CaptureError(f"{path}: the archive contains more than {_MAX_MEMBERS} files")
         if (size := sum(member.file_size for member in members)) > limit:
-            raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {limit}")
+            raise CaptureError(
+                f"{path}: the unpacked data has {size} bytes, but the limit is {limit}: unpack the archive first"
+            )
         spool = Spool()
         for member in members:
             if member.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:  # Others ignore the size.

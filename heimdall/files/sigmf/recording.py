@@ -368,7 +368,7 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
     if isinstance(expected, str) and digest == expected.strip().lower():
         return None
     what = data.path if isinstance(data, FileBytes) else "the dataset"
-    wrong = f"{where}: {what} does not match it: the file was changed or damaged"
+    wrong = f"{where}: the stored hash does not match {what}, so that file was changed or damaged"
     if verify:
         raise CaptureError(wrong)
     return wrong

@@ -26,11 +26,14 @@ class Statistics(Document):
         unknown = sorted(set(self.names) - set(STATISTICS))
         if unknown or len(set(self.names)) < len(self.names):
             raise ValueError(
-                f"names must be unique and chosen from {', '.join(STATISTICS)}, but are {unknown or self.names}"
+                f"the names {unknown or self.names} are unknown or repeated; choose from {', '.join(STATISTICS)}"
             )
         size = len(self.names)
         if len(self.mean) != size or [len(row) for row in self.precision] != [size] * size:
-            raise ValueError(f"with {size} names, mean must have {size} numbers, and precision {size} x {size}")
+            raise ValueError(
+                f"there are {size} names, so `mean` must have {size} numbers, and `precision` must be a {size} x "
+                f"{size} matrix"
+            )
         precision = np.array(self.precision)
         if np.abs(precision - precision.T).max() > _SYMMETRIC * np.abs(precision).max():
             raise ValueError("precision must be symmetric")

@@ -85,8 +85,8 @@ class Position(Document):
             raise ValueError(f"the frame {self.frame} needs the axes {sorted(expected)}, not {list(self.axes)}")
         if (self.frame == "wgs84_deg") != (self.origin is None):
             raise ValueError(
-                "the frames delta_deg and enu_m need an origin (a centroid or a fixed position), and wgs84_deg must "
-                "not have one"
+                f"the frame is {self.frame}: delta_deg and enu_m need an origin (a centroid or a fixed position), and "
+                "wgs84_deg must not have one"
             )
         if 0.0 in self.scale:
             raise ValueError("scale must not be 0, which would put every fix at the same position")
@@ -252,7 +252,9 @@ class ModelContract(Document):
             for name, bound in self.inputs.items():
                 relative = [c.name for c in getattr(bound, "columns", ()) if c.name in RELATIVE_COLUMNS]
                 if relative:
-                    raise ValueError(f"input {name}: columns {relative} are relative, so position needs an origin")
+                    raise ValueError(
+                        f"input {name}: the columns {relative} are relative to an origin, so set position/origin"
+                    )
         return self
 
     @model_validator(mode="after")
@@ -282,7 +284,10 @@ class ModelContract(Document):
     @model_validator(mode="after")
     def _signals_have_a_threshold(self) -> Self:
         if self.needs_signals and self.measurement.signal_above_db is None:
-            raise ValueError("a mask of signals and `signal_centroid` need measurement/signal_above_db")
+            raise ValueError(
+                "measurement/signal_above_db must be set, because the contract uses a mask of `signals` or the origin "
+                "`signal_centroid`"
+            )
         return self
 
     @model_validator(mode="after")
@@ -352,9 +357,9 @@ class ModelContract(Document):
         """Descriptions of the inputs and checks that require IQ. Empty if times of arrival are enough."""
         features = {bound.feature for bound in self.inputs.values()} & {"log_mel", "iq"}
         return [
-            *(f"the feature {feature}" for feature in sorted(features)),
-            *(f"the column {name}" for name in sorted(IQ_COLUMNS & self.column_names)),
-            *(f"the check {check.flag}" for check in self.checks if check.statistics),
+            *(f"its feature `{feature}`" for feature in sorted(features)),
+            *(f"its column `{name}`" for name in sorted(IQ_COLUMNS & self.column_names)),
+            *(f"its check `{check.flag}`" for check in self.checks if check.statistics),
             *(["telling which receivers have a signal"] if self.needs_signals else []),
         ]
 

@@ -58,7 +58,7 @@ class ReceiverSet(Document):
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         if self.min_present > self.set.max:
-            raise ValueError(f"min_present {self.min_present} is more than the {self.set.max} receivers of the set")
+            raise ValueError(f"min_present is {self.min_present}, but set/max allows only {self.set.max} receivers")
         return self
 
 

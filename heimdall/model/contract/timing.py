@@ -35,8 +35,12 @@ class Timing(Document):
             "may be off by 1 ppm of the centre frequency, at most 250 Hz."
         ),
     )
-    window: ArrivalWindow = Field("hann", description="Applies if nothing is auto.")
-    weighting: Weighting = Field("none", description="Applies if nothing is auto.")
+    window: ArrivalWindow = Field(
+        "hann", description="Window function of the correlation. Used only if no field of `timing` is `auto`."
+    )
+    weighting: Weighting = Field(
+        "none", description="Frequency weighting of the correlation. Used only if no field of `timing` is `auto`."
+    )
     false_alarm: float = Field(
         1e-4,
         gt=0,

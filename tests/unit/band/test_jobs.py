@@ -128,7 +128,7 @@ def test_exceeding_the_emission_limit_is_reported(monkeypatch):
     search = EmissionJobs(busy().capture, {})
     (piece,) = search.pieces()
     assert [job.emission.snr_db > 20 for job in piece] == [True, True]
-    assert "only the 2 strongest emissions" in search.notes[0]
+    assert "only the 2 strongest were located" in search.notes[0]
 
 
 def with_nan(capture):
@@ -146,9 +146,9 @@ def with_nan(capture):
             {},
             "at least 3 receivers",
         ),
-        (lambda capture: capture.part(0, 100), {}, "100 samples are too few"),
+        (lambda capture: capture.part(0, 100), {}, "overlap by only 100 samples"),
         (with_nan, {}, "rx2 contain NaN"),
-        (lambda capture: capture, {"session_id": "s"}, "a session is one transmitter's"),
+        (lambda capture: capture, {"session_id": "s"}, "a session id labels a single transmitter"),
         (lambda capture: capture, {"min_snr_db": float("nan")}, "number of decibels"),
     ],
 )

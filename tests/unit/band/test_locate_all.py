@@ -140,7 +140,7 @@ def test_finding_no_transmitter_is_not_an_error(tmp_path):
 def test_min_snr_option_requires_the_all_option(tmp_path):
     """`--min-snr` is rejected without `--all`, because it would have no effect."""
     ran = heimdall(tmp_path, busy().capture, "--min-snr=10")
-    assert (ran.exit_code, "--min-snr does not apply without --all" in ran.stderr) == (2, True)
+    assert (ran.exit_code, "--min-snr cannot be used without --all" in ran.stderr) == (2, True)
 
 
 def test_dcf77_recording_yields_exactly_one_transmitter():

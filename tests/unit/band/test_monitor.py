@@ -154,7 +154,7 @@ def test_restart_skips_processed_recordings_and_does_not_reuse_names(watch, tmp_
 def test_invalid_option_is_rejected_before_any_file_arrives(watch, tmp_path):
     """An option that would make every recording fail is rejected at start-up."""
     ran = watch(tmp_path, "--session=s")
-    assert (ran.exit_code, "a session is one transmitter's" in ran.stderr) == (2, True)
+    assert (ran.exit_code, "a session id labels a single transmitter" in ran.stderr) == (2, True)
 
 
 def test_dcf77_recording_yields_one_transmitter_and_an_html_report(watch, tmp_path):

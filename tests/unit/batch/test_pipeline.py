@@ -263,7 +263,7 @@ async def test_out_of_distribution_fixes_of_the_previous_version_are_no_evidence
     with capture_logs() as logs:
         await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 12, 4))), 60)
     assert [entry["reason"] for entry in logs if entry["event"] == "model.not_rolled_back"] == [
-        "version 7 locates 0 of the last 4"
+        "the previous version, 7, locates 0 of the last 4 failed samples"
     ]
     assert (len(line.settler.answered), line.failed) == (12, [])
     line.models.replace(Rollout(line.previous))
@@ -582,7 +582,7 @@ async def test_canary_failure_is_not_counted_if_the_production_model_finds_no_si
 @pytest.mark.parametrize(
     ("published_s", "delivered_s", "said"),
     [
-        (-15, 0, r"published 1\d+ s before.* the publisher's clock is that far behind"),
+        (-15, 0, r"published 1\d+ s before.* the publisher's clock is behind"),
         (None, 0, "the publisher's clock is behind"),
         (-2, 0, "published after its deadline"),
         (-15, -14, "ms before the job was computed$"),

@@ -129,7 +129,7 @@ async def test_a_canary_that_fails_is_rolled_back_once(desk):
     desk.canary(10, 1)
     await asyncio.sleep(0)
     assert desk.failed == [
-        ("2", "5 of its last 20 items failed where production did not; the last with inference_failed: NaN")
+        ("2", "5 of its last 20 items failed where production did not; the last error was inference_failed: NaN")
     ]
     assert desk.failures("2") == 6
 

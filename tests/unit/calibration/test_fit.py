@@ -86,7 +86,7 @@ def test_implausible_drift_is_rejected():
     """
     found = references([1e6, -1e6, 5e5, 0, 2e6], np.zeros(5), [0, 1])
     found[1].sent_ns["C"] -= 1e6
-    with pytest.raises(CaptureError, match=r"implausible drift, in ppm: C -1000; .* Lost samples"):
+    with pytest.raises(CaptureError, match=r"implausibly large: -1000 ppm at C\. .* lost samples"):
         fit_clocks(found)
 
 
@@ -96,9 +96,9 @@ def test_receivers_with_insufficient_references_are_not_calibrated():
     found += references([4e6, 2e6], [0, 0], [0, 5], names="DE") + references([1e6, 7e6], [0, 0], [3], names="AF")
     fitted = fit_clocks(found)
     assert [name for name, fit in fitted.items() if fit.clock] == ["A", "B", "C"]
-    assert "links it to the others" in fitted["D"].note
-    assert "two times" in fitted["F"].note
-    with pytest.raises(CaptureError, match="two times"):
+    assert "shares no reference with the other" in fitted["D"].note
+    assert "different times" in fitted["F"].note
+    with pytest.raises(CaptureError, match="different times"):
         fit_clocks(found[:1])
 
 
@@ -130,7 +130,7 @@ def test_job_is_corrected_only_within_the_calibration_validity_period():
     job = Arrivals(receivers=[arrival("A", 0, stamp_ns, time_error_ns=5), arrival("B", 1, stamp_ns)])
     errors_ns = [rx.time_error_ns for rx in Calibration({"A": CLOCK}).correct(job).receivers]
     assert errors_ns == [pytest.approx(2_015_005, abs=0.01), None]
-    with pytest.raises(CaptureError, match=r"calibration of A holds from 2026-03-04T12:00:00 to .* 70\.0 s outside"):
+    with pytest.raises(CaptureError, match=r"calibration of A is valid from 2026-03-04T12:00:00 to .* 70\.0 s outside"):
         Calibration({"A": CLOCK}).correct(Arrivals(receivers=[arrival("A", 0, NOON_NS + 100 * 10**9)]))
 
 

@@ -46,7 +46,7 @@ def test_locate_command_finds_the_target_using_the_table_from_the_calibrate_comm
     meta = tmp_path / "stream.sigmf-meta"
     meta.write_text(meta.read_text().replace("T12:00:00", "T12:10:00"))
     ran = heimdall("locate --local --receivers clocks.csv --start 0.5 --duration 0.1 stream.sigmf-meta")
-    assert (ran.exit_code, "s outside: calibrate" in ran.stderr) == (2, True)
+    assert (ran.exit_code, "s outside that period: calibrate" in ran.stderr) == (2, True)
 
 
 def test_fm_reference_calibrates_clocks_with_30_ppm_error():
@@ -82,18 +82,18 @@ def test_single_lost_sample_is_detected_by_comparing_drift_with_frequency_offset
     late[3] = np.roll(late[3], -1)
     clocks.write_stream(tmp_path / "stream", [*parts[:2], replace(parts[2], samples=late)])
     ran = heimdall(f"calibrate {AT} {PARTS} --out clocks.csv stream.sigmf-meta")
-    assert re.findall(r"drift of (\w+) is (-\d)", ran.stderr) in ([("rx4", "-4")], [("rx4", "-5")])
+    assert re.findall(r"(\w+) may have lost samples: .* by (-\d)", ran.stderr) in ([("rx4", "-4")], [("rx4", "-5")])
 
 
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        (PARTS, "give the place of the reference"),
-        (f"{AT} --part 0:0.1 --part 0.5:0.6 --part 1:1.1", "holds more than the reference"),
-        (f"{AT} --part 0.2:0.4", "no two receivers hear the same signal"),
-        (f"{AT} --part 0:0.001", "needs 4096 samples"),
+        (PARTS, "position is missing: give --at"),
+        (f"{AT} --part 0:0.1 --part 0.5:0.6 --part 1:1.1", "also contains another transmitter"),
+        (f"{AT} --part 0.2:0.4", "no two receivers detect the same signal"),
+        (f"{AT} --part 0:0.001", "needs at least 4096 samples"),
         (f"{AT} --part 1:0", "must be FROM:TO"),
-        ("--at 95,7", "on Earth"),
+        ("--at 95,7", "a latitude within ±90"),
     ],
 )
 def test_invalid_calibration_input_is_rejected_with_the_cause(heimdall, options, cause):

@@ -189,7 +189,7 @@ def test_error_for_wrapping_counters_suggests_the_counter_period_option():
     """Timestamps from a counter that wraps around are ambiguous, so the error suggests `--counter-period`."""
     found = references(*FREE, np.arange(0, 30, 0.15), noise_ns=0.15, names="ABC")
     wrapped = [replace(reference, time_ns=(reference.time_ns - NOON_NS) % 17_207_401_026) for reference in found]
-    with pytest.raises(CaptureError, match=r"do not fit: .* fall back by 17\.1 s.*--counter-period"):
+    with pytest.raises(CaptureError, match=r"do not fit: .* jump back by 17\.1 s.*--counter-period"):
         fit_clocks(wrapped, sigma_ns=0.15)
 
 
@@ -208,10 +208,10 @@ def test_reference_far_beyond_the_radio_horizon_is_rejected():
 @pytest.mark.parametrize(
     ("cells", "cause"),
     [
-        ({"clock_offset_ns": "1e999"}, "clock_offset_ns|no clock is off"),
-        ({"clock_offset_ns": "1e300"}, "no clock is off by 1e"),
-        ({"clock_drift_ppm": "-1000000"}, "no oscillator is off"),
-        ({"clock_format": "3"}, "reads up to 2"),
+        ({"clock_offset_ns": "1e999"}, "clock_offset_ns|a clock offset of"),
+        ({"clock_offset_ns": "1e300"}, "a clock offset of 1e"),
+        ({"clock_drift_ppm": "-1000000"}, "a clock drift of"),
+        ({"clock_format": "3"}, "reads only up to 2"),
         ({"clock_format": "2"}, "no clock_times_s"),
         ({"clock_times_s": "0 30", "clock_wander_ns": "0", "clock_sigma_ns": "1 1"}, "differ in length"),
         ({"clock_times_s": "0 9", "clock_wander_ns": "0 0", "clock_sigma_ns": "1 1"}, "ends before clock_until"),

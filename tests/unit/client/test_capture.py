@@ -36,7 +36,7 @@ def test_capture_metadata_is_valid_sigmf() -> None:
         ({"samples": np.ones(0, np.complex64)}, "no sample"),
         ({"samples": b"\0" * 7, "datatype": "ci16_le"}, "7 bytes"),
         ({"samples": b"\0" * 8, "datatype": "float"}, "unknown datatype"),
-        ({"receivers": [ROOF, ROOF]}, "2 receivers for 1 channels"),
+        ({"receivers": [ROOF, ROOF]}, "2 receiver.s. are given, but the samples have 1"),
         ({"sample_rate": 0.0}, "above zero"),
         ({"sample_rate": float("nan")}, "above zero"),
         ({"capture_time": "yesterday"}, "capture_time"),
@@ -50,7 +50,7 @@ def test_invalid_capture_arguments_are_rejected(changes: dict[str, object], mess
 
 def test_duplicate_receiver_ids_are_rejected() -> None:
     """Duplicate receiver ids are detected when the metadata is built, before the job is sent."""
-    with pytest.raises(CaptureError, match="share an id"):
+    with pytest.raises(CaptureError, match="have the same id"):
         capture(samples=np.ones((2, 10), np.complex64), receivers=[ROOF, ROOF]).metadata()
 
 

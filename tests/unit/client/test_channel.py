@@ -152,7 +152,7 @@ async def test_connecting_to_an_unresponsive_tls_server_times_out(
         accepting = Thread(target=accept, args=(listener,))
         accepting.start()
         url = URL(f"amqps://localhost:{listener.getsockname()[1]}/?cafile={tmp_path}/ca.crt")
-        with pytest.raises(BrokerUnreachable, match=r"within 1 s: it does not answer"):
+        with pytest.raises(BrokerUnreachable, match=r"within 1 s: the broker does not answer"):
             await connect(Nodes([url]), prepare, timeout=1)
         accepting.join()
     held[0].close()

@@ -117,7 +117,7 @@ def test_each_annotated_range_becomes_its_own_scene(tmp_path: Path) -> None:
     ("annotations", "message"),
     [
         ([], "no annotation with heimdall:truth; give it one such as"),
-        ([truth(), truth(GENOA)], "2 different labels"),
+        ([truth(), truth(GENOA)], "2 different ground truths"),
         ([truth({"type": "Point", "coordinates": [45.044, 97.672]})], "heimdall:truth"),
         ([truth({"type": "Polygon", "coordinates": []})], "heimdall:truth"),
     ],
@@ -135,7 +135,7 @@ def test_invalid_label_is_reported_with_the_file_name(
 def test_empty_or_missing_dataset_directory_is_rejected(tmp_path: Path) -> None:
     """The error explains that a dataset is a directory of SigMF recordings."""
     for path in (tmp_path, tmp_path / "nowhere"):
-        with pytest.raises(CaptureError, match="a dataset is a directory of SigMF recordings"):
+        with pytest.raises(CaptureError, match="give a folder of SigMF recordings"):
             find_labelled(path)
 
 

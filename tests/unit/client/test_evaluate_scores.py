@@ -145,11 +145,11 @@ def test_failure_condition_supports_every_comparison_operator(text: str, coverag
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("coverage90", "METRIC COMPARATOR NUMBER"),
-        ("coverage90<p90_m", "METRIC COMPARATOR NUMBER"),
-        ("coverage90<0.8; n>3", "METRIC COMPARATOR NUMBER"),
-        ("__import__('os')", "METRIC COMPARATOR NUMBER"),
-        ("coverage<0.8", "unknown metric 'coverage'; known are n, failed, median_m"),
+        ("coverage90", "compare a metric with a number"),
+        ("coverage90<p90_m", "compare a metric with a number"),
+        ("coverage90<0.8; n>3", "compare a metric with a number"),
+        ("__import__('os')", "compare a metric with a number"),
+        ("coverage<0.8", "unknown metric 'coverage'; the metrics are n, failed, median_m"),
     ],
 )
 def test_malformed_failure_condition_is_rejected(text: str, message: str) -> None:

@@ -149,8 +149,8 @@ def raw_files() -> str:
 def test_a_note_about_several_files_is_printed_once(receivers: str) -> None:
     """A note is printed once whether the files form a single job or one job each."""
     stderr = heimdall(f"locate --local {receivers} {raw_files()}").stderr
-    assert stderr.count("taken for cf32_le") == 1
-    assert "a.cf32, b.cf32, c.cf32: taken for cf32_le" in stderr
+    assert stderr.count("read as cf32_le") == 1
+    assert "a.cf32, b.cf32, c.cf32: read as cf32_le" in stderr
 
 
 def test_notes_are_printed_even_if_a_later_file_is_rejected() -> None:
@@ -158,7 +158,7 @@ def test_notes_are_printed_even_if_a_later_file_is_rejected() -> None:
     Path("empty.cf32").touch()
     ran = heimdall(f"locate --local {raw_files()} empty.cf32 --rx A=45,7")
     assert ran.exit_code == 2
-    assert ran.stderr.index("taken for cf32_le") < ran.stderr.index("empty.cf32: 0 bytes")
+    assert ran.stderr.index("read as cf32_le") < ran.stderr.index("empty.cf32: the file has only 0 bytes")
 
 
 def test_receivers_option_is_suggested_if_files_have_no_receiver_positions() -> None:
@@ -221,5 +221,5 @@ def test_missing_time_sigma_error_does_not_mention_positions():
     np.save("x.npy", np.full((3, 48_000), 0.1, np.complex64))
     ran = heimdall(f"locate --local --rate 48k {THREE} x.npy")
     assert "--time-sigma 100ns" in ran.output
-    assert "what to do: Correct or add what the error names" in ran.output
+    assert "what to do: Correct or add the receiver data" in ran.output
     assert "longitude" not in ran.output

@@ -83,7 +83,7 @@ def test_receivers_are_read_from_geojson(tmp_path: Path) -> None:
     ("entries", "message"),
     [
         ([], "at least one Point"),
-        ([feature([7.6, 45.0])], r"features\[0\]: give it an `id`"),
+        ([feature([7.6, 45.0])], r"features\[0\]: the feature has no name: give it an `id`"),
         ([feature([7.6, 145.0], id="a")], r"features\[0\].*longitude comes first"),
         (["a"], r"features\[0\]: it must be a GeoJSON Feature"),
         ([feature([7.6, 45.0], id="a", properties=["x"])], r"features\[0\].*its properties an object"),
@@ -109,7 +109,10 @@ def test_geojson_variants_written_by_gis_tools_are_accepted(tmp_path: Path, capl
             ("a", (7.6, 45.0, 0.0)),
             ("b", (7.9, 45.3)),
         ]
-    assert "features[0]: geometry: ignored: coordinates after longitude, latitude and altitude" in caplog.text
+    assert (
+        "features[0]: geometry: only longitude, latitude and altitude are used; further coordinates are ignored"
+        in caplog.text
+    )
 
 
 def test_ignored_calibration_properties_in_geojson_give_a_warning(
@@ -121,7 +124,7 @@ def test_ignored_calibration_properties_in_geojson_give_a_warning(
     """
     stated = {"clock_offset_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
     read_receivers(features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab")))
-    assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; only a CSV table") == 1
+    assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; these are read only from a CSV table") == 1
 
 
 def test_missing_and_malformed_geojson_files_give_different_errors(tmp_path: Path) -> None:

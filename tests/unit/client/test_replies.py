@@ -49,7 +49,7 @@ def test_problem_reply_raises_localization_error() -> None:
         (JSON_CONTENT_TYPE, b"{}", "not a valid LocalizationResult: .*: Field required"),
         (JSON_CONTENT_TYPE, b"\xff", "not a valid LocalizationResult"),
         (PROBLEM_CONTENT_TYPE, b"{}", "not a valid Problem"),
-        (JSON_CONTENT_TYPE, result("other").model_dump_json().encode(), "names job other"),
+        (JSON_CONTENT_TYPE, result("other").model_dump_json().encode(), "another job's id, other"),
     ],
 )
 def test_invalid_reply_raises_bad_reply(content_type: str | None, body: bytes, message: str) -> None:

@@ -42,8 +42,8 @@ def test_small_rate_value_is_read_as_windows_per_second() -> None:
     """A `--rate` below 1000 is too low to be a sample rate, so it keeps its old meaning of windows per second."""
     line = "publish iq.cu8 --window-ms 200 --rate 5 --sample-rate 1M"
     ran = CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "200", "--rate", "5"], env=NOBODY)
-    assert "--rate 5 is read as --windows-per-s 5" in ran.stderr
-    assert "give --rate, such as --rate 2.4M" in ran.stderr
+    assert "write --windows-per-s 5 instead" in ran.stderr
+    assert "give it, as in --rate 2.4M" in ran.stderr
     assert CliRunner().invoke(app, [*line.split()[:-2], "--rate", "1M", "--rx", "A"], env=NOBODY).exit_code == 2
 
 

@@ -46,7 +46,7 @@ def test_demo_runs_locally_if_servers_are_not_installed(demo, monkeypatch):
     failing_servers(monkeypatch, MissingProgram("no way to conda-forge"))
     ran = demo()
     assert ran.exit_code == 0
-    assert "no servers: no way to conda-forge" in ran.output
+    assert "the servers cannot be started: no way to conda-forge" in ran.output
     assert "results=2" in ran.output
 
 
@@ -55,7 +55,7 @@ def test_demo_fails_if_a_server_does_not_start(demo, monkeypatch):
     failing_servers(monkeypatch, StartFailed("RabbitMQ ended with code 1"))
     ran = demo()
     assert ran.exit_code == 3
-    assert "RabbitMQ ended with code 1\n--local needs no server" in ran.output
+    assert "RabbitMQ ended with code 1\nTo run the demo without servers, give --local" in ran.output
 
 
 def test_demo_fails_if_jobs_get_no_fix(demo):

@@ -314,7 +314,7 @@ def test_estimates_are_bitwise_reproducible() -> None:
 
 def test_band_that_contains_no_fft_bin_is_rejected() -> None:
     """A band that falls between two FFT bins raises `ValueError` instead of giving an empty result."""
-    with pytest.raises(ValueError, match="no bin"):
+    with pytest.raises(ValueError, match="no frequency bin"):
         arrivals(scene(1).iq, RATE_HZ, replace(SPEC, bands=((1.0, 2.0),)))
 
 

@@ -133,7 +133,7 @@ def test_low_coherence_between_two_receivers_reveals_a_second_transmitter(betwee
 @pytest.mark.parametrize(
     "situation",
     [CAR, MODES],
-    ids=["car", "short wave"],
+    ids=["car", "shortwave"],
 )
 @pytest.mark.slow
 def test_fading_is_not_mistaken_for_a_second_transmitter(situation):

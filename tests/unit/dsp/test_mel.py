@@ -106,7 +106,7 @@ def test_empty_filters_match_librosa(scale, empty):
 )
 def test_band_outside_the_spectrum_is_rejected(fmin, fmax, sides):
     """`fmin_hz` must be below `fmax_hz`, and both must lie within the spectrum."""
-    with pytest.raises(ValueError, match="must ascend and lie within"):
+    with pytest.raises(ValueError, match="must be in ascending order, and within"):
         mel_filterbank(
             sample_rate_hz=1000,
             n_fft=64,

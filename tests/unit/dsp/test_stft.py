@@ -66,5 +66,5 @@ def test_incomplete_last_frame_is_dropped():
 
 def test_signal_shorter_than_one_frame_is_rejected():
     """The error gives the signal length and the frame length."""
-    with pytest.raises(ValueError, match=r"63 samples .* 64"):
+    with pytest.raises(ValueError, match=r"63 samples, .* 64"):
         stft_power(noise(63), n_fft=64, hop=16, window="hann", sides="two")

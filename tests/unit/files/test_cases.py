@@ -30,7 +30,7 @@ def test_sigmf_collections_yield_the_expected_number_of_windows(cases: Path, nam
     assert sum(Windows(0.1).count(source.duration_s) for source in sources) == jobs
     for source in sources:
         check(source)
-    noted = any("does not match it" in note for source in sources for note in source.notes)
+    noted = any("hash does not match" in note for source in sources for note in source.notes)
     assert noted == (name in {"hashwrong", "subdir"})
 
 
@@ -62,9 +62,9 @@ def test_invalid_recording_does_not_block_the_rest_of_its_folder(cases: Path) ->
     [
         ("geo_foreign", NOON, "ignored: ntia-location:fix_quality"),
         ("geo_bbox", NOON, "ignored: bbox"),
-        ("geo_4", NOON, "coordinates after longitude"),
-        ("cap_at_end", None, "capture 1 contains no samples"),
-        ("cap_dup", None, "capture 0 contains no samples"),
+        ("geo_4", NOON, "further coordinates are ignored"),
+        ("cap_at_end", None, "capture 1, which contains no samples"),
+        ("cap_dup", None, "capture 0, which contains no samples"),
         ("bom", NOON, None),
         ("nan_json", NOON, None),
         ("ext_dict", NOON, None),
@@ -78,7 +78,7 @@ def test_invalid_recording_does_not_block_the_rest_of_its_folder(cases: Path) ->
         ("UPPER", NOON, None),
         ("ncd_sub", NOON, None),
         ("ok", NOON, None),
-        ("sha_bad", NOON, "does not match it"),
+        ("sha_bad", NOON, "hash does not match"),
     ],
 )
 def test_non_standard_sigmf_recordings_are_read(cases: Path, name: str, time: str | None, note: str | None) -> None:
@@ -94,7 +94,7 @@ def test_non_standard_sigmf_recordings_are_read(cases: Path, name: str, time: st
 @pytest.mark.parametrize("path", ["sigmf/sha_bad.sigmf-meta", "coll/hashwrong.sigmf-collection"])
 def test_wrong_hash_is_an_error_with_the_verify_option(cases: Path, path: str) -> None:
     """`--verify` turns a hash mismatch from a note into an error."""
-    with pytest.raises(CaptureError, match="does not match it"):
+    with pytest.raises(CaptureError, match="hash does not match"):
         load(cases / path, ReadOptions(verify=True))
 
 
@@ -119,7 +119,7 @@ def test_16_bit_raw_files_are_recognised_and_12_bit_data_is_scaled(cases: Path) 
         assert load(cases / "raw" / name, ReadOptions(sample_rate=48e3)).capture.datatype == "ci16_le"
     low = load(cases / "raw/q11.cs16", ReadOptions(sample_rate=48e3))
     full = load(cases / "raw/q11.cs16", ReadOptions(sample_rate=48e3, bits=12))
-    assert any("give --bits 12" in note for note in low.notes)
+    assert any("give ReadOptions(bits=12)" in note for note in low.notes)
     assert 10 * np.log10(np.mean(np.abs(full.capture.array()) ** 2)) == pytest.approx(-6.0, abs=0.1)
 
 

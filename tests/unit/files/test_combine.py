@@ -47,7 +47,7 @@ def test_files_without_receiver_ids_are_matched_by_order(files: list[Path], tmp_
     loaded = load_together(plain, ReadOptions(receivers=STATIONS))
     assert [rx.id for rx in loaded.capture.receivers] == ["A1", "B2", "C3"]
     mixed = [plain[0].rename(tmp_path / "20240101T115950Z_145500000_B2_iq.wav"), *plain[1:]]
-    with pytest.raises(CaptureError, match="each file's name must contain the id of one receiver"):
+    with pytest.raises(CaptureError, match="put one receiver's id"):
         load_together(mixed, ReadOptions(receivers=STATIONS))
 
 
@@ -121,9 +121,7 @@ def test_start_time_too_coarse_for_tdoa_gives_a_note(tmp_path: Path) -> None:
     With three receivers, no later check could detect the error.
     """
     paths = raw(tmp_path, *(f"{rx.id}_20250601_120000Z_48kSps" for rx in STATIONS))
-    expected = (
-        "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"
-    )
+    expected = "the start time looks rounded to a millisecond; locating by time of arrival needs it to the microsecond"
     assert any(expected in note for note in load_together(paths, ReadOptions(receivers=STATIONS)).notes)
     exact = ReadOptions(receivers=STATIONS, capture_time="2025-06-01T12:00:00.000123456Z")
     assert not any(expected in note for note in load_together(paths, exact).notes)
@@ -169,13 +167,13 @@ def bare(tmp_path: Path) -> list[Path]:
 
 def test_missing_start_time_error_includes_an_example(bare: list[Path]) -> None:
     """The error shows how to pass the start time with `--time`."""
-    with pytest.raises(CaptureError, match=r"start time is unknown .*--time 2026-01-01T12:00:00Z"):
+    with pytest.raises(CaptureError, match=r"start time is unknown .*capture_time, such as 2026-01-01T12:00:00Z"):
         load_together(bare, ReadOptions(sample_rate=1e6, receivers=STATIONS))
 
 
-@pytest.mark.parametrize(("resample", "end"), [(None, " s"), (1e6, " s"), (5e5, "; brought to 500000.000000 S/s")])
+@pytest.mark.parametrize(("resample", "end"), [(None, " s"), (1e6, " s"), (5e5, "; resampled to 500000.000000 S/s")])
 def test_resampling_is_reported_only_if_the_rate_changes(bare: list[Path], resample: float | None, end: str) -> None:
     """The note does not mention resampling if the files already have the requested rate."""
     options = ReadOptions(sample_rate=1e6, capture_time="2026-01-01T12:00:00Z", receivers=STATIONS, resample=resample)
-    (note,) = (note for note in load_together(bare, options).notes if "streams share" in note)
+    (note,) = (note for note in load_together(bare, options).notes if "streams overlap for" in note)
     assert note.endswith(end)

@@ -104,7 +104,7 @@ def test_retuning_starts_a_new_capture(tmp_path):
     assert "1000000, 2000000, 3000000 Hz for its subchannels" in captures[0].notes[0]
     loaded = load(next(tmp_path.glob(f"*/rf@{NOON_S}*")), ReadOptions(center_frequency=5e6))
     assert loaded.capture.center_frequency == 5e6
-    assert "states 7000000 Hz; --freq replaces that" in loaded.notes[0]
+    assert "states 7000000 Hz; using ReadOptions.center_frequency instead" in loaded.notes[0]
 
 
 def test_windows_of_a_growing_channel_keep_their_indices(tmp_path):
@@ -126,7 +126,7 @@ def test_windows_of_a_growing_channel_keep_their_indices(tmp_path):
 
 def test_unsupported_compression_filter_is_rejected(tmp_path):
     """LZF-compressed data raises an error instead of being read as uncompressed samples."""
-    with pytest.raises(CaptureError, match="not compressed with gzip"):
+    with pytest.raises(CaptureError, match="only gzip is"):
         load(write(tmp_path, 0, np.ones_like(CODES), compression="lzf"))
 
 

@@ -238,7 +238,7 @@ def test_24_bit_and_legacy_sdrangel_files_are_read(tmp_path: Path, bits: int, ti
 def test_corrupt_sdrangel_header_is_rejected(tmp_path: Path) -> None:
     """A corrupt header, missing samples or a `--rate` that contradicts the header all raise an error."""
     path = sdriq(tmp_path)
-    with pytest.raises(CaptureError, match="--rate"):
+    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate"):
         load(path, ReadOptions(sample_rate=2 * RATE))
     content = path.read_bytes()
     for damaged in (content[:31], b"\1" + content[1:], b""):
@@ -327,10 +327,10 @@ def test_samples_in_an_unfinished_wav_are_not_mistaken_for_a_chunk(tmp_path: Pat
 @pytest.mark.parametrize(
     ("name", "hour", "frequency", "where"),
     [
-        ("x.wav", 12, FREQUENCY, "its chunk auxi"),
-        ("SDRSharp_20240101_120001Z_145500000Hz_IQ.wav", 12, FREQUENCY, "its chunk auxi"),
-        ("rec0_2024-01-01T12_00_00_003.wav", 17, FREQUENCY, "its name and its chunk auxi"),
-        ("SDRSharp_20240101_120000Z_5800000000Hz_IQ.wav", 12, 5.8e9, "its name and its chunk auxi"),
+        ("x.wav", 12, FREQUENCY, "its `auxi` chunk"),
+        ("SDRSharp_20240101_120001Z_145500000Hz_IQ.wav", 12, FREQUENCY, "its `auxi` chunk"),
+        ("rec0_2024-01-01T12_00_00_003.wav", 17, FREQUENCY, "its name and its `auxi` chunk"),
+        ("SDRSharp_20240101_120000Z_5800000000Hz_IQ.wav", 12, 5.8e9, "its name and its `auxi` chunk"),
     ],
 )
 def test_auxi_chunk_and_file_name_metadata_are_combined(
@@ -354,11 +354,14 @@ def test_each_pair_of_wav_channels_is_one_receiver(tmp_path: Path) -> None:
     ("content", "message"),
     [
         (riff(fmt(channels=1), chunk(b"data", bytes(64))), "1 channel.*audio"),
-        (riff(fmt(tag=2, bits=4), chunk(b"data", bytes(64))), "must be PCM or floating point"),
-        (riff(chunk(b"data", bytes(64))), "without a complete `fmt ` chunk"),
+        (riff(fmt(tag=2, bits=4), chunk(b"data", bytes(64))), "convert the file to PCM or floating point"),
+        (riff(chunk(b"data", bytes(64))), "`fmt ` chunk is missing or incomplete"),
         (riff(fmt(rate=0), chunk(b"data", bytes(64))), "sample rate is 0"),
         (riff(fmt()), "no sample"),
-        (riff(fmt(), chunk(b"data", np.arange(64, dtype="<i2").repeat(2).tobytes())), "left and right are identical"),
+        (
+            riff(fmt(), chunk(b"data", np.arange(64, dtype="<i2").repeat(2).tobytes())),
+            "left and right channels are identical",
+        ),
         (b"RIFF\0\0\0\0AVI LIST", "begins like a WAV file, but is not one"),
         (b"RIFF", "begins like a WAV file, but is not one"),
     ],
@@ -378,7 +381,7 @@ def test_options_that_contradict_the_wav_header_are_rejected(tmp_path: Path) -> 
     """A sample rate, datatype or channel count that differs from the WAV header raises an error."""
     path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", components("<i2"))))
     for options in (ReadOptions(sample_rate=1e6), ReadOptions(datatype="cu8"), ReadOptions(channels=2)):
-        with pytest.raises(CaptureError, match=r"x\.wav: its header's"):
+        with pytest.raises(CaptureError, match=r"x\.wav: .* in its header"):
             load(path, options)
 
 
@@ -389,7 +392,7 @@ def test_kiwisdr_timestamps_keep_nanosecond_precision(tmp_path: Path) -> None:
     """
     loaded = load(kiwi(tmp_path))
     assert loaded.capture.length == LENGTH - 512
-    assert any("1 block(s) with inconsistent time stamps: skipped" in note for note in loaded.notes)
+    assert any("skipping 1 block(s) with inconsistent timestamps" in note for note in loaded.notes)
     body = (tmp_path / "20240101T115950Z_145500000_NAME_iq.wav").read_bytes()
     lost = 4 * (8 + 10 + 8 + 2048)
     holed = written(tmp_path / "20240101T115950Z_145500000_B_iq.wav", body[: 36 + lost] + body[36 + lost + 2074 :])
@@ -405,7 +408,7 @@ def test_kiwisdr_timestamps_without_a_gnss_fix_are_ignored(tmp_path: Path, age_s
     loaded = load(kiwi(tmp_path, age_s), ReadOptions(receivers=(place,)))
     assert (loaded.capture.capture_time, loaded.capture.length) == ("2024-01-01T11:59:50.000000000Z", LENGTH)
     assert loaded.capture.receivers[0].time_sigma_ns is None
-    assert any("8 time stamp(s) without a recent GNSS fix: ignored" in note for note in loaded.notes)
+    assert any("ignoring 8 timestamp(s) without a recent GNSS fix" in note for note in loaded.notes)
 
 
 @pytest.mark.parametrize(("age_s", "least_ns", "limit_ns"), [(0, 50, 100), (200, 1000, 5000)])
@@ -427,7 +430,7 @@ def test_gps_week_is_taken_from_the_time_option_if_the_name_has_no_date(tmp_path
     KiwiSDR timestamps count from the start of the GPS week, so an approximate date is needed.
     """
     path = kiwi(tmp_path).rename(tmp_path / "iq.wav")
-    with pytest.raises(CaptureError, match="which its name does not give: give --time"):
+    with pytest.raises(CaptureError, match="its name has no date: give the date with"):
         load(path)
     assert load(path, ReadOptions(capture_time="2024-01-02T00:00:00Z")).capture.capture_time == TIME
 
@@ -517,7 +520,7 @@ def test_corrupt_files_are_reported_by_name(tmp_path: Path, suffix: str, content
 def test_arrays_above_the_unpacked_size_limit_are_rejected(tmp_path: Path, make: Callable[[Path], Path]) -> None:
     """The unpacked size has its own limit, because it can be a thousand times the size of a compressed file."""
     path, size = make(tmp_path), SAMPLES.nbytes
-    with pytest.raises(CaptureError, match=r"bytes when unpacked; the limit is"):
+    with pytest.raises(CaptureError, match=r"bytes, but the limit is"):
         load(path, ReadOptions(unpacked_bytes=size - 1))
     assert load(path, ReadOptions(unpacked_bytes=size + 1000)).capture.samples.size
 
@@ -539,13 +542,13 @@ def test_missing_h5py_gives_an_installation_hint(tmp_path: Path, monkeypatch: py
 def test_npz_with_ambiguous_arrays_or_sample_rate_is_rejected(tmp_path: Path) -> None:
     """An archive is rejected if it has several complex arrays, or a missing or conflicting sample rate."""
     np.savez(tmp_path / "two.npz", a=SAMPLES, b=SAMPLES)
-    with pytest.raises(CaptureError, match=r"two\.npz: 2 complex arrays.*a, b"):
+    with pytest.raises(CaptureError, match=r"two\.npz: it must contain exactly one complex array.* has 2.*a, b"):
         load(tmp_path / "two.npz", ReadOptions(sample_rate=RATE))
     np.savez(tmp_path / "one.npz", a=SAMPLES)
     with pytest.raises(CaptureError, match=r"one\.npz: its sample rate is unknown"):
         load(tmp_path / "one.npz")
     np.savez(tmp_path / "rate.npz", a=SAMPLES, fs=RATE)
-    with pytest.raises(CaptureError, match="omit --rate"):
+    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate"):
         load(tmp_path / "rate.npz", ReadOptions(sample_rate=1e6))
 
 

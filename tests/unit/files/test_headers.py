@@ -87,7 +87,7 @@ def test_sample_rate_of_a_gnu_radio_sink_with_relative_rate_is_inferred(tmp_path
     """
     loaded = load(gnu_radio(tmp_path, *((1200, {"dated": False, "after_s": index / 10}) for index in range(4))))
     assert (loaded.capture.length, loaded.capture.sample_rate) == (4800, 12_000)
-    assert "give 12000 S/s, as with relative_rate" in loaded.notes[0]
+    assert "imply 12000 S/s, as happens when relative_rate is set" in loaded.notes[0]
     path = gnu_radio(tmp_path, *((1200, {"after_s": index / 10}) for index in range(4)))
     assert len(captures_in(path)) == 4
     assert load(path, ReadOptions(sample_rate=12_000)).capture.length == 4800
@@ -99,7 +99,7 @@ def test_datatype_is_taken_from_the_gnu_radio_header(tmp_path, monkeypatch):
     assert np.abs(load(written(tmp_path / "x.cfile", content)).capture.array() - SAMPLES).max() < 1e-4
     with pytest.raises(CaptureError, match=r"header at byte \d+ is damaged"):
         load(written(tmp_path / "x.cfile", content + bytes(200)))
-    with pytest.raises(CaptureError, match="if these are channels, give --channels 2"):
+    with pytest.raises(CaptureError, match=r"if these are channels, give ReadOptions\(channels=2\)"):
         load(written(tmp_path / "x.cfile", gr_header(160, kind=(5, 16)) + bytes(160)))
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(content)))
     with pytest.raises(CaptureError, match="it is GNU Radio's metadata format"):
@@ -167,7 +167,8 @@ def test_sdr_console_xml_metadata_is_read(tmp_path, time):
 @pytest.mark.parametrize("suffix", ["cf32", "npy"])
 @pytest.mark.parametrize("at", [0, 9000])
 @pytest.mark.parametrize(
-    ("value", "words"), [(np.nan, "not finite"), (1e25, "absurdly large: probably integers"), (2000, "counts")]
+    ("value", "words"),
+    [(np.nan, "not finite"), (1e25, "absurdly large: the file may hold integers"), (2000, "raw ADC values")],
 )
 def test_implausible_sample_values_give_exactly_one_note(tmp_path, suffix, at, value, words):
     """The note gives the likely cause of a NaN or huge value, wherever in the file it occurs."""
@@ -220,7 +221,7 @@ def test_compressed_archives_from_the_sigmf_library_are_read(tmp_path, suffix):
     capture = load(path, ReadOptions(verify=True)).capture
     assert (capture.body(), capture.capture_time) == (SAMPLES.tobytes(), TIME)
     assert path in files_in(tmp_path).recordings
-    with pytest.raises(CaptureError, match="bytes when unpacked; the limit is 30000"):
+    with pytest.raises(CaptureError, match="bytes, but the limit is 30000"):
         load(path, ReadOptions(unpacked_bytes=30_000))
 
 

@@ -38,7 +38,9 @@ class LocatingCase:
 
 CASES = [
     *(LocatingCase("tables", 100, table) for table in ("receivers.csv", "numbered.csv", "numbered.geojson")),
-    LocatingCase("tables", table="commas.csv", exit_code=2, words="5 cells for 3 columns, probably decimal commas"),
+    LocatingCase(
+        "tables", table="commas.csv", exit_code=2, words="5 cells for 3 columns, probably because of decimal commas"
+    ),
     LocatingCase("skywave", inside=True, warning="sky_wave"),
     LocatingCase("two_at_once", inside_or_warned=True),
     LocatingCase("noise_only", exit_code=1, words="no_common_signal"),

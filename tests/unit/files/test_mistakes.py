@@ -46,7 +46,12 @@ def test_hard_link_does_not_count_as_another_receiver(tmp_path):
 @pytest.mark.parametrize("options", [ReadOptions(), LISTED])
 @pytest.mark.parametrize(
     ("late_s", "cause"),
-    [(3600, "1 h apart: is one in local time"), (-19_800, "5.5 h apart"), (18, "GPS time"), (300, "T12:05:00")],
+    [
+        (3600, "1 h apart: check whether one of them uses local time"),
+        (-19_800, "5.5 h apart"),
+        (18, "GPS time"),
+        (300, "T12:05:00"),
+    ],
 )
 def test_file_in_local_or_gps_time_is_rejected_with_the_likely_cause(tmp_path, options, late_s, cause):
     """A file timestamped in local or GPS time is rejected with an error that suggests this cause.
@@ -64,15 +69,15 @@ def test_receiver_that_does_not_use_utc_is_reported_even_if_a_fix_is_possible(tm
     the cause.
     """
     (left_out,) = scene(placed(tmp_path, [0, 0, 7200, 0])).ignored
-    assert "2 h apart: is one in local time" in left_out.reason
+    assert "2 h apart: check whether one of them uses local time" in left_out.reason
     notes = scene(placed(tmp_path, [0, 18, 0], count=round(20 * RATE))).notes
-    assert any("Torino and Genova begin 18 s apart: is one in GPS time" in note for note in notes)
+    assert any("Torino and Genova begin 18 s apart: check whether one of them uses GPS time" in note for note in notes)
 
 
 @pytest.mark.parametrize("edges", [(76.5, 78.5), (0.0765, 0.0785), (76.5, 78_500.0)])
 def test_band_without_a_unit_prefix_is_rejected(tmp_path, edges):
     """The error shows the band with the k or M prefix that was probably meant."""
-    with pytest.raises(CaptureError, match=r"--band has no unit: write (76\.5k:78\.5k|0\.0765M:0\.0785M)"):
+    with pytest.raises(CaptureError, match=r"looks like a missing unit: write \(76500, 78500\)"):
         load(sigmf(tmp_path, "a"), ReadOptions(band_hz=edges))
 
 
@@ -120,10 +125,10 @@ def test_lists_paths_and_datetimes_are_accepted(tmp_path, time):
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ({"samples": [np.ones(5, "c8"), np.ones(6, "c8")]}, "the arrays have 5, 6 samples"),
-        ({"samples": "a.wav"}, "heimdall.load reads a file"),
+        ({"samples": [np.ones(5, "c8"), np.ones(6, "c8")]}, "differ in length .5, 6 samples"),
+        ({"samples": "a.wav"}, "to read a file, use heimdall.load"),
         ({"receivers": [(45, 7)]}, "a list of heimdall.receiver"),
-        ({"capture_time": 1.7e9}, "give a datetime"),
+        ({"capture_time": 1.7e9}, "must be a datetime"),
     ],
 )
 def test_capture_arguments_of_the_wrong_type_are_rejected(given, message):
@@ -140,7 +145,7 @@ def test_load_function_warns_when_it_shrinks_a_recording_to_the_job_size_limit(t
     load(file)
     (record,) = caplog.records
     assert record.levelno == logging.WARNING
-    assert "to fit 4 MiB" in record.getMessage()
+    assert "to fit into 4 MiB" in record.getMessage()
 
 
 def test_assumptions_are_logged_at_a_higher_level_than_routine_notes(tmp_path, caplog):
@@ -152,4 +157,4 @@ def test_assumptions_are_logged_at_a_higher_level_than_routine_notes(tmp_path, c
     with caplog.at_level(logging.INFO):
         log_notes(logging.getLogger("heimdall"), unnamed.notes)
     (shown,) = caplog.messages
-    assert "the order decides" in shown
+    assert "in order" in shown

@@ -34,7 +34,7 @@ def test_datatype_is_inferred_from_the_suffix_and_reported(tmp_path: Path, suffi
     path.write_bytes(b"\x01" * 64)
     loaded = load(path, RATE)
     assert loaded.capture.datatype == datatype
-    assert f"taken for {datatype}" in loaded.notes[0]
+    assert f"read as {datatype}" in loaded.notes[0]
 
 
 def test_explicit_datatype_overrides_the_suffix_without_a_note(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def test_long_recording_is_truncated_with_a_note(tmp_path: Path) -> None:
     (tmp_path / "iq.cu8").write_bytes(b"\x80" * (JOB_BYTES + 2))
     loaded = load(tmp_path / "iq.cu8", RATE)
     assert len(loaded.capture.body()) == JOB_BYTES
-    assert "choose with --start, --duration or --samples" in loaded.notes[-1]
+    assert "choose another part with Window.start_s and Window.duration_s" in loaded.notes[-1]
     whole = load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, window=Window(samples=JOB_BYTES // 2 + 1)))
     assert len(whole.capture.body()) == JOB_BYTES + 2
 
@@ -82,7 +82,7 @@ def test_raw_iq_is_read_from_standard_input(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(bytes(range(8)))))
     options = ReadOptions(sample_rate=1e6, datatype="cu8", window=Window(start_s=1e-6))
     assert load("-", options).capture.body() == bytes(range(2, 8))
-    with pytest.raises(CaptureError, match=r"standard input: .*--datatype"):
+    with pytest.raises(CaptureError, match=r"standard input: .*ReadOptions.datatype"):
         load("-", RATE)
 
 
@@ -92,7 +92,7 @@ def test_raw_iq_is_read_from_standard_input(monkeypatch: pytest.MonkeyPatch) -> 
 def test_non_finite_window_start_or_duration_is_rejected(tmp_path: Path, part: dict[str, float]) -> None:
     """`--start` and `--duration` must be finite numbers of a sensible size."""
     (tmp_path / "iq.cu8").write_bytes(bytes(8))
-    with pytest.raises(CaptureError, match=r"iq\.cu8: --start and --duration are numbers of seconds"):
+    with pytest.raises(CaptureError, match=r"iq\.cu8: Window.start_s and Window.duration_s must be finite"):
         load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, window=Window(**part)))
 
 
@@ -123,13 +123,17 @@ def test_resample_option_converts_the_sample_rate(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "options", "message"),
     [
-        ("iq.cu8", ReadOptions(), "give --rate, such as --rate 2.4M"),
-        ("iq.dat", RATE, "give --datatype"),
+        ("iq.cu8", ReadOptions(), r"as in ReadOptions\(sample_rate=2400000\)"),
+        ("iq.dat", RATE, "give ReadOptions.datatype"),
         ("none.cu8", RATE, "no such file"),
         (".", RATE, "a folder"),
         ("iq.sigmf", RATE, "not a SigMF archive"),
-        ("iq.cu8", ReadOptions(sample_rate=1e6, capture_time="noon"), "--time: 'noon'"),
-        ("iq.cu8", ReadOptions(sample_rate=1e6, datatype="cf32"), "6 bytes are less than one sample of 1 x cf32_le"),
+        ("iq.cu8", ReadOptions(sample_rate=1e6, capture_time="noon"), "capture_time: 'noon'"),
+        (
+            "iq.cu8",
+            ReadOptions(sample_rate=1e6, datatype="cf32"),
+            "only 6 bytes, which is less than one sample of 1 channel",
+        ),
     ],
 )
 def test_invalid_input_gives_an_actionable_error(tmp_path: Path, name: str, options: ReadOptions, message: str) -> None:
@@ -164,7 +168,7 @@ def test_real_recordings_are_read_with_the_right_datatype_and_length(
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [
-        ("iq.bin", bytes(64), r"give --rate, such as --rate 2\.4M; .* give --datatype, such as cu8 for rtl_sdr"),
+        ("iq.bin", bytes(64), r"sample_rate=2400000\); .* give ReadOptions.datatype, such as cu8 for rtl_sdr"),
         ("iq.cu8.gz", gzip.compress(bytes(64), mtime=0), "it is a gzip file, not raw IQ"),
         ("iq.csv", b"0.1,0.2\r\n0.3,0.4\r\n", "it is text, not raw IQ"),
     ],
@@ -179,4 +183,7 @@ def test_all_missing_options_are_reported_in_one_error(tmp_path: Path, name: str
 def test_implausibly_low_sample_rate_suggests_kilohertz(tmp_path: Path) -> None:
     """`--rate 48` gives a note that suggests `--rate 48k`."""
     (tmp_path / "iq.cu8").write_bytes(bytes(64))
-    assert any("48 kHz is --rate 48k" in note for note in load(tmp_path / "iq.cu8", ReadOptions(sample_rate=48)).notes)
+    assert any(
+        "for 48 kHz, give ReadOptions(sample_rate=48000)" in note
+        for note in load(tmp_path / "iq.cu8", ReadOptions(sample_rate=48)).notes
+    )

@@ -26,6 +26,7 @@ def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
         codecs.BOM_UTF8 + TABLE.replace("\n", "\r\n").encode(),
         TABLE.replace(",", "\t").encode("utf-16"),
         TABLE.replace(",", ";").replace(".", ","),
+        TABLE.replace("\n", "\n----,-----,:---:,===\n", 1),
         "sep=;\n" + TABLE.replace(",", ";"),
         f"Our receivers,,,\n,,,\n{TABLE},,,\n",
         TABLE.replace("name,latitude,longitude,altitude", " ID , Lat , Lng , Alt "),
@@ -39,6 +40,7 @@ def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
         "windows",
         "unicode text",
         "decimal comma",
+        "underlined",
         "sep",
         "title",
         "short names",
@@ -51,6 +53,12 @@ def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
 def test_common_csv_dialects_give_the_same_receivers(tmp_path: Path, text: str | bytes) -> None:
     """Different encodings, delimiters, number formats and column names all give the same receivers."""
     assert read(tmp_path / "rx.csv", text) == READ
+
+
+def test_unnamed_column_is_not_blamed_on_decimal_commas(tmp_path: Path) -> None:
+    """Numbers with a point have no decimal comma, so the advice is about the header."""
+    with pytest.raises(CaptureError, match="4 cells for 3 columns, so name every column in the header"):
+        read(tmp_path / "rx.csv", "name,latitude,longitude\nTorino,45.044,7.672,250\n")
 
 
 def test_a_pipe_can_be_read_twice() -> None:
@@ -85,19 +93,22 @@ def test_column_names_may_be_written_as_words(tmp_path: Path, caplog: pytest.Log
     ("text", "message"),
     [
         (TABLE.encode("cp1252"), "line 2 is not in UTF-8: save the file as UTF-8"),
-        (b"PK\x03\x04", "a workbook: save its sheet as CSV UTF-8"),
+        (b"PK\x03\x04", "this is a spreadsheet workbook: save its sheet as CSV UTF-8"),
         (b"\xff\xfea", "not in UTF-8"),
         ("", "it must be a table"),
         ("a,45.0,7.6\n", "whose header names the columns name, latitude and longitude"),
         ("name,lat,east\na,45.0,7.6\n", "it has no longitude"),
-        ("name,lat,lon\na,45,04,7,67\n", "line 2: the row has 5 cells for 3 columns, probably decimal commas"),
+        (
+            "name,lat,lon\na,45,04,7,67\n",
+            "line 2: the row has 5 cells for 3 columns, probably because of decimal commas",
+        ),
         ("name,lat,lon,,\na,45,04,7,67\n", "line 2: the row has 5 cells for 3 columns"),
-        ('name,lat,lon,alt\na,45,7,"1,234"\n', "the comma in 1,234 may separate thousands"),
-        ("name;lat;lon;alt\na;45;7;1.234\n", "the point in 1.234 may separate thousands"),
+        ('name,lat,lon,alt\na,45,7,"1,234"\n', "the comma in 1,234 marks thousands or decimals"),
+        ("name;lat;lon;alt\na;45;7;1.234\n", "the point in 1.234 marks thousands or decimals"),
         ("name,lat,lon\n", "it contains no receivers"),
         ("name,lat,lon\na,45.0\n", "line 2: no longitude"),
-        ("name,lat,lon\n\na,north,7.6\n", "line 3: latitude: .* is not a decimal number such as 45.044"),
-        ('name,lat,lon,alt\na,45.0,7.6,"1,234"\n', "line 2: some numbers have a comma, others a point"),
+        ("name,lat,lon\n\na,north,7.6\n", "line 3: latitude: .* is neither a decimal number such as 45.044"),
+        ('name,lat,lon,alt\na,45.0,7.6,"1,234"\n', "line 2: some numbers contain a comma and others a point"),
         ("name,lat,lon\na,145,7\n", "line 2: receiver 'a' at latitude 145"),
         ("name,lat,lon\n" + "a" * 200_000, "line 2|not a valid table"),
     ],

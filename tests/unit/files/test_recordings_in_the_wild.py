@@ -63,7 +63,7 @@ def test_invalid_datetimes_are_rejected(tmp_path: Path, written: str) -> None:
     """The error for an invalid `core:datetime` identifies the recording."""
     meta = write(tmp_path, captures=[OK | {"core:datetime": written}])
     with pytest.raises(
-        CaptureError, match=r"x\.sigmf-meta: captures/0/core:datetime|x: a time .* outside the calendar"
+        CaptureError, match=r"x\.sigmf-meta: captures/0/core:datetime|x: the time is .* outside the years"
     ):
         check(open_sources(meta, ReadOptions())[0])
 
@@ -96,7 +96,7 @@ def test_legacy_forms_of_core_extensions_are_accepted(tmp_path: Path, extensions
     [
         ({"ntia-location:fix_quality": 3}, "ignored: ntia-location:fix_quality"),
         ({"bbox": [7.6, 45, 7.6, 45]}, "ignored: bbox"),
-        ({"coordinates": [7.6, 45.0, 250.0, 1.0]}, "coordinates after longitude, latitude and altitude"),
+        ({"coordinates": [7.6, 45.0, 250.0, 1.0]}, "further coordinates are ignored"),
     ],
 )
 def test_extra_geolocation_fields_are_ignored_with_a_note(tmp_path: Path, members: dict[str, Any], note: str) -> None:
@@ -127,7 +127,7 @@ def test_incomplete_last_sample_is_dropped_with_a_note(tmp_path: Path) -> None:
     data.write_bytes(data.read_bytes()[:-3])
     loaded = load(meta)
     assert loaded.capture.length == LENGTH - 1
-    assert any("the last 5 bytes are an incomplete sample" in note for note in loaded.notes)
+    assert any("the last 5 bytes, which are an incomplete sample" in note for note in loaded.notes)
 
 
 def test_upper_case_suffixes_are_accepted(tmp_path: Path) -> None:
@@ -161,9 +161,9 @@ def test_dataset_in_a_subfolder_is_read(tmp_path: Path) -> None:
 def test_options_that_contradict_the_metadata_are_rejected(tmp_path: Path) -> None:
     """An option is rejected if it contradicts the file's metadata, and accepted if it agrees."""
     meta = write(tmp_path)
-    with pytest.raises(CaptureError, match="core:datatype is cf32_le: omit --datatype ci16_le"):
+    with pytest.raises(CaptureError, match=r"core:datatype is cf32_le, but ReadOptions\.datatype says ci16_le: omit"):
         load(meta, ReadOptions(datatype="ci16_le"))
-    with pytest.raises(CaptureError, match=r"core:datetime is 2024.*omit --time"):
+    with pytest.raises(CaptureError, match=r"core:datetime is 2024.*omit capture_time"):
         load(meta, ReadOptions(capture_time="2025-01-01T00:00:00Z"))
     assert load(meta, ReadOptions(datatype="CF32", capture_time="2024-01-01 00:00:00")).capture.length == LENGTH
 
@@ -173,10 +173,10 @@ def test_hashes_are_checked(tmp_path: Path) -> None:
     right = hashlib.sha512(SAMPLES.tobytes()).hexdigest()
     assert load(write(tmp_path, core__sha512=right), ReadOptions(verify=True)).notes == ()
     wrong = write(tmp_path, core__sha512="0" * 128)
-    assert "does not match it" in load(wrong).notes[0]
-    with pytest.raises(CaptureError, match=r"core:sha512: .*x\.sigmf-data does not match it"):
+    assert "hash does not match" in load(wrong).notes[0]
+    with pytest.raises(CaptureError, match=r"core:sha512: the stored hash does not match .*x\.sigmf-data"):
         load(wrong, ReadOptions(verify=True))
-    assert "nothing to verify" in load(write(tmp_path), ReadOptions(verify=True)).notes[0]
+    assert "cannot be verified" in load(write(tmp_path), ReadOptions(verify=True)).notes[0]
 
 
 @pytest.fixture
@@ -212,7 +212,7 @@ def test_skipped_spans_of_a_collection_are_reported(streams: Path) -> None:
     halves = [OK, {"core:sample_start": 2048, "core:datetime": "2024-01-01T00:00:00.0427Z", "core:frequency": 1e6}]
     write(streams, "c", core__geolocation=PLACE, captures=[*halves, {"core:sample_start": 4000, "core:frequency": 2e6}])
     (source,) = open_sources(collection(streams, ["a", "c"]), ReadOptions())
-    assert any("different core:frequency, ignored: a None, c 1000000.0" in note for note in source.notes)
+    assert any("different frequencies, and are ignored: a None, c 1000000.0" in note for note in source.notes)
     assert any("c: capture 2 has no core:datetime: ignored" in note for note in source.notes)
 
 
@@ -245,7 +245,7 @@ def test_file_with_a_wav_signature_is_never_read_as_raw_iq(tmp_path: Path, mark:
     with pytest.raises(CaptureError, match=r"iq\.cs16: it begins like a WAV file, but is not one"):
         load(tmp_path / "iq.cs16", ReadOptions(sample_rate=RATE))
     meta = write(tmp_path, core__dataset="iq.cs16")
-    with pytest.raises(CaptureError, match="core:header_bytes is missing"):
+    with pytest.raises(CaptureError, match="size in core:header_bytes"):
         load(meta)
 
 
@@ -254,14 +254,14 @@ def test_bits_option_scales_12_bit_samples_to_full_scale(tmp_path: Path) -> None
     values = np.stack([SAMPLES.real, SAMPLES.imag], axis=1)
     (tmp_path / "q11.cs16").write_bytes(np.rint(values * 2048).astype("<i2").tobytes())
     low = load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE))
-    assert any("give --bits 12" in note for note in low.notes)
+    assert any("give ReadOptions(bits=12)" in note for note in low.notes)
     full = load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE, bits=12))
     for loaded, dbfs in ((low, -30.1), (full, -6.0)):
         assert 10 * np.log10(np.mean(np.abs(loaded.capture.array()) ** 2)) == pytest.approx(dbfs, abs=0.1)
     assert not any("--bits" in note for note in full.notes)
-    with pytest.raises(CaptureError, match="more than its header or --bits says"):
+    with pytest.raises(CaptureError, match=r"more than the header or ReadOptions\.bits states"):
         load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE, bits=8))
-    with pytest.raises(CaptureError, match="--bits 12 applies to ci16"):
+    with pytest.raises(CaptureError, match=r"ReadOptions\.bits applies only to ci16"):
         load(tmp_path / "q11.cs16", ReadOptions(sample_rate=RATE, bits=12, datatype="cf32_le"))
 
 
@@ -283,7 +283,9 @@ def test_ignored_files_in_a_folder_are_reported(tmp_path: Path) -> None:
     (tmp_path / "lonely.sigmf-data").touch()
     note = files_in(tmp_path).note(tmp_path)
     assert note is not None
-    assert "8 file(s) ignored, as their names are not those of recordings: lonely.sigmf-data, notes0.txt" in note
+    assert (
+        "8 file(s) ignored, because their names match no known recording format: lonely.sigmf-data, notes0.txt" in note
+    )
     assert note.endswith("and 3 more")
 
 
@@ -291,5 +293,5 @@ def test_recording_that_cannot_be_published_is_reported_by_name(tmp_path: Path) 
     """`check` rejects a recording with an unsupported required extension before anything is published."""
     required = [{"name": "other", "version": "1.0.0", "optional": False}]
     (source,) = open_sources(write(tmp_path, "b", core__extensions=required), ReadOptions())
-    with pytest.raises(CaptureError, match=r"^b: .*extension 'other' is not optional"):
+    with pytest.raises(CaptureError, match=r"^b: .*requires the extension 'other'"):
         check(source)

@@ -54,7 +54,7 @@ def test_conversion_to_16_bits_is_preferred_to_truncation(read):
     assert "16-bit samples" in notes
     capture, notes = read(NOISE, PLAIN, CI16_BYTES // 2)
     assert (capture.length, capture.capture_time[:21]) == (LENGTH // 2, "2024-01-01T12:00:00.0")
-    assert "locating 0.125 of 0.25 s" in notes
+    assert "locating only 0.125 of 0.25 s" in notes
 
 
 @pytest.mark.parametrize("gain", [1e-4, 1e4])

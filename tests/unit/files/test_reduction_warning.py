@@ -15,4 +15,4 @@ def test_reduction_warning_can_be_turned_off(tmp_path, caplog, warn):
     np.random.default_rng(0).integers(-999, 999, JOB_BYTES, np.int16).tofile(path)
     loaded = load(path, ReadOptions(sample_rate=1e6), warn=warn)
     assert any(isinstance(note, Reduced) for note in loaded.notes)
-    assert ("uses all of the recording" in caplog.text) == warn
+    assert ("to use the whole recording" in caplog.text) == warn

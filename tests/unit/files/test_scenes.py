@@ -100,7 +100,7 @@ def test_files_are_matched_by_receiver_id_or_name(tmp_path, table):
     assert ids(by_name) == ids(scene([sigmf(tmp_path, f"20240101_rx0{id_}") for id_ in "312"], options)) == [*"312"]
     assert "Torino" not in json.dumps(by_name.capture.metadata())
     by_order = scene([sigmf(tmp_path, f"20240101_{name}") for name in "xyz"], options)
-    assert any("the order decides: 20240101_x is 1" in note for note in by_order.notes)
+    assert any("assigned in order: 20240101_x is 1" in note for note in by_order.notes)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_streams_of_a_collection_match_by_name(tmp_path):
 
 def test_file_from_an_unlisted_receiver_is_rejected(tmp_path):
     """A file that matches no receiver raises an error instead of being silently dropped."""
-    with pytest.raises(CaptureError, match=r"^Aosta: 4 files, 3 receivers"):
+    with pytest.raises(CaptureError, match=r"^Aosta: cannot match 4 files to 3 receivers"):
         scene([sigmf(tmp_path, name) for name in NAMES], ReadOptions(receivers=STATIONS[:3]))
 
 
@@ -163,7 +163,7 @@ def test_files_with_a_gap_are_not_joined(tmp_path):
     assert scene(files).capture.length == 3000
     files += [sigmf(tmp_path, f"{name}_c", 3600 * 10**9, 1000) for name in NAMES]
     assert [loaded.capture.length for loaded in load_scenes(files, LISTED)] == [3000, 1000]
-    with pytest.raises(CaptureError, match="both named after Torino, but overlap in time"):
+    with pytest.raises(CaptureError, match=r"both belong to the receiver Torino, .* overlap in time"):
         scene([*files, sigmf(tmp_path, "Torino_copy")])
 
 
@@ -253,7 +253,7 @@ def test_sigmf_annotation_selects_the_signal_band(tmp_path):
     assert {variant.transmitter for variant in derived} == {Transmitter(band_hz=(500, 1500))}
     several = load(sigmf(tmp_path, "x", band=[(78e3, 79e3), (75e3, 76e3)]))
     assert several.capture.transmitter is None
-    assert "choose one with --band" in several.notes[0]
+    assert "choose one with ReadOptions.band_hz" in several.notes[0]
 
 
 @pytest.mark.parametrize(
@@ -277,12 +277,12 @@ def test_transmitter_options_override_the_file_annotation(tmp_path, given, state
     ("given", "message"),
     [
         ({"band": "5k"}, "it must be LOW:HIGH"),
-        ({"band": "145M:146M"}, "was not recorded: it holds ±6000 Hz around 77500 Hz"),
+        ({"band": "145M:146M"}, "was not recorded: the recording covers ±6000 Hz around 77500 Hz"),
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
         ({"height": "1km", "propagation": "ground"}, "--height applies to line_of_sight"),
-        ({"height": "1km", "propagation": "sky"}, "--height is that of the reflection, at least 50 km"),
-        ({"height": "300km"}, "--height is at most 100 km; .* state the propagation sky"),
+        ({"height": "1km", "propagation": "sky"}, "--height is the reflection height, which must be at least 50 km"),
+        ({"height": "300km"}, "--height may be at most 100 km; .* set the propagation to `sky`"),
     ],
 )
 def test_invalid_transmitter_options_are_rejected(tmp_path: Path, given, message):

@@ -93,7 +93,7 @@ def test_capture_metadata_is_derived_from_the_streams(tmp_path: Path) -> None:
     assert [rx.id for rx in loaded.capture.receivers] == [*STREAMS]
     assert (loaded.capture.sample_rate, loaded.capture.center_frequency) == (12000.5, 77500.0)
     assert loaded.capture.capture_time == "2020-08-13T06:52:20.312462671Z"
-    assert "3 streams share 0.6" in loaded.notes[0]
+    assert "3 streams overlap for 0.6" in loaded.notes[0]
     loaded.capture.metadata()
 
 
@@ -102,7 +102,7 @@ def test_capture_metadata_is_derived_from_the_streams(tmp_path: Path) -> None:
     [
         ({"core:datetime": None}, "west: core:datetime is missing"),
         ({"core:geolocation": None}, "west: core:geolocation is missing"),
-        ({"core:frequency": 1.0}, "different core:frequency.*west 1.0"),
+        ({"core:frequency": 1.0}, "different frequencies.*west 1.0"),
         ({"core:datetime": "2021-01-01T00:00:00Z"}, "do not overlap.*west 2021"),
     ],
 )

@@ -70,7 +70,7 @@ def test_capture_option_selects_one_capture_segment(tmp_path: Path) -> None:
     loaded = load(write(tmp_path, captures, core__offset=100), ReadOptions(capture=1))
     assert loaded.capture.body() == SAMPLES[4 * 8 :]
     assert loaded.capture.center_frequency == 2e6
-    assert "--capture" in loaded.notes[0]
+    assert "ReadOptions.capture" in loaded.notes[0]
 
 
 SAMPLES_TO_LOCATE = [{"sample_start": 0, "sample_count": 4}, {"sample_start": 4, "sample_count": 6}]
@@ -86,7 +86,7 @@ def test_batch_sample_ranges_may_span_several_capture_segments(tmp_path: Path) -
     assert loaded.capture.body() == SAMPLES
     assert loaded.capture.metadata()["global"]["heimdall:samples"] == SAMPLES_TO_LOCATE
     assert loaded.capture.capture_time == "2026-01-01T00:00:00.000000000Z"
-    assert not any("--capture" in note for note in loaded.notes)
+    assert not any("ReadOptions.capture" in note for note in loaded.notes)
 
 
 @pytest.mark.parametrize("difference", [{"core:frequency": 2e6}, {"core:header_bytes": 8}, {"core:geolocation": PLACE}])
@@ -95,7 +95,9 @@ def test_batch_sample_ranges_across_incompatible_segments_are_rejected(
 ) -> None:
     """The segments of a batch job must share one frequency and position, with no header bytes between them."""
     captures = [{"core:frequency": 1e6}, {"core:sample_start": 4, "core:frequency": 1e6} | difference]
-    with pytest.raises(CaptureError, match=r"x\.sigmf-meta: heimdall:samples needs captures with one core:frequency"):
+    with pytest.raises(
+        CaptureError, match=r"x\.sigmf-meta: heimdall:samples cannot be used if the captures differ in core:frequency"
+    ):
         load(write(tmp_path, captures, heimdall__samples=SAMPLES_TO_LOCATE))
 
 
@@ -129,13 +131,13 @@ def test_real_valued_recording_is_loaded_without_decoding(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("captures", "fields", "message"),
     [
-        ([], {"core__sample_rate": None}, "give --rate"),
+        ([], {"core__sample_rate": None}, "give ReadOptions.sample_rate"),
         ([], {"core__datatype": None}, "global/core:datatype: Field required"),
         ([], {"core__datatype": "float"}, "unknown datatype"),
-        ([], {"core__metadata_only": True}, "without its samples"),
+        ([], {"core__metadata_only": True}, "has no samples"),
         ([], {"core__dataset": "gone.raw"}, "gone.raw: no such file"),
         ([{"core:datetime": "noon"}], {}, "captures/0/core:datetime"),
-        ([{"core:sample_start": 99}], {}, "holds 10"),
+        ([{"core:sample_start": 99}], {}, "the file has 10 samples"),
         ([{"core:geolocation": {"type": "Point", "coordinates": [0, 99]}}], {}, "geolocation"),
     ],
 )
@@ -150,11 +152,11 @@ def test_invalid_metadata_is_rejected_with_a_specific_error(
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (ReadOptions(sample_rate=5.0), "omit --rate 5"),
-        (ReadOptions(capture=3), "captures 0 to 0"),
-        (ReadOptions(window=Window(start_s=1.0)), "--start 1 s is outside"),
-        (ReadOptions(window=Window(samples=11)), "11 samples requested, but only 10"),
-        (ReadOptions(window=Window(duration_s=0.0)), "nothing to locate in 0 samples"),
+        (ReadOptions(sample_rate=5.0), "says 5: omit ReadOptions.sample_rate"),
+        (ReadOptions(capture=3), "there is no capture 3"),
+        (ReadOptions(window=Window(start_s=1.0)), r"Window\(start_s=1\) is outside"),
+        (ReadOptions(window=Window(samples=11)), "11 samples were requested, .* has only 10"),
+        (ReadOptions(window=Window(duration_s=0.0)), "must cover at least one sample"),
     ],
 )
 def test_options_inconsistent_with_the_file_are_rejected(tmp_path: Path, options: ReadOptions, message: str) -> None:

@@ -98,10 +98,10 @@ def test_missing_receiver_is_skipped_after_a_timeout(watched, caplog):
     watched.write(THREE, 1)
     assert watched.after() + watched.after(0.9 * WAIT_S) == []
     assert watched.after(0.1 * WAIT_S) == [sorted(THREE)]
-    assert "going on without Aosta" in caplog.text
+    assert "continuing without Aosta" in caplog.text
     watched.write(NAMES[3:], 1)
     assert watched.after() + watched.after(WAIT_S) == []
-    assert "were used without it" in caplog.text
+    assert "had been used; increase --wait" in caplog.text
 
 
 def test_incomplete_group_is_reported_and_kept_until_more_files_arrive(watched, caplog):
@@ -121,7 +121,7 @@ def test_unusable_group_does_not_stop_the_watcher(watched, caplog):
     next(watched.folder.glob("Torino*data")).unlink()
     watched.write(NAMES, 5)
     assert watched.after(WAIT_S) == [sorted(NAMES)]
-    assert "it states no time" in caplog.text
+    assert "has no start time" in caplog.text
     assert "no such file" in caplog.text
 
 
@@ -213,8 +213,8 @@ def test_restarted_watcher_waits_for_all_files_of_a_group_recorded_in_the_journa
         away.rename(late)
         assert watched.after() == [sorted(NAMES)]
         assert watched.after(WAIT_S) == []
-        assert "used before" not in caplog.text
+        assert "already located" not in caplog.text
         late.unlink()
         watched.start(journal=journal)
         assert watched.after() + watched.after(WAIT_S) == []
-        assert caplog.text.count("used before") == 1
+        assert caplog.text.count("already located") == 1

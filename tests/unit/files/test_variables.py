@@ -50,7 +50,7 @@ def test_externally_stored_samples_are_reported_in_the_error(tmp_path: Path) -> 
     h5py = pytest.importorskip("h5py")
     with h5py.File(tmp_path / "iq.h5", "w") as file:
         file["iq"] = h5py.ExternalLink("other.h5", "/iq")
-    with pytest.raises(CaptureError, match=r"it must hold one: iq \(stored elsewhere\)"):
+    with pytest.raises(CaptureError, match=r"Its contents are: iq \(stored elsewhere\)"):
         load(tmp_path / "iq.h5", ReadOptions(sample_rate=RATE))
 
 
@@ -65,5 +65,5 @@ def test_decompression_bomb_is_rejected_without_using_much_memory(tmp_path: Path
             file.create_dataset("iq", (30_000_000,), np.complex128)
     reader = [sys.executable, variables.__file__, kind, str(tmp_path / "iq"), str(tmp_path), str(LIMIT)]
     ran = subprocess.run([sys.executable, "-c", MEASURED, *reader], capture_output=True, text=True, check=True)
-    assert "bytes when unpacked; the limit is" in ran.stderr
+    assert "bytes, but the limit is" in ran.stderr
     assert int(ran.stdout) * 1024 < 6 * LIMIT

@@ -73,7 +73,7 @@ def test_invalid_cors_origin_is_rejected(option: str, started_with: list[Gateway
     """An origin that could never match is rejected at start-up, rather than failing every browser request."""
     ran = CliRunner().invoke(app, ["gateway", "--cors-origin", option])
     assert (ran.exit_code, ran.stdout, started_with) == (2, "", [])
-    assert f"--cors-origin {option}: it must be one address such as https://map.example" in ran.stderr
+    assert f"--cors-origin {option}: it must be a single origin, such as https://map.example" in ran.stderr
 
 
 @pytest.mark.parametrize("url", ["http://worker:80a0", "worker:8080", "worker", "ftp://worker", "http://"])
@@ -81,7 +81,7 @@ def test_invalid_worker_url_is_rejected(url: str, started_with: list[GatewayOpti
     """An invalid `--worker-url` stops the gateway from starting."""
     ran = CliRunner().invoke(app, ["gateway", "--worker-url", url])
     assert (ran.exit_code, started_with) == (2, [])
-    assert "--worker-url must be http://host:port, or https://" in ran.stderr
+    assert "--worker-url must be a URL such as http://host:port or https://host:port" in ran.stderr
 
 
 async def test_trailing_slash_gives_404_instead_of_a_redirect() -> None:

@@ -17,7 +17,7 @@ def test_decompression_bomb_is_rejected() -> None:
     """An 80 KB upload that would expand to 80 MB is rejected before it is unpacked."""
     file = io.BytesIO()
     np.savez_compressed(file, iq=np.zeros(10_000_000, np.complex64))
-    with pytest.raises(CaptureError, match="80000128 bytes when unpacked"):
+    with pytest.raises(CaptureError, match="unpacked data has 80000128 bytes"):
         read_files({"file": [FormPart(file.getvalue(), "iq.npz")]}, QUERY)
 
 
@@ -26,7 +26,7 @@ def test_unpacked_size_limit_is_shared_by_all_files_of_a_request() -> None:
     file = io.BytesIO()
     np.savez_compressed(file, iq=np.zeros(5_000_000, np.complex64))
     files = [FormPart(file.getvalue(), f"{name}.npz") for name in ("a", "b")]
-    with pytest.raises(CaptureError, match="40000128 bytes when unpacked; the limit is 33554432"):
+    with pytest.raises(CaptureError, match="40000128 bytes, but the limit is 33554432"):
         read_files({"file": files}, JobQuery.of(b"sample_rate=1M&rx=a=45,7&rx=b=45,8"))
 
 

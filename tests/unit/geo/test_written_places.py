@@ -51,8 +51,8 @@ def test_longitudes_with_leading_zeros_are_parsed_correctly(text, degrees):
         ("7.5 E", "may be swapped"),
         ("46°61'", "below 60"),
         ("46.5°30'", "last part"),
-        ("N46S", "not a"),
-        ("7 O", "not a"),
+        ("N46S", "neither a"),
+        ("7 O", "neither a"),
     ],
 )
 def test_invalid_latitude_is_rejected(text, message):
@@ -96,7 +96,7 @@ def test_receiver_given_by_a_maidenhead_locator_gets_a_larger_time_sigma(read, c
     assert [rx.time_sigma_ns for rx in (first, second)] == pytest.approx([5460, math.hypot(5460, 4000)], rel=0.01)
     assert (third.geolocation.coordinates, third.time_sigma_ns) == ((7, 45), 100)
     assert (first.id, names_of(second)) == ("A1AA", ("hill", "B1BB"))
-    assert "only a locator places A1AA, hill" in caplog.text
+    assert "the position of A1AA, hill is only a Maidenhead locator" in caplog.text
     with pytest.raises(CaptureError, match="line 2: locator: 'JN35zz' is not a Maidenhead locator"):
         read("callsign,locator\nA1AA,JN35zz\n")
 

@@ -49,7 +49,12 @@ def test_arrival_timestamps_are_not_rounded(stamps, delays):
 
 @pytest.mark.parametrize(
     ("stamp", "cause"),
-    [(1.7e18, "rounded as a float"), (2**64, "rounded as a float"), (True, "must be a number"), (None, "arrival_ns")],
+    [
+        (1.7e18, "write it as an integer"),
+        (2**64, "write it as an integer"),
+        (True, "must be a number"),
+        (None, "arrival_ns"),
+    ],
 )
 def test_inexact_or_non_numeric_timestamp_is_rejected(stamp, cause):
     """The error gives the JSON path of the invalid timestamp."""
@@ -83,7 +88,7 @@ def test_clock_error_is_subtracted_from_each_timestamp_and_clock_variance_is_add
 def test_model_that_needs_iq_rejects_arrival_times_with_a_reason():
     """The error uses the existing code `receiver_mismatch`, with the reason `needs_iq`."""
     layout = Layout.random(np.random.default_rng(1), 4, 20e3)
-    with pytest.raises(LocalizationError, match="needs IQ for the feature log_mel") as refusal:
+    with pytest.raises(LocalizationError, match="needs IQ for its feature `log_mel`") as refusal:
         Locator(MODELS / "powder.onnx").request(layout.arrivals(layout.ground_m()))
     assert (refusal.value.code, refusal.value.reason) == ("receiver_mismatch", "needs_iq")
 
@@ -113,7 +118,7 @@ def test_explicit_band_overrides_annotations():
 def test_band_outside_the_recording_is_rejected():
     """The error hints that the band is an offset from the centre frequency, not an absolute frequency."""
     capture = LAYOUT.capture(LAYOUT.ground_m(), transmitter=Transmitter(band_hz=(145.001e6, 145.002e6)))
-    with pytest.raises(LocalizationError, match="counts from the centre frequency"):
+    with pytest.raises(LocalizationError, match="as offsets from the centre frequency"):
         builtin().request(capture)
 
 

@@ -449,8 +449,8 @@ def test_allow_list_setting_is_parsed_into_url_prefixes() -> None:
         ({"claim_sources": "file:///data/../etc"}, "must be s3://bucket"),
         ({"claim_sources": "s3://"}, "must be s3://bucket"),
         ({"claim_sources": "s3://jobs/iq-{user}"}, "must stand alone"),
-        ({"claim_max_bytes": 2**27}, "HEIMDALL_CLAIM_MAX_BYTES .* would never be fetched"),
-        ({"claim_timeout_s": 60}, "HEIMDALL_CLAIM_TIMEOUT_S .* HEIMDALL_LIVE_TIMEOUT_S .* look dead"),
+        ({"claim_max_bytes": 2**27}, "HEIMDALL_CLAIM_MAX_BYTES .* could never be fetched"),
+        ({"claim_timeout_s": 60}, "HEIMDALL_CLAIM_TIMEOUT_S .* HEIMDALL_LIVE_TIMEOUT_S .* liveness probe"),
         ({"memory_budget_bytes": 2**30}, "HEIMDALL_CLAIM_MEMORY_BYTES"),
     ],
 )

@@ -268,7 +268,7 @@ def test_forbidden_reply_addresses_are_rejected(address, user):
     job = read(Message(reply_to=address, user_id=user))
     assert job.reply_to is None
     assert job.error is not None
-    assert "is refused" in job.error.detail
+    assert "is not allowed" in job.error.detail
 
 
 @pytest.mark.parametrize(

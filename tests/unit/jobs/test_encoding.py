@@ -45,13 +45,13 @@ def test_decompression_bomb_is_rejected_using_little_memory():
 @pytest.mark.parametrize(
     ("encoding", "body", "reason"),
     [
-        ("gzip", BODY, "not a valid stream"),
-        ("gzip", b"", "ends within"),
-        ("gzip", gzip.compress(BODY)[:-9], "ends within"),
+        ("gzip", BODY, "cannot be decompressed"),
+        ("gzip", b"", "is truncated"),
+        ("gzip", gzip.compress(BODY)[:-9], "is truncated"),
         ("gzip", gzip.compress(BODY) + b"rest", "4 bytes follow"),
         ("gzip", gzip.compress(b"") * 1000, "follow the stream: send a single stream"),
         ("deflate", zlib.compress(BODY) + b"rest", "4 bytes follow"),
-        ("deflate", gzip.compress(BODY), "not a valid stream"),
+        ("deflate", gzip.compress(BODY), "cannot be decompressed"),
     ],
 )
 def test_invalid_compressed_stream_is_rejected(encoding, body, reason):

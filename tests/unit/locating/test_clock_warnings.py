@@ -41,7 +41,7 @@ def warnings_of(fix):
     [
         (0.095, r"birch are at least (\S+) ms late, unless a sky wave"),
         (-0.095, r"birch are at least (\S+) ms early, unless a sky wave"),
-        (-0.07, r"cedar are at least (\S+) ms late against those of birch \(either may be wrong\)"),
+        (-0.07, r"cedar are at least (\S+) ms late relative to those of birch \(either may be wrong\)"),
     ],
 )
 def test_impossible_delays_are_attributed_to_a_receiver_or_a_pair(late_ms, named):

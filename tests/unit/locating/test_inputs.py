@@ -44,9 +44,11 @@ def test_receivers_in_local_coordinates_give_a_local_position(tmp_path):
 
 def test_invalid_arguments_give_specific_errors(files):
     """Files without receivers, file options combined with a `Capture`, and a bare array each get a clear error."""
-    with pytest.raises(heimdall.CaptureError, match="separate recordings: for one file per receiver, give `receivers`"):
+    with pytest.raises(
+        heimdall.CaptureError, match="separate recordings: to combine one file per receiver, give `receivers`"
+    ):
         heimdall.locate(files, reading=RAW)
-    with pytest.raises(TypeError, match="describe files; Capture has its own"):
+    with pytest.raises(TypeError, match="only to files: set these values on the Capture"):
         heimdall.locate(LAYOUT.capture(LAYOUT.ground_m()), time_sigma_ns=5)
     with pytest.raises(TypeError, match="a Capture, Arrivals or the paths of recordings, not ndarray"):
         heimdall.locate(np.zeros((3, 100), np.complex64))

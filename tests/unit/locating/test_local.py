@@ -104,7 +104,7 @@ def test_contract_json_is_used_only_if_the_model_has_no_embedded_contract(tmp_pa
     with pytest.raises(LocalizationError, match="at least 2048"):
         locate(capture(), path)
     (tmp_path / "contract.json").unlink()
-    with pytest.raises(ModelRejected, match=r"mine\.onnx: no contract"):
+    with pytest.raises(ModelRejected, match=r"mine\.onnx: the model has no contract"):
         Locator(path)
 
 

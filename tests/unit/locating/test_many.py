@@ -41,7 +41,7 @@ def test_locate_many_gives_the_same_results_as_single_requests():
     assert {type(outcome) for outcome in found} == {heimdall.LocalizationResult, LocalizationError}
     for job, together in list(zip(jobs, found, strict=True))[::4]:
         if isinstance(together, LocalizationError):
-            assert "at least 3 receivers, the job has 2" in together.problem.detail
+            assert "at least 3 receivers, but the job has 2" in together.problem.detail
         else:
             assert together.model_dump(exclude=VARYING) == builtin().request(job).model_dump(exclude=VARYING)
 
@@ -61,7 +61,7 @@ def test_problems_found_while_reading_a_table_appear_in_the_results(tmp_path):
 
 def test_locate_many_rejects_the_job_id_option():
     """`job_id` cannot apply to several jobs, so it is rejected rather than ignored."""
-    with pytest.raises(CaptureError, match="job_id names one job"):
+    with pytest.raises(CaptureError, match="cannot share one job_id"):
         next(builtin().locate_many([], job_id="a"))
 
 
@@ -92,7 +92,7 @@ def test_physically_impossible_timestamps_are_excluded(count, changed):
 def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_timestamp():
     """The error identifies the receiver whose timestamp was excluded."""
     layout = Layout.random(np.random.default_rng(3), 3, 50e3)
-    with pytest.raises(LocalizationError, match="time stamps of rx1, and too few are left"):
+    with pytest.raises(LocalizationError, match="timestamps of rx1 differ from the others"):
         builtin().request(stamped(layout, {1: lambda at: at + 10**9}))
 
 
@@ -109,7 +109,7 @@ def test_delays_from_multipath_or_sky_wave_are_not_treated_as_impossible():
 @pytest.mark.parametrize("places_m", [[(0, 0)] * 4, [(0, 0), (5, 0), (40e3, 0)], [(0, 0), (0, 0), (9e3, 0), (9e3, 3)]])
 def test_receivers_at_fewer_than_three_sites_give_no_fix(places_m):
     """Receivers at only one or two distinct sites cannot determine a position, so the job fails."""
-    with pytest.raises(LocalizationError, match=r"rx0, rx1.* are at the same site, and count as one"):
+    with pytest.raises(LocalizationError, match=r"rx0, rx1.* are at the same site, so they count as one"):
         builtin().request(stamped(Layout.of(places_m, (5e3, 20e3))))
 
 
@@ -120,7 +120,7 @@ def test_a_second_receiver_at_a_site_does_not_shrink_the_ellipse():
         builtin().request(stamped(Layout.of(sites_m, (18e3, 12e3)))) for sites_m in (places_m, [*places_m, (2, 0)])
     )
     assert four.ellipse.area_m2 == pytest.approx(three.ellipse.area_m2, rel=0.01)
-    assert four.quality.notes == ["rx0, rx3 are at the same site, and count as one", *three.quality.notes]
+    assert four.quality.notes == ["rx0, rx3 are at the same site, so they count as one receiver", *three.quality.notes]
 
 
 def test_indoor_anchors_metres_apart_count_as_separate_sites():

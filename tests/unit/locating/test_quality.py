@@ -87,7 +87,7 @@ def test_degenerate_receiver_geometry_is_flagged_as_poor(tmp_path: Path) -> None
     assert found.quality is not None
     assert found.quality.dop is None
     assert "poor_geometry" in found.flags
-    assert found.quality.notes == ["poor geometry of the receivers: dilution inf, above 4"]
+    assert found.quality.notes == ["poor geometry of the receivers: the dilution of precision is inf, which is above 4"]
 
 
 def test_job_without_receiver_positions_has_no_geometry_metrics(tmp_path: Path) -> None:
@@ -131,11 +131,14 @@ def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
 @pytest.mark.parametrize(
     ("check", "start"),
     [
-        (CONSISTENT, "the receivers disagree: consistency 0, below 0.01"),
-        (CONSISTENT | {"flag": "poor_geometry"}, "poor geometry of the receivers: confidence 0, below 0.01"),
-        (GEOMETRY | {"value": "gap_deg"}, "poor geometry of the receivers: gap in degrees "),
-        (GEOMETRY | {"value": "axis_ratio", "above": 1.3}, "poor geometry of the receivers: axis ratio "),
-        (statistics(200.0, 30.0), "unlike the training data: unfamiliarity "),
+        (CONSISTENT, "the receivers disagree: the consistency test's p-value is 0, which is below 0.01"),
+        (
+            CONSISTENT | {"flag": "poor_geometry"},
+            "poor geometry of the receivers: the output confidence is 0, which is below 0.01",
+        ),
+        (GEOMETRY | {"value": "gap_deg"}, "poor geometry of the receivers: the azimuthal gap in degrees "),
+        (GEOMETRY | {"value": "axis_ratio", "above": 1.3}, "poor geometry of the receivers: the ellipse's axis ratio "),
+        (statistics(200.0, 30.0), "unlike the training data: the out-of-distribution score is "),
     ],
 )
 def test_quality_note_names_the_metric_that_failed(tmp_path: Path, check: dict[str, Any], start: str) -> None:

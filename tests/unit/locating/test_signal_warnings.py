@@ -29,7 +29,7 @@ def clip_all_below_full_scale(samples, _):
         ({"accident": accidents.lose_samples}, "lost_samples", r"rx\d seems to have lost 3.0 samples"),
         ({"accident": accidents.copy_recording}, "identical_recordings", r"rx\d, rx\d are identical"),
         ({"accident": clip_all_below_full_scale}, "clipped_recording", "rx0, rx1, rx2 are clipped"),
-        ({"accident": accidents.swap_iq, "receivers": 4}, "iq_swapped", r"swapped at rx\d,"),
+        ({"accident": accidents.swap_iq, "receivers": 4}, "iq_swapped", r"swapped at rx\d "),
         ({"waveform": waveforms.lora, "sample_rate_hz": 250e3, "duration_s": 0.06}, "ambiguous_delay", "peaks at rx"),
         ({"second_transmitter": True}, "two_transmitters", "--all"),
     ],

@@ -40,7 +40,7 @@ def warnings(fix):
     ("deaf", "named"),
     [
         ((0, 1, 2, 3), "no two of rx0, rx1, rx2, rx3"),
-        ((0, 2), "only rx1, rx3 .* not heard by rx0, rx2"),
+        ((0, 2), "only rx1, rx3 .* not detected by rx0, rx2"),
     ],
 )
 def test_job_fails_if_fewer_than_three_receivers_detect_the_signal(locator, deaf, named):

@@ -26,7 +26,7 @@ def test_tile_url_without_placeholders_is_rejected() -> None:
     """The error lists the missing placeholders and shows a valid URL template."""
     ran = run("--tiles", "http://tiles.local/map.png")
     assert ran.exit_code == 2
-    assert "{z}, {x}, {y} missing" in ran.stderr
+    assert "lacks {z}, {x}, {y}" in ran.stderr
     assert "{z}/{x}/{y}.png" in ran.stderr
 
 
@@ -52,7 +52,7 @@ def test_port_in_use_is_reported() -> None:
         ran = run("--port", port)
     assert ran.exit_code == 2
     assert f"--host 127.0.0.1 --port {port}: " in ran.stderr
-    assert "--port 0 takes a free one" in ran.stderr
+    assert "choose another port, or give --port 0 for any free one" in ran.stderr
 
 
 @pytest.mark.parametrize("options", [("--keep", 0), ("--keep", 10**9), ("--forget", 0), ("--port", 70000)])
@@ -81,4 +81,4 @@ def test_invalid_allow_host_value_is_rejected(name: str) -> None:
     """A host name that could never match is rejected at start-up, rather than failing every request."""
     ran = run("--allow-host", name, "--url", "amqp://localhost:1/", "--port", 0)
     assert ran.exit_code == 2
-    assert f"--allow-host {name}: it must be one host name such as map.example" in ran.stderr
+    assert f"--allow-host {name}: it must be a single host name, such as map.example" in ran.stderr

@@ -346,7 +346,7 @@ def test_error_details_include_a_remedy() -> None:
     """A click on an error shows title, detail and remedy."""
     lines = problem_lines(problem("two", ErrorCode.TOO_FEW_SAMPLES))
     assert lines[0] == "two: The recording is shorter than the model needs (too_few_samples)"
-    assert lines[-1].startswith("What to do: Record longer")
+    assert lines[-1].startswith("What to do: Make a longer recording")
 
 
 def reply(instance: str, *, ok: bool = True) -> CommandReply:
@@ -377,7 +377,7 @@ def test_denied_info_command_is_explained_in_the_worker_panel() -> None:
     workers = Workers()
     workers.add(reply("one", ok=False), now_s=0.0)
     assert worker_rows(workers, 0.0) == []
-    expected = "Workers are known only from their results: user 'me' may not command this worker"
+    expected = "Only workers that have sent results are listed, because user 'me' may not command this worker"
     assert worker_note(workers) == expected
 
 

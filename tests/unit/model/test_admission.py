@@ -72,7 +72,7 @@ def test_sample_rate_must_be_given_by_the_job_or_the_model():
 def test_batch_item_shorter_than_the_minimum_length_is_rejected():
     """The error for a batch item that is too short gives the item's index and the required length."""
     admission().check(recording(count=160))
-    with pytest.raises(TooFewSamples, match="sample 1 has 159 samples per receiver") as caught:
+    with pytest.raises(TooFewSamples, match="window 1 has 159 samples per receiver") as caught:
         admission().check(recording(ranges=((0, 160), (160, 159))))
     assert caught.value.errors[0].expected == 160
 
@@ -81,7 +81,7 @@ def test_job_with_too_few_receivers_is_rejected():
     """A job needs at least `min_present` channels."""
     strict = admission(receivers={"set": {"max": 3}, "min_present": 2})
     strict.check(recording(channels=2))
-    with pytest.raises(ReceiverMismatch, match="at least 2 receivers, the job has 1"):
+    with pytest.raises(ReceiverMismatch, match="at least 2 receivers, but the job has 1"):
         strict.check(recording(channels=1))
 
 
@@ -91,7 +91,7 @@ def test_receiver_metadata_is_required_only_if_the_model_uses_it():
     for changes in ({"receivers": SLOTS}, {"position": CENTROID}):
         with pytest.raises(ReceiverMismatch, match="heimdall:receivers"):
             admission(**changes).check(recording())
-    with pytest.raises(ReceiverMismatch, match="dBm"):
+    with pytest.raises(ReceiverMismatch, match="full_scale_dbm"):
         admission(level="dbm").check(recording())
 
 
@@ -175,7 +175,7 @@ def test_receiver_must_be_within_200_m_of_its_training_position(off_m, taken):
     if taken:
         admission(receivers=SLOTS).check(moved)
     else:
-        with pytest.raises(ReceiverMismatch, match="is 210 m from where"):
+        with pytest.raises(ReceiverMismatch, match="is 210 m from its position"):
             admission(receivers=SLOTS).check(moved)
 
 
@@ -183,6 +183,6 @@ def test_unlisted_receiver_id_is_rejected_unless_the_contract_has_a_fallback():
     """A receiver missing from the contract's id table is rejected, unless `unknown` sets a fallback number."""
     ids = {"feature": "receiver_ids", "dtype": "int64", "axes": ["batch", "receiver"]}
     table = {f"r{i}": i for i in range(10)}
-    with pytest.raises(ReceiverMismatch, match=r"known are r0, .*… \(10\)"):
+    with pytest.raises(ReceiverMismatch, match=r"which knows r0, .*… \(10\)"):
         admission(inputs={"ids": ids | {"table": table}}).check(recording([receiver("x")]))
     admission(inputs={"ids": ids | {"table": table, "unknown": 99}}).check(recording([receiver("x")]))

@@ -25,7 +25,7 @@ BLOCK: dict[str, Any] = {"names": ["level_db.mean", "snr_db.std"], "mean": [0, 0
         ({"flag": "poor_geometry", "value": "dop", "output": "p", "above": 4}, "exactly one of output"),
         ({"flag": "poor_geometry", "value": "height", "above": 4}, "value"),
         ({"flag": "unfamiliar", "statistics": BLOCK | {"names": ["colour", "level_db.mean"]}, "above": 1}, "colour"),
-        ({"flag": "unfamiliar", "statistics": BLOCK | {"mean": [0]}, "above": 1}, "mean of 2"),
+        ({"flag": "unfamiliar", "statistics": BLOCK | {"mean": [0]}, "above": 1}, "`mean` must have 2"),
         ({"flag": "unfamiliar", "statistics": BLOCK | {"precision": [[1, 0], [2, 1]]}, "above": 1}, "symmetric"),
     ],
 )

@@ -346,7 +346,7 @@ def test_batching_key_depends_on_recording_length_only_if_the_frame_count_is_var
 
 def test_invalid_spectrogram_band_is_rejected_when_the_plan_is_built():
     """An `fmax` above the Nyquist frequency raises `ValueError` before any job is processed."""
-    with pytest.raises(ValueError, match="must ascend and lie within"):
+    with pytest.raises(ValueError, match="must be in ascending order, and within"):
         plan_of({"mel": mel_input(fmax=30_000)})
 
 

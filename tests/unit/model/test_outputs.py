@@ -183,7 +183,7 @@ def test_wrong_number_of_uncertainty_components_is_rejected(kind, uncertain):
 
     A full matrix read as a diagonal would silently lose its correlation.
     """
-    with pytest.raises(ValueError, match=rf"output 'u' has {np.size(uncertain)} components; {kind} has"):
+    with pytest.raises(ValueError, match=rf"output 'u' has {np.size(uncertain)} components, but the kind {kind} needs"):
         read(METRES, {"kind": kind}, [[0, 0]], [uncertain])
 
 
@@ -196,8 +196,8 @@ def test_diagonal_covariance_contains_no_negative_zero():
 @pytest.mark.parametrize(
     ("raw", "uncertainty", "uncertain", "confidence", "fault"),
     [
-        ([2.2e7, 0], {"kind": "sigma"}, [1, 1], 0.5, "farther from its origin"),
-        ([0, -1e30], {"kind": "sigma"}, [1, 1], 0.5, "farther from its origin"),
+        ([2.2e7, 0], {"kind": "sigma"}, [1, 1], 0.5, "impossibly far from its origin"),
+        ([0, -1e30], {"kind": "sigma"}, [1, 1], 0.5, "impossibly far from its origin"),
         ([math.nan, 0], {"kind": "sigma"}, [1, 1], 0.5, "not finite"),
         ([0, math.inf], {"kind": "sigma"}, [1, 1], 0.5, "not finite"),
         ([0, 0], {"kind": "sigma"}, [0, 1], 0.5, "not positive definite"),
@@ -226,7 +226,7 @@ def test_latitude_beyond_the_pole_is_an_error():
     """An out-of-range longitude is wrapped, but an out-of-range latitude is an error."""
     position = {"output": "p", "frame": "wgs84_deg", "axes": ["latitude", "longitude"]}
     fixes = read(position, {"kind": "sigma"}, [[90.5, 7], [45, 367]], [[1, 1]] * 2, origins=[None, None])
-    assert "not a place on Earth (latitude 90.5)" in (fixes.faults[0] or "")
+    assert "has an invalid latitude, 90.5" in (fixes.faults[0] or "")
     assert fixes.faults[1] is None
     assert fixes.longitude_deg[1] == 7.0
 
@@ -332,11 +332,11 @@ def test_non_finite_angle_fails_only_its_own_batch_item(angle):
 @pytest.mark.parametrize(
     ("stated", "message"),
     [
-        ({"kind": "sigma", "unit": "m"}, "a unit needs axes"),
+        ({"kind": "sigma", "unit": "m"}, "axes must be set too"),
         ({"kind": "sigma", "axes": ["east", "longitude"]}, "one direction twice"),
         ({"kind": "sigma_angle"}, "needs angle_unit"),
-        ({"kind": "sigma_rho", "angle_unit": "deg"}, "the other kinds take none"),
-        ({"kind": "sigma_angle", "angle_unit": "deg", "of": "total"}, "describes both axes"),
+        ({"kind": "sigma_rho", "angle_unit": "deg"}, "the other kinds must not have it"),
+        ({"kind": "sigma_angle", "angle_unit": "deg", "of": "total"}, "describes each axis separately"),
     ],
 )
 def test_ambiguous_uncertainty_specification_is_rejected(stated, message):

@@ -69,7 +69,7 @@ def test_unsupported_opset_error_gives_the_supported_opset(tmp_path):
 def test_unavailable_execution_provider_is_rejected(tmp_path):
     """The error gives the name of the execution provider that is not available."""
     onnx.save(graph(), tmp_path / "model.onnx")
-    with pytest.raises(ModelRejected, match=r"has no \['NoSuchProvider'\]"):
+    with pytest.raises(ModelRejected, match=r"lacks the execution providers \['NoSuchProvider'\]"):
         OnnxSession(tmp_path / "model.onnx", SessionOptions(providers=("NoSuchProvider", "CPUExecutionProvider")))
 
 
@@ -121,7 +121,9 @@ def test_silent_fallback_to_the_cpu_is_rejected(tmp_path, monkeypatch):
     # Imitate the GPU wheel without CUDA libraries: the provider is listed, but the session cannot start it.
     monkeypatch.setattr(session_module.ort, "get_available_providers", lambda: list(GPU))
     monkeypatch.setattr(session_module.ort, "preload_dlls", lambda: None)
-    with pytest.raises(ModelRejected, match=r"runs on \['CPUExecutionProvider'\] without \['CUDAExecutionProvider'\]"):
+    with pytest.raises(
+        ModelRejected, match=r"\['CUDAExecutionProvider'\] could not be started.* run on \['CPUExecutionProvider'\]"
+    ):
         OnnxSession(tmp_path / "model.onnx", SessionOptions(GPU))
 
 
@@ -151,28 +153,32 @@ def test_graph_that_matches_the_contract_is_accepted(tmp_path, shape):
 @pytest.mark.parametrize(
     ("shape", "changes", "message"),
     [
-        (Shape(mel="spectrogram"), {}, "no input 'mel'; it has .*spectrogram"),
-        (Shape(mask=""), {}, "no input 'mask'; it has mel"),
+        (Shape(mel="spectrogram"), {}, "no input 'mel'; its inputs are .*spectrogram"),
+        (Shape(mask=""), {}, "no input 'mask'; its inputs are mel"),
         (
             Shape(mel_type=TensorProto.DOUBLE),
             {},
-            "inputs/mel/dtype is float32, the graph takes float64",
+            "inputs/mel/dtype is float32, but the graph takes float64",
         ),
         (Shape(mel_type=TensorProto.FLOAT16), {}, "the graph takes float16"),
-        (Shape(mel_shape=("batch", 3, 32)), {}, "axes are 4 .*the graph takes mel float32"),
+        (Shape(mel_shape=("batch", 3, 32)), {}, "axes has 4 entries .*the graph takes mel float32"),
         (Shape(mel_shape=(1, 3, 8, 4)), {}, "fixed batch of 1 in the graph.*dynamic batch axis"),
-        (Shape(mel_shape=("batch", 5, 8, 4)), {}, "axis receiver is 5 in the graph, 3 by the contract"),
-        (Shape(mel_shape=("batch", 3, 16, 4)), {}, "axis mel is 16 in the graph, 8 by the contract"),
-        (Shape(mel_shape=("batch", 3, 8, 9)), {}, "axis frame is 9 in the graph, 4 by the contract"),
+        (Shape(mel_shape=("batch", 5, 8, 4)), {}, "axis `receiver` has the size 5 in the graph, but 3 in the contract"),
+        (Shape(mel_shape=("batch", 3, 16, 4)), {}, "axis `mel` has the size 16 in the graph, but 8 in the contract"),
+        (Shape(mel_shape=("batch", 3, 8, 9)), {}, "axis `frame` has the size 9 in the graph, but 4 in the contract"),
         (
             LINEAR,
             {"uncertainty": {"output": "sigma", "kind": "sigma"}},
-            "read from 'sigma', which the graph does not give",
+            "read from 'sigma', but the graph has no such output",
         ),
-        (LINEAR, {"position": contract()["position"] | {"output": "p"}}, "read from 'p', which"),
-        (LINEAR, {"confidence": {"output": "sure"}}, "read from 'sure', which"),
-        (LINEAR, {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}}, "2 numbers per item where 3 belong"),
-        (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item where 1 or 2 belong"),
+        (LINEAR, {"position": contract()["position"] | {"output": "p"}}, "read from 'p', but"),
+        (LINEAR, {"confidence": {"output": "sure"}}, "read from 'sure', but"),
+        (
+            LINEAR,
+            {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}},
+            "2 numbers per item, but 3 are expected",
+        ),
+        (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item, but 1 or 2 are expected"),
     ],
 )
 def test_graph_that_does_not_match_the_contract_is_rejected(tmp_path, shape, changes, message):
@@ -186,10 +192,10 @@ def test_sample_and_column_axis_sizes_are_validated(tmp_path):
     shape = Shape(mel_shape=("batch", 3, 2, 100), mask="")
     iq = {"feature": "iq", "axes": ["batch", "receiver", "iq", "sample"], "length": 100}
     check(tmp_path, shape, inputs={"mel": iq})
-    with pytest.raises(ModelRejected, match="axis sample is 100 in the graph, 64 by the contract"):
+    with pytest.raises(ModelRejected, match="axis `sample` has the size 100 in the graph, but 64 in the contract"):
         check(tmp_path, shape, inputs={"mel": iq | {"length": 64}})
     columns = {"feature": "receiver_features", "axes": ["batch", "receiver", "column"], "columns": [{"name": "lat"}]}
-    with pytest.raises(ModelRejected, match="axis column is 6 in the graph, 1 by the contract"):
+    with pytest.raises(ModelRejected, match="axis `column` has the size 6 in the graph, but 1 in the contract"):
         check(tmp_path, Shape(mel_shape=("batch", 3, 6), mask=""), inputs={"mel": columns})
 
 

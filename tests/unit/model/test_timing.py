@@ -119,12 +119,12 @@ def test_arrival_features_are_bit_identical_in_any_batch() -> None:
 @pytest.mark.parametrize(
     ("changes", "complaint"),
     [
-        ({"timing": None}, "need `timing`"),
+        ({"timing": None}, "need the section `timing`"),
         ({"timing": {**TIMING, "bands": []}}, "bands"),
-        ({"timing": {**TIMING, "bands": [[5, 400], [-400, -5]]}}, "must ascend"),
-        ({"timing": {**TIMING, "bands": [[400, 5]]}}, "must ascend"),
+        ({"timing": {**TIMING, "bands": [[5, 400], [-400, -5]]}}, "must be in ascending order"),
+        ({"timing": {**TIMING, "bands": [[400, 5]]}}, "must be in ascending order"),
         ({"timing": {**TIMING, "max_lag_s": 0}}, "max_lag_s"),
-        ({"sample_rate": 8000.0}, "beyond"),
+        ({"sample_rate": 8000.0}, "outside the recorded range"),
         ({"sample_rate": 48_000.0, "timing": {**TIMING, "max_offset_hz": 1000}}, "max_offset_hz"),
     ],
 )

@@ -194,5 +194,5 @@ def test_bandwidth_is_allowed_only_on_the_rssi_column():
     """`bandwidth_hz` is rejected on any column other than `rssi_dbm`, where it would be meaningless."""
     document = copy.deepcopy(triangulation_model().contract)
     document["inputs"]["receiver_features"]["columns"][0]["bandwidth_hz"] = 12_500
-    with pytest.raises(ValidationError, match="only rssi_dbm"):
+    with pytest.raises(ValidationError, match="only to rssi_dbm"):
         ModelContract.model_validate(document)

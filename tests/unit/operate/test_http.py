@@ -110,7 +110,7 @@ async def test_port_in_use_is_an_error(problems, monkeypatch):
     first, second = (HttpServer(Metrics(), _probes(), {}) for _ in range(2))
     port = await first.start("127.0.0.1", 0)
     try:
-        with pytest.raises(SettingRefused, match=f"HEIMDALL_HTTP_PORT {port}: .*address already in use"):
+        with pytest.raises(SettingRefused, match=rf"HEIMDALL_HTTP_PORT {port} .*address already in use"):
             await second.start("127.0.0.1", port)
     finally:
         await first.close()

@@ -185,9 +185,9 @@ def test_fixes_in_local_coordinates_are_shown_as_x_and_y():
         (f"{TABLE} --csv --kml", "--csv and --kml: choose one"),
         (f"{TABLE} --mark 52,5", "NAME=LAT,LON"),
         (f"{TABLE} --mark home=95,5", "--mark"),
-        (f"{TABLE} --window-ms 10", "--window-ms does not apply with --arrivals"),
+        (f"{TABLE} --window-ms 10", "--window-ms cannot be used with --arrivals"),
         ("--local a.wav --csv fixes.csv", "--csv > fixes.csv"),
-        (f"--local {EXAMPLES / 'scene.sigmf-meta'} --window-ms 5000", "less than --window-ms"),
+        (f"--local {EXAMPLES / 'scene.sigmf-meta'} --window-ms 5000", "shorter than one window: reduce --window-ms"),
     ],
 )
 def test_invalid_output_options_are_rejected(line, words):
@@ -224,7 +224,7 @@ def test_tracking_warns_if_timestamps_do_not_increase(step_ns, warnings):
     heard = [stamps(NOON_NS + index * step_ns, (DEVICE[0] + index * 1e-4, DEVICE[1])) for index in range(FIXES)]
     rows = [f"t{index},{gateway},{stamp}\n" for index, of in enumerate(heard) for gateway, stamp in of.items()]
     Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
-    assert locate(f"{TABLE} --tracks", 0).stderr.count("the stamps do not advance") == warnings
+    assert locate(f"{TABLE} --tracks", 0).stderr.count("the timestamps do not increase") == warnings
 
 
 def test_user_is_told_if_no_html_report_was_written():

@@ -74,7 +74,7 @@ def test_ambiguous_fix_has_one_confidence_region_per_candidate_position(tmp_path
         [True, False],
     ]
     page = Page(tmp_path, ("a", fix))
-    assert (len(page.of("region")), "Shaded are the places that fit" in page.text) == (4, True)
+    assert (len(page.of("region")), "The light shading is the 95 % confidence region" in page.text) == (4, True)
 
 
 def test_no_region_is_drawn_if_the_ellipse_is_adequate():

@@ -110,7 +110,7 @@ def test_detailed_output_shows_failed_batch_items_and_omits_missing_fields() -> 
     console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
     shown = console.file.getvalue()
     assert "iq[1]: The IQ contains NaN" in shown
-    assert "confidence    80% as the model states" in shown
+    assert "confidence    80% according to the model" in shown
     assert "confidence" not in printed(describe_result("a", result("j", confidence=0.3935)))
     assert shown.count("captured") == 1
 
@@ -179,4 +179,4 @@ def test_confidence_is_shown_with_a_caveat_if_a_quality_check_failed(flag: str, 
     """The caveat on a flagged fix's confidence appears both in the terminal and on the maps."""
     answer = result("j", confidence=0.8, flags=[flag])
     for shown in (printed(describe_result("a", answer)), dict(fix_rows(answer, answer))["Confidence"]):
-        assert ("but a check doubts this fix" in shown) == doubted
+        assert ("but this fix failed a quality check" in shown) == doubted

@@ -103,4 +103,4 @@ def test_tracking_warns_once_about_fixes_without_a_capture_time(monkeypatch):
 
     assert "capture time" not in CliRunner().invoke(app, ["follow", "--tracks"]).stderr
     monkeypatch.setattr("heimdall.commands.follow.follow", follow)
-    assert CliRunner().invoke(app, ["follow", "--tracks"]).stderr.count("without a capture time") == 1
+    assert CliRunner().invoke(app, ["follow", "--tracks"]).stderr.count("have no capture time") == 1

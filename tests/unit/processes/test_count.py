@@ -92,7 +92,9 @@ def test_process_count_that_exceeds_the_memory_limit_is_rejected(machine):
     """
     machine(memory=4 * GIB + BASE_BYTES)
     assert count_processes(Settings(processes=4)) == 4
-    with pytest.raises(SettingRefused, match="HEIMDALL_PROCESSES 5 x HEIMDALL_MEMORY_BUDGET_BYTES 1073741824"):
+    with pytest.raises(
+        SettingRefused, match=r"lower HEIMDALL_PROCESSES \(5\) or HEIMDALL_MEMORY_BUDGET_BYTES \(1073741824"
+    ):
         count_processes(Settings(processes=5))
     machine(memory=GIB // 2)
     assert count_processes(Settings()) == 1

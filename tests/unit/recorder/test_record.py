@@ -113,16 +113,16 @@ STEP_S = kiwis.BLOCK / kiwis.RATE
         ({"status": {"fixes_min": 0}}, "no GNSS fix"),
         ({"greeting": ["too_busy=4"]}, "channels are in use"),
         ({"greeting": ["badp=1"]}, "another password"),
-        ({"greeting": ["ip_limit=60,x"]}, "used up its minutes"),
+        ({"greeting": ["ip_limit=60,x"]}, "used up its daily time limit"),
         ({"greeting": ["badp=0", "freq_offset=116000"]}, "does not cover 77.5 kHz"),
-        ({"rate_hz": 1e9}, "sample rate of 1e+09"),
+        ({"rate_hz": 1e9}, "invalid sample rate"),
         ({"place": (0, 0)}, "states no position"),
         ({"blocks": SPARE[:20], "then": "close"}, "connection has ended"),
         ({"blocks": SPARE[:20], "then": b"SND\x08" + bytes(100_000)}, "block of 100,004 bytes"),
         ({"blocks": SPARE[:20], "then": b"MSG " + bytes(2 << 20)}, "connection has ended"),
         ({"blocks": SPARE[:20] + SPARE[19:20] * 50}, "time has jumped"),
         ({"blocks": restamped(lambda index: kiwis.stamp(370_000 + index * STEP_S, 255))}, "no valid GNSS time"),
-        ({"blocks": restamped(lambda index: kiwis.stamp(373_600 + index * STEP_S))}, "+3,600 s from"),
+        ({"blocks": restamped(lambda index: kiwis.stamp(373_600 + index * STEP_S))}, "by +3,600 s"),
         ({"blocks": [(stamp, b"\1\0" * 1024) for stamp, _ in SPARE]}, "sends silence"),
     ],
 )
@@ -146,7 +146,7 @@ def test_receiver_that_sends_no_data_is_dropped_after_a_timeout(record, monkeypa
     network = kiwis.network(8, count=4)
     network[0].pause_s, network[3].blocks = STEP_S, []
     ran = record(network)
-    assert (ran.exit_code, "is left out: it is silent" in ran.stderr) == (0, True), ran.output
+    assert (ran.exit_code, "is left out: it does not respond" in ran.stderr) == (0, True), ran.output
     assert "SET keepalive" in network[0].commands
 
 
@@ -157,7 +157,7 @@ def test_a_redirect_is_not_followed(record):
         network[3].moved_to = other.address
         network.append(kiwis.Kiwi("moved", (50, 8), SPARE, greeting=[f"redirect=http://{other.address}"]))
         ran = record(network)
-    assert (ran.exit_code, ran.stderr.count("refers us to another receiver"), other.paths) == (0, 2, [])
+    assert (ran.exit_code, ran.stderr.count("redirects to another receiver"), other.paths) == (0, 2, [])
 
 
 def test_no_receiver_is_connected_if_fewer_than_three_are_available(record, out):
@@ -184,7 +184,7 @@ def test_lost_samples_are_reported_and_the_recording_stays_usable(record):
     network = kiwis.network(6)
     del network[1].blocks[90:93]
     ran = record(network, "--duration", 5)
-    assert (ran.exit_code, "has lost samples at 1 place" in ran.stderr) == (0, True)
+    assert (ran.exit_code, "has lost samples 1 time" in ran.stderr) == (0, True)
     assert errors_m(ran) == pytest.approx([0], abs=500)
 
 
@@ -208,7 +208,7 @@ def test_positions_in_the_table_override_those_reported_by_receivers(record, out
     (out / "receivers.csv").write_text(text)
     network[0].place, network[1].place, network[2].status = (46.6, 8.798828), (0, 0), None
     ran = record(network)
-    assert "states a position 11.2 km from" in ran.stderr
+    assert "reports a position that is 11.2 km from" in ran.stderr
     assert (out / "receivers.csv").read_text().startswith(text)
     assert errors_m(ran) == pytest.approx([0], abs=500)
 
@@ -261,7 +261,7 @@ def test_slowly_trickling_status_page_times_out():
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=drip).start()
         try:
-            with pytest.raises(ReceiverLost, match="silent"):
+            with pytest.raises(ReceiverLost, match="does not respond"):
                 asyncio.run(read_status(Address.parse(f"127.0.0.1:{server.getsockname()[1]}"), 0.5))
         finally:
             done.set()
@@ -299,7 +299,7 @@ def test_common_address_formats_are_parsed(text, parts):
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ("--freq 77.5", "write it as 77.5k"),
+        ("--freq 77.5", "write the frequency like 77.5k"),
         ("--kiwi :secret@127.0.0.1:port", "--kiwi 127.0.0.1:port: it must be HOST:PORT"),
         ("--kiwi again={first}", "given twice"),
         ("--out {file}", "File exists"),

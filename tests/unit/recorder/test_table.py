@@ -103,12 +103,12 @@ def test_symlink_and_file_permissions_are_preserved(table):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"name,x_m,y_m\nA,0,0\n", "local metres: add a row for New"),
-        (b"name,x_m,y_m,lat,lon\nA,0,0,,\n", "local metres"),
+        (b"name,x_m,y_m\nA,0,0\n", "local coordinates, .* add a row for New"),
+        (b"name,x_m,y_m,lat,lon\nA,0,0,,\n", "local coordinates"),
         (b'name,lat,lon,note\nA,45,7,"open\n', "a quote that is never closed"),
         (b"name,lat,lon,note\nA,45,7,s\xfcd\n", "save the file as UTF-8"),
     ],
-    ids=["local metres", "unused degrees", "open quote", "Windows-1252"],
+    ids=["local coordinates", "unused degrees", "open quote", "Windows-1252"],
 )
 def test_table_that_cannot_be_extended_is_left_unchanged(table, content, message):
     """If a row cannot be added safely, the file is untouched and the error explains why."""

@@ -91,7 +91,7 @@ def test_canary_with_larger_errors_or_miscalibrated_ellipses_fails(canary, findi
     for seed in range(20):
         reason = World(200).verdict(seed, 200, with_blunders=False, **canary)
         assert finding in reason
-        assert re.search(r"\d+ of \d+ .* mean error is [\d.]+ m \(production: [\d.]+ m\).* held \d+", reason)
+        assert re.search(r"\d+ of \d+ .* mean error is [\d.]+ m \(production: [\d.]+ m\).* truth \d+ times", reason)
 
 
 @pytest.mark.parametrize("world", [World(10, lasting=0.5), World(300)], ids=str)
@@ -100,7 +100,8 @@ def test_a_canary_that_is_far_off_at_a_tenth_of_the_places_is_rolled_back_within
     reasons = [world.verdict(seed, 300, is_lost_at_times=True) for seed in range(20)]
     assert None not in reasons
     assert any(
-        re.fullmatch(r"it missed the truth by far in \d+ of \d+ fixes, .* did so in 0", text) for text in reasons
+        re.fullmatch(r"the ground truth was far outside its ellipse in \d+ of \d+ fixes \(production: 0\)", text)
+        for text in reasons
     )
 
 
@@ -162,7 +163,7 @@ def test_rollback_reason_is_consistent_with_its_statistics(world, error, ellipse
     for seed in range(10):
         finding, figures = world.verdict(seed, 300, error=error, ellipse=ellipse, with_blunders=False).split(";")
         errors_m, covered = (
-            map(float, pair) for pair in re.findall(r"([\d.]+)(?: m)? \(production: ([\d.]+)", figures)
+            map(float, pair) for pair in re.findall(r"([\d.]+)(?: m| times)? \(production: ([\d.]+)", figures)
         )
         assert operator.gt(*errors_m) if finding.startswith("its error") else operator.lt(*covered)
 

@@ -93,6 +93,6 @@ def test_a_newer_database_needs_a_newer_mlflow(older):
 def test_reading_creates_no_tables(tmp_path):
     """A database without MLflow tables is not modified, since it may belong to another program."""
     sql(tmp_path / "other.db", "create table customers (name)")
-    with pytest.raises(Unavailable, match="has no tables of MLflow"):
+    with pytest.raises(Unavailable, match="has no MLflow tables"):
         Registry(f"sqlite:///{tmp_path}/other.db", "heimdall").view()
     assert sql(tmp_path / "other.db", "select name from sqlite_master") == [("customers",)]

@@ -101,7 +101,7 @@ def test_cache_scope_depends_on_the_contract(tmp_path):
 def test_a_wrong_digest_is_rejected(tmp_path):
     """The error shows the digests of the registered and the downloaded file."""
     write(tmp_path, beside=proven())
-    with pytest.raises(ModelRejected, match="the registry says sha256:0000"):
+    with pytest.raises(ModelRejected, match="the registry records sha256:0000"):
         load(tmp_path, record("sha256:" + "0" * 64))
 
 
@@ -127,7 +127,7 @@ def test_file_digest_is_its_sha256(tmp_path):
 @pytest.mark.parametrize("beside", [None, ""])
 def test_a_model_without_contract_is_rejected(tmp_path, beside):
     """A model without a contract is rejected, because its inputs are unknown."""
-    with pytest.raises(ModelRejected, match=r"no contract: neither contract\.json"):
+    with pytest.raises(ModelRejected, match=r"no contract: put contract\.json"):
         load(tmp_path, write(tmp_path, beside=beside))
 
 
@@ -154,7 +154,7 @@ def test_an_impossible_spectrogram_is_rejected(tmp_path):
 
 def test_a_graph_that_differs_from_its_contract_is_rejected(tmp_path):
     """Loading compares the graph with the contract."""
-    assert "axis mel is 16" in refusal(tmp_path, Shape(mel_shape=("batch", 3, 16, 4)), proven())
+    assert "axis `mel` has the size 16" in refusal(tmp_path, Shape(mel_shape=("batch", 3, 16, 4)), proven())
 
 
 def test_golden_vectors_are_required(tmp_path):
@@ -168,7 +168,7 @@ def test_golden_vectors_are_required(tmp_path):
     [
         (0, "expected/position", [45.0, 7.6], "golden[0], output position"),
         (1, "expected/position", [[45.0, 7.6]], "golden[1], output position"),
-        (1, "expected/uncertainty", [[0.02, 0.01]], "golden[1], output uncertainty: 0.01 where 0.02 is expected"),
+        (1, "expected/uncertainty", [[0.02, 0.01]], "golden[1], output uncertainty: got 0.01, expected 0.02"),
         (0, "expected/position", [[45.0, 7.6]], "the shape is [2], expected [1, 2]"),
         (1, "expected/position", [45.0, 7.6], "the shape is [1, 2], expected [2]"),
         (0, "expected/position", [{"lat": 45.0}], "the expected output is not a rectangular array of numbers"),
@@ -207,9 +207,9 @@ def test_model_that_outputs_nan_is_rejected(tmp_path):
     """A NaN output never matches, even if the expected value is NaN."""
     document = contract()
     document["golden"] = [iq_golden(document)]
-    assert "golden[0], output position: nan where" in refusal(tmp_path, ANSWERS_NAN, document)
+    assert "golden[0], output position: got nan, expected" in refusal(tmp_path, ANSWERS_NAN, document)
     document["golden"][0]["expected"]["position"] = [None, None]
-    assert "golden[0], output position: nan where nan" in refusal(tmp_path, ANSWERS_NAN, document)
+    assert "golden[0], output position: got nan, expected nan" in refusal(tmp_path, ANSWERS_NAN, document)
 
 
 def test_a_model_that_cannot_take_a_whole_batch_is_rejected(tmp_path):

@@ -132,7 +132,7 @@ def test_corrupt_rollout_file_is_ignored(cache, registry, home, text):
     """An empty, truncated or malformed file counts as having no saved rollout."""
     cache.remember(Rollout(registry.record))
     (home / "heimdall" / "rollout.json").write_bytes(text)
-    with pytest.raises(Unavailable, match="no last-known roll-out"):
+    with pytest.raises(Unavailable, match="no cached model can be used"):
         cache.last_known()
 
 
@@ -147,7 +147,7 @@ def test_rollout_file_from_another_release_is_ignored(cache, registry, home):
 
 def test_new_cache_has_no_saved_rollout(cache, registry):
     """`last_known` raises `Unavailable`, and names the setting if no state directory is configured."""
-    with pytest.raises(Unavailable, match="no last-known roll-out"):
+    with pytest.raises(Unavailable, match="no cached model can be used"):
         cache.last_known()
     nowhere = ModelCache(registry, None, "heimdall")
     nowhere.remember(Rollout(registry.record))

@@ -99,7 +99,7 @@ def test_aliases_determine_the_role_of_each_version():
 @pytest.mark.parametrize("aliases", [{}, {"canary": "1"}, {"production": "9"}])
 def test_plan_fails_without_a_production_version(aliases):
     """Planning a rollout fails if the production alias is missing or dangling, and the error says what to do."""
-    with pytest.raises(ModelRejected, match="names no version for production"):
+    with pytest.raises(ModelRejected, match="no model version has the alias `production`"):
         plan_rollout(view(made("1"), **aliases))
 
 
@@ -107,7 +107,7 @@ def test_plan_fails_without_a_production_version(aliases):
     ("before", "reason"),
     [
         ((), "has failed"),
-        ((made("1", failed="too"),), "no version before it"),
+        ((made("1", failed="too"),), "no earlier version"),
         ((made("0"),), "NaN everywhere"),
     ],
 )

@@ -149,7 +149,7 @@ def test_production_stage_is_used_if_there_is_no_alias(registry, model):
 def test_model_without_a_production_version_is_rejected(registry, model):
     """Registering a version does not promote it, and the error says how to do so."""
     without_alias(registry, model)
-    with pytest.raises(ModelRejected, match="point that alias to the one to serve"):
+    with pytest.raises(ModelRejected, match="set it with `heimdall ctl promote VERSION`"):
         production(registry)
 
 
@@ -179,7 +179,7 @@ def test_version_must_contain_exactly_one_onnx_file(registry, model, extra):
     else:
         (artifacts / extra).write_bytes(b"x")
     found = 0 if extra is None else 2
-    with pytest.raises(ModelRejected, match=rf"holds {found} \.onnx files"), registry.download(record):
+    with pytest.raises(ModelRejected, match=rf"contains {found} \.onnx files"), registry.download(record):
         pass
 
 
@@ -379,7 +379,7 @@ def test_failed_production_version_cannot_be_replaced_by_a_deleted_predecessor(r
     registry._client().set_model_version_tag(registry._name, version, "heimdall.previous", "99")
     assert production(registry).version == version
     registry.mark_failed(version, "NaN")
-    with pytest.raises(ModelRejected, match="no version before it can take its place"):
+    with pytest.raises(ModelRejected, match="no earlier version can replace it"):
         production(registry)
 
 

@@ -237,7 +237,7 @@ async def test_validated_version_is_not_loaded_again(monkeypatch, stale):
     world = World(production=V1)
     await world.swapper.sync()
     world.registry.records["2"] = V2
-    assert await world.swapper.prove("2") == "version 2 is proven and ready"
+    assert await world.swapper.prove("2") == "version 2 is validated and ready"
     await world.swapper.sync(again=False)
     world.registry.point(production=V2)
     await world.swapper.sync("2")
@@ -270,7 +270,7 @@ async def test_sync_with_a_wrong_expected_version_changes_nothing():
     world = World(production=V1)
     await world.swapper.sync("1")
     world.registry.point(production=V2)
-    with pytest.raises(ModelRejected, match="names version 2 for production, not 3"):
+    with pytest.raises(ModelRejected, match="expects version 3 in production, but the registry names version 2"):
         await world.swapper.sync("3")
     assert world.serving == ("1", None, None)
     assert world.count("failed") == 1
@@ -722,7 +722,7 @@ async def test_quick_restart_uses_the_saved_rollout_if_the_production_version_wa
     world.cache.known = Rollout(V1)
     await asyncio.wait_for(world.swapper.first(30), 5)
     assert world.serving == ("1", None, None)
-    assert "names no version for production" in world.swapper.trouble
+    assert "no model version has the alias `production`" in world.swapper.trouble
 
 
 async def test_running_worker_keeps_its_model_if_the_new_production_version_is_invalid():

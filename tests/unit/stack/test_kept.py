@@ -89,7 +89,7 @@ def test_incompatible_rabbitmq_version_leaves_the_queues_recoverable(tmp_path, v
         letter, said = started(tmp_path, version, opens=False)
         assert letter is None
         assert f"{folder} holds" in said
-        assert "the --servers that gives RabbitMQ 4.2.5" in said
+        assert "the --servers value that provides RabbitMQ 4.2.5" in said
     assert started(tmp_path, "4.2.5")[0] == HASH
 
 
@@ -120,7 +120,7 @@ def test_moved_data_folder_is_reported_with_its_original_path(tmp_path):
     config = folder / "data/heimdall@localhost/quorum/heimdall@localhost/2F_DEAD/config"
     config.parent.mkdir(parents=True)
     config.write_text(f'#{{data_dir =>\n    "{first}/data/heimdall@localhost/quorum/heimdall@localhost",')
-    with pytest.raises(StartFailed, match=f"where they were made, {first}. Make that path a symbolic link"):
+    with pytest.raises(StartFailed, match=f"at their original path, {first}. Make that path a symbolic link"):
         started(folder.parent, "4.2.5")
     first.symlink_to(folder)
     assert started(folder.parent, "4.2.5") == (HASH, "")
@@ -129,7 +129,9 @@ def test_moved_data_folder_is_reported_with_its_original_path(tmp_path):
 def test_corrupt_queue_data_gives_a_short_error_with_a_remedy(tmp_path):
     """The error omits the Erlang log and says to move the folder aside, after which the broker starts."""
     folder = first_format(tmp_path, "4.2.5")
-    with pytest.raises(StartFailed, match=f"move {folder} aside. That loses waiting jobs and dead letters") as raised:
+    with pytest.raises(
+        StartFailed, match=f"rename the folder {folder}, and start again. That loses waiting jobs and dead letters"
+    ) as raised:
         started(tmp_path, "4.2.5", opens=False)
     assert "Erlang" not in str(raised.value)
     folder.rename(folder.with_suffix(".damaged"))
@@ -229,7 +231,9 @@ def test_redis_recovers_from_a_power_cut_and_reports_other_corruption(tmp_path):
         assert redis_client.Redis.from_url(server.url).get("result") == b"a\0\0"
     file.write_bytes(bytes(9) + whole)
     with (
-        pytest.raises(StartFailed, match=f"move {tmp_path} aside. That loses the stored results"),
+        pytest.raises(
+            StartFailed, match=f"rename the folder {tmp_path}, and start again. That loses the stored results"
+        ),
         redis(home=Home(tmp_path), source=Source.INSTALLED),
     ):
         pass

@@ -43,7 +43,9 @@ def test_installed_servers_are_preferred_to_containers_and_containers_to_conda(s
     assert source(installed=True, docker=True, forced="conda-forge") == "conda-forge"
 
 
-@pytest.mark.parametrize(("forced", "message"), [("containers", "no Docker engine"), ("docker", "one of installed, ")])
+@pytest.mark.parametrize(
+    ("forced", "message"), [("containers", "Docker is not running"), ("docker", "one of installed, ")]
+)
 def test_no_fallback_is_used_if_the_requested_server_source_is_unavailable(source, forced: str, message: str) -> None:
     """If the requested kind of server installation is unavailable, no other kind is used instead.
 
@@ -124,7 +126,7 @@ def test_explicit_source_overrides_the_test_url_variables(monkeypatch, opened) -
     for variable in ("HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"):
         monkeypatch.setenv(variable, "amqp://127.0.0.1:1/")
     monkeypatch.setattr(containers, "engine_answers", lambda: False)
-    with pytest.raises(MissingProgram, match="no Docker engine"), opened(source=Source.CONTAINERS):
+    with pytest.raises(MissingProgram, match="Docker is not running"), opened(source=Source.CONTAINERS):
         pass
 
 

@@ -125,12 +125,12 @@ def test_dead_server_is_restarted_once_and_alarms_are_reported(tmp_path):
     running = installation.Installation(Stack(broker, store, tmp_path), {}, "1", told.append)
     running.check()
     assert told == [
-        "Redis has ended, and is started again",
+        "Redis has stopped, and is being restarted",
         "Redis is running again",
-        "RabbitMQ's disk alarm is on: it takes no jobs until more disk space is free",
+        "RabbitMQ's disk alarm is on, so it accepts no jobs until more disk space is free",
         "RabbitMQ's disk alarm is over",
     ]
-    with pytest.raises(LocalStackError, match="Redis has ended twice"):
+    with pytest.raises(LocalStackError, match="Redis has stopped twice"):
         running.check()
     store.start.assert_called_once_with()
 

@@ -110,7 +110,7 @@ def test_microseconds_in_a_nanosecond_column_give_a_unit_warning(locate):
     heard = [{name: (stamp - NOON_NS) // 1000 for name, stamp in uplink.items()} for uplink in uplinks(5, 100, (3,))]
     results, messages = locate(table(heard), "--time-sigma 100ns")
     assert ["stamp_unit" in codes(fix) for fix in results] == [True] * 5
-    assert "may hold microseconds" in messages
+    assert "may be in microseconds" in messages
 
 
 def test_unknown_gateway_is_listed_as_ignored(locate):

@@ -59,7 +59,7 @@ def test_numpy_integer_timestamp_keeps_full_precision():
 @pytest.mark.parametrize(
     ("column", "options", "message"),
     [
-        ("arrival_ticks", {}, "give --tick-rate"),
+        ("arrival_ticks", {}, "as in tick_rate_hz=12000000"),
         ("arrival_ns", {"tick_rate_hz": 12e6}, "the table has arrival_ns"),
         ("arrival_ns", {"counter_period": "40"}, "not a period such as 40bit"),
         ("arrival_ns", {"counter_period": "100ticks"}, "give a duration"),
@@ -134,15 +134,15 @@ def test_only_the_rounded_receiver_or_cell_gets_an_extra_sigma(read, caplog):
     text = table([uplink | {"g2": round(uplink["g2"], -3)} for uplink in HEARD])
     first = values(read(text.replace(str(HEARD[0]["g3"]), f"{HEARD[0]['g3']:.14E}")), "arrival_sigma_ns")[0]
     assert {name: round(sigma) for name, sigma in first.items() if sigma} == {"g2": 289, "g3": 2887}
-    assert "the stamps of g2 have a resolution of 1 µs" in caplog.text
+    assert "the timestamps of g2 have a resolution of 1 µs" in caplog.text
 
 
 @pytest.mark.parametrize(
     ("written", "message"),
     [
-        (lambda ns: f"{ns:.5E}", "no position is left in it; a spreadsheet"),
-        (lambda ns: round(ns, -6), "steps of .* no position is left"),
-        (lambda ns: ns // 1000, "may hold microseconds; if so, name the column arrival_us"),
+        (lambda ns: f"{ns:.5E}", r"too coarse for locating: .*\. A spreadsheet"),
+        (lambda ns: round(ns, -6), "too coarse for locating: its resolution is"),
+        (lambda ns: ns // 1000, "may be in microseconds; if so, name the column arrival_us"),
     ],
 )
 def test_timestamps_too_coarse_to_locate_are_rejected(read, written, message):
@@ -158,7 +158,7 @@ def test_oversized_table_is_rejected_without_being_read(tmp_path):
     """
     with (tmp_path / "long.csv").open("wb") as file:
         file.truncate(MAX_TABLE_BYTES + 1)
-    with pytest.raises(CaptureError, match="at most 256 MiB; pipe a longer one into --arrivals -"):
+    with pytest.raises(CaptureError, match="at most 256 MiB; pipe a longer one into `heimdall locate --arrivals -`"):
         read_arrivals(tmp_path / "long.csv", GATEWAYS)
 
 

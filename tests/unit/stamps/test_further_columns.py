@@ -107,5 +107,5 @@ def test_anchor_position_columns_are_ignored_but_tag_height_is_used(read_rows, c
     faulty, *others = read_rows("transmission,receiver,arrival_ns,x_mm,y_mm,height_cm", rows)
     assert faulty.job.transmitter is None
     assert {(found.place, found.job.transmitter.height_m) for found in others} == {(None, 1.2)}
-    assert "columns ignored: x_mm, y_mm" in caplog.text
+    assert "the columns x_mm, y_mm are ignored" in caplog.text
     assert "line 2: height_m: '?' is not a decimal number" in caplog.text

@@ -200,7 +200,7 @@ def test_counter_period_in_bits_is_rejected_for_a_column_in_seconds():
 
     A period of 2**40 seconds must be a mistake, because such a counter would never wrap.
     """
-    with pytest.raises(CaptureError, match=r"--counter-period 40bit would be 2\^40 seconds"):
+    with pytest.raises(CaptureError, match=r"counter_period 40bit would be 2\^40 seconds"):
         read(room.table(room.blinks(TAGS, 2), header=room.HEADER.replace("_ns", "_s")), counter_period="40bit")
 
 
@@ -261,7 +261,7 @@ def test_time_column_is_ignored_if_timestamps_are_absolute_or_its_date_is_ambigu
         read(f"transmission,time,receiver,arrival_ns\nt,2020-01-01T00:00:00Z,a,{NOON_NS}\n")[0].job.capture_time is None
     )
     assert read("transmission,time,receiver,arrival_ns\nt,01/02/2026 12:00,a,5\n")[0].job.capture_time is None
-    assert "line 2: time: '01/02/2026 12:00' is neither seconds nor a plausible date" in caplog.text
+    assert "line 2: time: '01/02/2026 12:00' is neither a number of seconds nor a plausible date" in caplog.text
 
 
 PAIRS = {
@@ -297,5 +297,7 @@ def test_loop_closure_error_is_spread_evenly_and_unconnected_pairs_are_ignored()
     stamps = {arrival.id: arrival.arrival_ns for arrival in only.job.receivers}
     assert {name: stamp - stamps["a"] for name, stamp in stamps.items()} == {"a": 0, "b": 4, "c": 6}
     assert [rx.id for rx in only.ignored] == ["d", "e", "f"]
-    with pytest.raises(CaptureError, match="difference_ns needs the column other_receiver"):
+    with pytest.raises(
+        CaptureError, match="difference_ns is a difference between two receivers: add the column other_receiver"
+    ):
         read("transmission,receiver,difference_ns\nt,a,1\n")

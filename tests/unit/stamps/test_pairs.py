@@ -52,7 +52,7 @@ def test_outlier_pairs_are_excluded_with_a_warning(read_rows, names, errors_ns):
     """Redundant pairs make it possible to identify and remove the wrong ones."""
     (found,) = read_rows(HEADER, rows_of(combinations(names, 2), errors_ns))
     assert spread_ns(found) < 0.002
-    assert "from what the others imply, and was left out" in found.doubts["pairs_disagree"]
+    assert "from what the other pairs imply, and was left out" in found.doubts["pairs_disagree"]
 
 
 def test_three_inconsistent_pairwise_differences_increase_all_three_timing_sigmas(read_rows):

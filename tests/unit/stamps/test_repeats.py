@@ -69,7 +69,7 @@ def test_rows_from_two_loggers_form_one_transmission_if_their_timestamps_match(r
     heard = room.blinks(TAG, 40)
     rows = [[row.number % 16, row.anchor < "d", row.anchor, room.stamp_ns(row)] for row in heard]
     assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
-    assert "the column source does not tell transmissions apart" in caplog.text
+    assert "the column `source` varies within a transmission" in caplog.text
 
 
 @pytest.mark.parametrize("logs", [("abc", "def"), ("abcd", "def")], ids=["disjoint", "overlapping"])
@@ -124,7 +124,7 @@ def test_numeric_time_column_resolves_counter_wraps_only_if_it_is_in_seconds(rea
     """
     found = read_counters(read_rows, interval_s, lambda ns: ns // unit_ns)
     assert np.diff([blink.time_s for blink in found]) == pytest.approx(interval_s, abs=0.002)
-    assert ("the column time is ignored" in caplog.text) == (unit_ns != 10**9)
+    assert ("the column `time` is ignored" in caplog.text) == (unit_ns != 10**9)
 
 
 @pytest.mark.parametrize("wrap", [1, 4])

@@ -118,7 +118,7 @@ def test_unusable_chirpstack_receptions_are_ignored_and_reported():
     assert heard(only)["g1"] == NOON_NS + 50_000
     assert {rx.id: rx.reason.split(";")[0][-11:] for rx in only.ignored} == {
         "g2": "no location",
-        "g1": "one arrival",
+        "g1": " of arrival",
     }
 
 
@@ -171,12 +171,12 @@ def test_uplinks_with_fewer_than_three_timestamps_are_counted_by_cause(caplog):
     found, notes = read(text)
     assert len(found) == 1
     assert [note.split(",")[0] for note in notes] == [
-        "2 of 5 uplinks were not located: too many of their gateways have no fine time stamp",
-        "1 of 5 uplinks were not located: too many of their gateways have an encrypted fine time stamp",
-        "1 of 5 uplinks were not located: fewer than three gateways heard them",
+        "2 of 5 uplinks were not located: too many of their gateways have no fine timestamp",
+        "1 of 5 uplinks were not located: too many of their gateways have an encrypted fine timestamp",
+        "1 of 5 uplinks were not located: fewer than three gateways received them",
         "lines without an uplink: 1",
     ]
-    assert caplog.text.count("no fine time stamp") == 1
+    assert caplog.text.count("no fine timestamp") == 1
 
 
 def test_options_apply_to_jobs_in_the_native_json_format():

@@ -70,11 +70,11 @@ def test_transmissions_keep_their_order_and_optional_columns(read, tmp_path):
 @pytest.mark.parametrize(
     ("row", "message"),
     [
-        ("t,x,1,", "line 3: the receiver 'x' is not in the receivers' table"),
-        ("t,a,2,", "receiver 'a' has more than one arrival"),
+        ("t,x,1,", "line 3: the receiver 'x' is not in the receiver table"),
+        ("t,a,2,", "receiver 'a' has more than one time of arrival"),
         ("t,b,,", "line 3: no arrival_ns"),
         ("t,b,12:00,", "is not a whole number of nanoseconds"),
-        ('t,b,"1,234",', "may separate thousands"),
+        ('t,b,"1,234",', "marks thousands or decimals"),
         ("t,b,2,200", "height_m is 200, but 100 in an earlier row"),
     ],
 )
@@ -89,10 +89,10 @@ def test_invalid_row_fails_only_its_own_transmission(read, row, message):
 @pytest.mark.parametrize(
     ("row", "name", "reason"),
     [
-        (f"t,a,{STAMPS[0]}", "a", "more than one arrival"),
-        (f"t,a,{STAMPS[0] + 300}", "a", "more than one arrival"),
-        ("t,a,0", "a", "more than one arrival"),
-        ("t,x,1", "x", "line 2: the receiver 'x' is not in the receivers' table"),
+        (f"t,a,{STAMPS[0]}", "a", "more than one time of arrival"),
+        (f"t,a,{STAMPS[0] + 300}", "a", "more than one time of arrival"),
+        ("t,a,0", "a", "more than one time of arrival"),
+        ("t,x,1", "x", "line 2: the receiver 'x' is not in the receiver table"),
         ("t,d,", "d", "line 2: no arrival_ns"),
         ("t,d", "d", "line 2: no arrival_ns"),
         ("t,d,NaN", "d", "line 2: no arrival_ns"),
@@ -124,7 +124,7 @@ def test_a_row_without_a_transmission_is_reported(read, caplog):
     """A row with an empty `transmission` cell cannot be assigned, so it is skipped and logged."""
     (only,) = read(f"{TABLE},a,5\n")
     assert len(only.job.receivers) == 3
-    assert "line 5: no transmission" in caplog.text
+    assert "line 5: the column `transmission` is empty" in caplog.text
 
 
 def test_quoted_cells_may_span_lines_but_must_be_closed(read):

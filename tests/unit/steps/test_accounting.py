@@ -175,7 +175,7 @@ def test_recording_with_gaps_gives_one_fix_unless_a_fix_per_capture_is_requested
     fixes, ran = locate("--each-capture", *files)
     assert max(error_m(fix, place) for fix, place in zip(fixes, places, strict=True)) < 100
     assert (left_out(ran), ran.exit_code) == ({}, 0)
-    assert "--each-capture does not apply with --capture" in locate("--each-capture", "--capture=1", *files)[1].stderr
+    assert "--each-capture cannot be used with --capture" in locate("--each-capture", "--capture=1", *files)[1].stderr
 
 
 def test_captures_shorter_than_the_duration_are_skipped_when_locating_each_capture():

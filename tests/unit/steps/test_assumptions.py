@@ -91,16 +91,16 @@ def with_positions(moved_m):
 def test_table_that_overrides_a_recorded_position_is_named(options):
     """The table wins, and every fix says so."""
     fixes, _ = locate(*options, *with_positions(600), table="old.csv")
-    assert {"ash 600 m from" in warnings(fix)["position_overridden"] for fix in fixes} == {True}
+    assert {"ash by 600 m" in warnings(fix)["position_overridden"] for fix in fixes} == {True}
 
 
 def test_overridden_position_is_named_by_calibrate_and_in_python(caplog):
     """Calibration warns, and so do `load_together` and the result of a client."""
     files = with_positions(600)
     ran = run("calibrate", "--at", "0.0226,10.0404", "--receivers", "old.csv", "--out", "clocks.csv", *files)
-    assert "ash 600 m from" in ran.stderr
+    assert "ash by 600 m" in ran.stderr
     loaded = heimdall.load_together(files, heimdall.ReadOptions(receivers="old.csv", time_sigma_ns=50))
-    assert "ash 600 m from" in caplog.text
+    assert "ash by 600 m" in caplog.text
     report = heimdall.InputReport()
     fix = asyncio.run(heimdall.testing.LocalClient().locate(loaded, report=report))
     assert {warning.code for warning in fix.warnings} >= report.warnings.keys() == {"position_overridden"}
@@ -118,7 +118,7 @@ def test_table_that_overrides_a_gateways_location_is_named():
     Path("up.json").write_text(stamps.lines(stamps.chirpstack(stamps.stamps())))
     Path("old.csv").write_text(stamps.RECEIVERS.replace("52.15", "52.152"))
     (fix,), _ = locate("--arrivals", "up.json", table="old.csv")
-    assert "g1 223 m from" in warnings(fix)["position_overridden"]
+    assert "g1 by 223 m" in warnings(fix)["position_overridden"]
 
 
 def annotated(count):
@@ -137,7 +137,7 @@ def test_signal_outside_the_annotation_is_named_with_advice_that_works():
     """The warning gives the options that select the marked burst, and `calibrate` gives its own."""
     files = annotated(6000)
     (fix,), _ = locate(*files)
-    advice = warnings(fix)["outside_annotation"].partition(": give ")[2]
+    advice = warnings(fix)["outside_annotation"].partition(", give ")[2]
     (fix,), ran = locate(*advice.split(), *files)
     assert (error_m(fix, PLACE_M) < 100, warnings(fix), ran.stderr) == (True, {}, "")
     ran = run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *files)

@@ -49,7 +49,9 @@ def test_log_without_any_usable_line_ends_by_saying_so():
     assert "a relay forwarded them" in ran.stderr.splitlines()[-1]
 
 
-@pytest.mark.parametrize(("window_ms", "expected"), [(40, "the last 0.02 s do not fill a window"), (30, None)])
+@pytest.mark.parametrize(
+    ("window_ms", "expected"), [(40, "skipping the last 0.02 s, which do not fill a window"), (30, None)]
+)
 def test_end_of_a_recording_that_fills_no_window_is_counted(window_ms, expected):
     """The command and `heimdall.cut` count the rest of a recording, if there is one."""
     files, report = record(0), heimdall.InputReport()

@@ -69,7 +69,7 @@ def test_timestamps_rounded_to_milliseconds_give_no_fix(locate):
     heard = rounded(10**6)
     found, stderr = locate(lines(chirpstack(heard[0])), source="-")
     assert (found, "whole milliseconds" in stderr) == ([], True)
-    assert all("no position is left" in str(outcome) for outcome in heimdall.Locator().locate_many(jobs(heard)))
+    assert all("too coarse for locating" in str(outcome) for outcome in heimdall.Locator().locate_many(jobs(heard)))
     exact = stamps(NOON_NS + 400_000)
     (fix,), _ = locate(lines(chirpstack(exact | {"g1": NOON_NS})))
     assert [(rx["id"], "whole milliseconds" in rx["reason"]) for rx in fix["receivers_ignored"]] == [("g1", True)]
@@ -102,7 +102,10 @@ def test_uplink_stream_may_start_in_the_middle_of_a_line(locate, source, lost):
     """A partial first line is skipped with a note."""
     line = lines(chirpstack(stamps(NOON_NS + 123)))
     found, stderr = locate(line[lost:] + line, source=source)
-    assert (["position" in outcome for outcome in found], "line 1 is only the end of one" in stderr) == ([True], True)
+    assert (["position" in outcome for outcome in found], "skipping line 1, which is incomplete" in stderr) == (
+        [True],
+        True,
+    )
 
 
 @pytest.mark.parametrize("text", [table([stamps(NOON_NS + 123)]), lines(chirpstack(stamps(NOON_NS + 123)))])
@@ -139,4 +142,4 @@ def test_exceeding_the_track_limit_gives_a_warning(locate, monkeypatch, limit, l
     rows = (f"t{k},{name},{NOON_NS + k * 10**7 + at},s{k % 1001}\n" for k in range(2002) for name, at in heard)
     found, stderr = locate(f"{HEADER},source\n{''.join(rows)}", "--tracks")
     assert max(fix["track"]["fixes"] for fix in found) == longest
-    assert ("some tracks begin again" in stderr) == (longest == 1)
+    assert ("some tracks restart" in stderr) == (longest == 1)

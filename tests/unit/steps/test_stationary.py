@@ -91,18 +91,18 @@ def test_pool_carries_over_between_calls():
     pool, locator = heimdall.Pool(), heimdall.Locator()
     assert locator.locate(job(heard(0)), stationary=pool).pooled == 1
     assert asyncio.run(heimdall.testing.LocalClient().locate(job(heard(1)), stationary=pool)).pooled == 2
-    with pytest.raises(heimdall.CaptureError, match=r"stationary=heimdall\.Pool\(\)"):
+    with pytest.raises(heimdall.CaptureError, match=r"heimdall\.Pool\(\)"):
         locator.locate(job(heard(2)), stationary=True)
 
 
 def test_option_is_refused_by_name_where_it_does_not_apply():
     """IQ, tracks and publishing refuse it."""
     files = record(0)
-    assert "--stationary does not apply without --arrivals" in locate("--stationary", *files)[1].stderr
-    assert "--stationary does not apply with --tracks" in locate("--stationary", "--tracks", "--arrivals=x")[1].stderr
+    assert "--stationary cannot be used without --arrivals" in locate("--stationary", *files)[1].stderr
+    assert "--stationary cannot be used with --tracks" in locate("--stationary", "--tracks", "--arrivals=x")[1].stderr
     for function in (heimdall.locate, heimdall.locate_all):
         for stationary in (True, heimdall.Pool()):
-            with pytest.raises(heimdall.CaptureError, match="stationary applies only to times of arrival"):
+            with pytest.raises(heimdall.CaptureError, match="`stationary` applies only to times of arrival"):
                 function(files, receivers="rx.csv", time_sigma_ns=50, stationary=stationary)
     with pytest.raises(TypeError, match="unknown option 'stationary'"):
         asyncio.run(heimdall.testing.LocalClient().publish(job(heard(0)), stationary=True))

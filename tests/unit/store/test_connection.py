@@ -319,7 +319,7 @@ async def test_redis_client_limit_is_reported(start_redis):
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.config_set("maxclients", 1)
         async with Work(server.url) as work:
-            assert "max number of clients reached - raise its maxclients" in await reason(log)
+            assert "max number of clients reached - raise Redis's maxclients" in await reason(log)
             for _ in range(8):  # Each is a new connection.
                 with pytest.raises(FAILURES, match="max number of clients reached"):
                     await work.station.connection.commands.execute("PING")

@@ -200,7 +200,7 @@ async def test_any_full_primary_makes_the_cluster_full(cluster):
 @pytest.mark.parametrize(
     ("right", "wrong", "said"),
     [
-        ("=discovery", "=c4nary", "check sentinel_username and sentinel_password"),
+        ("=discovery", "=c4nary", "parameters sentinel_username and sentinel_password"),
         (f"/{SERVICE}/", "/other/", "monitors no service of this name"),
         ("client:client", "client:c4nary", "invalid username-password"),
         ("ssl_ca_certs", "client_name", "certificate verify failed"),

@@ -195,9 +195,9 @@ def test_track_restarts_after_a_long_gap():
 @pytest.mark.parametrize(
     ("fix", "cause"),
     [
-        ((float("nan"), 45, 7, C), "no time and place"),
+        ((float("nan"), 45, 7, C), "invalid time or coordinates"),
         ((0, 95, 7, C), "latitude 95"),
-        ((0, 45, 7, 100), "must be finite"),
+        ((0, 45, 7, 100), "matrix of finite numbers"),
         ((0, 45, 7, [[1, 5], [5, 1]]), "negative variance"),
     ],
 )

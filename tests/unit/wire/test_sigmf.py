@@ -51,7 +51,7 @@ def test_complex_datatypes_are_read(name, numpy_name, sample_bytes):
         ("ru8", "real-valued"),
         ("cf32", "state the byte order"),
         ("ci16", "state the byte order"),
-        ("ci8_le", "have no _le or _be"),
+        ("ci8_le", "remove _le or _be"),
         ("cf16_le", "unknown"),
         ("ci64_le", "unknown"),
         ("CF32_LE", "unknown"),
@@ -116,12 +116,12 @@ def test_fields_from_optional_extensions_are_accepted():
 )
 def test_global_fields_that_describe_a_file_layout_are_rejected(field, value):
     """Fields such as `core:dataset` are rejected, because they do not apply to a message body."""
-    assert f"{field} describes a file" in refusal(metadata(**{field: value}))
+    assert f"{field} applies only to files" in refusal(metadata(**{field: value}))
 
 
 def test_header_bytes_field_is_rejected():
     """`core:header_bytes` is rejected, because a message body starts directly with the samples."""
-    assert "core:header_bytes describes a file" in refusal(metadata(captures=[{"core:header_bytes": 16}]))
+    assert "core:header_bytes applies only to files" in refusal(metadata(captures=[{"core:header_bytes": 16}]))
 
 
 @pytest.mark.parametrize("field", ["core:metadata_only", "core:trailing_bytes", "core:offset"])
@@ -167,7 +167,7 @@ def test_heimdall_fields_need_their_extension_declared():
 
 def test_unknown_mandatory_extension_is_rejected():
     """Extensions that the publisher marks as mandatory must not be ignored."""
-    assert "'antenna' is not optional" in refusal(
+    assert "requires the extension 'antenna'" in refusal(
         metadata(**{"core:extensions": [EXTENSION, {"name": "antenna", "version": "1", "optional": False}]})
     )
 
@@ -179,14 +179,14 @@ def test_the_extension_is_compatible_within_its_major_version(version, taken):
     if taken:
         SigmfMetadata.model_validate(document)
     else:
-        assert "extension heimdall is version" in refusal(document)
+        assert "extension heimdall must have the version" in refusal(document)
 
 
 @pytest.mark.parametrize(
     ("receivers", "message"),
     [
         ([{"id": "a", "geolocation": POINT}], "1 entries for 2 channels"),
-        ([{"id": "a", "geolocation": POINT}, {"id": "a", "geolocation": POINT}], "share an id"),
+        ([{"id": "a", "geolocation": POINT}, {"id": "a", "geolocation": POINT}], "have the same id"),
         ([{"id": "", "geolocation": POINT}, {"id": "b", "geolocation": POINT}], "receivers.0.id"),
         ([{"id": "a"}, {"id": "b", "geolocation": POINT}], "receivers.0.geolocation"),
         ([{"id": "a", "geolocation": POINT, "gain": 1}, {"id": "b", "geolocation": POINT}], "gain"),
@@ -221,7 +221,7 @@ def test_altitude_is_zero_where_not_given():
 
 def test_discontinuous_captures_without_sample_ranges_are_rejected():
     """A recording with a gap cannot be located as one piece, so the error suggests `heimdall:samples`."""
-    assert "name the samples in heimdall:samples" in refusal(
+    assert "list the windows to locate in heimdall:samples" in refusal(
         metadata(captures=[{}, {"core:sample_start": 9, "core:global_index": 10}])
     )
 
@@ -257,4 +257,4 @@ def test_contiguous_capture_segments_are_treated_as_one(later, continues):
     if continues:
         assert SigmfMetadata.model_validate(document).capture_time == first["core:datetime"]
     else:
-        assert "a retune or a gap" in refusal(document)
+        assert "retuned or interrupted" in refusal(document)

@@ -236,8 +236,8 @@ class _Steps:
             self.status.reverted = self.promotion.undo()
         except HeimdallError as failure:
             raise Unavailable(
-                f"{reason}; and the registry could not be restored ({failure}): "
-                f"check the alias {PRODUCTION}, which was {self.choice.left or 'none'}"
+                f"{reason}, and restoring the registry failed ({failure}). Check the alias `{PRODUCTION}`; before "
+                f"this command, its version was {self.choice.left or 'none'}"
             ) from failure
 
 

@@ -89,8 +89,8 @@ def _contradiction(production: Path, candidate: Path) -> str | None:
         return None
     farthest_m = max(line["distance_m"] for line in compared)
     return (
-        f"on production's golden recordings: {len(compared)} were compared, and the fixes are up to {farthest_m:,.0f} "
-        "m apart"
+        f"on production's golden recordings: the two versions' fixes are up to {farthest_m:,.0f} m apart (recordings "
+        f"compared: {len(compared)})"
     )
 
 

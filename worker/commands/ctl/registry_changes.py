@@ -211,8 +211,8 @@ class Rollouts(UndoableRegistry):
         """
         if (now := self._production()) != choice.left:
             raise ModelRejected(
-                f"{PRODUCTION} has changed from version {choice.left or 'none'} to {now or 'none'} in the meantime: "
-                "nothing was changed. Repeat the command if it is still needed"
+                f"{PRODUCTION} has changed from version {choice.left or 'none'} to {now or 'none'} while this command "
+                "ran, so the command did nothing. Repeat the command if it is still needed"
             )
 
     def _production(self) -> str | None:

@@ -65,13 +65,13 @@ class Explanation:
         if self.died is not None:
             finding = f"the model {self.died}, in the step {step}"
         elif self.code is not None:
-            finding = f"fails in the step {step}: {self.code}"
+            finding = f"fails in the step `{step}` with {self.code}"
         else:
             finding = f"is located by version {self.version}"
         if self.code == self.letter.code:
             return f"reproduced: {finding}"
         if self.code is None:
-            return f"not reproduced: when run again by itself, the job {finding}, so replay it"
+            return f"not reproduced: when run again by itself, the job {finding}. You can replay it"
         return f"the job {finding}; the original error was {self.letter.code}"
 
     def document(self) -> dict[str, Any]:

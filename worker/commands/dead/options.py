@@ -74,7 +74,10 @@ def selection(jobs: Sequence[str] | None, codes: Sequence[str] | None, when: str
 def deliberate(selected: Selection, *, everything: bool) -> Selection:
     """Return the selection after checking that the user gave either a filter or --all, but not both."""
     if selected.everything != everything:
-        raise typer.BadParameter("choose dead letters either with job ids, --code or --since, or with --all")
+        raise typer.BadParameter(
+            "say which dead letters you mean: give job ids, --code or --since to select some, or only --all for all "
+            "of them"
+        )
     return selected
 
 

@@ -247,7 +247,9 @@ class Replay:
         if not is_job_id(job_id):
             return Replayed(letter, ReplayResult.KEPT, job_id, "its job id is not valid: replay with --new-id")
         if (why := unwritable(self.options.message(held))) is not None:
-            return Replayed(letter, ReplayResult.KEPT, job_id, f"{why}; it can be dropped")
+            return Replayed(
+                letter, ReplayResult.KEPT, job_id, f"{why}. It cannot be replayed; remove it with `heimdall dead drop`"
+            )
         state = await self.stored.delete_error(letter) if self.stored else StoredState.FREE
         if state is not StoredState.FREE:
             result = ReplayResult.ANSWERED if state is StoredState.ANSWERED else ReplayResult.KEPT
@@ -296,7 +298,7 @@ def unwritable(message: aio_pika.Message) -> str | None:
     try:
         message.properties.marshal()
     except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, struct.error) as error:
-        return f"its properties or headers cannot be written again ({type(error).__name__}: {error})"
+        return f"its AMQP properties or headers cannot be encoded ({type(error).__name__}: {error})"
     return None
 
 

@@ -29,7 +29,7 @@ def show_list(letters: Sequence[Letter], *, matched: int, in_queue: int, console
         console.print(f"the newest {_SHOWN} of {len(letters)}; --json prints all", style="dim")
     for code, count in Counter(letter.code for letter in letters).most_common():
         console.print(f"{count:6} {printable(code)}")
-    more = f"; {matched - len(letters)} more match, see --limit" if matched > len(letters) else ""
+    more = f"; {matched - len(letters)} more match: raise --limit to include them" if matched > len(letters) else ""
     console.print(f"{len(letters)} of {in_queue} dead letters{more}")
 
 

@@ -51,7 +51,8 @@ _MESSAGE_BYTES: Final = 16 * 1024 * 1024
 _GRANT: Final = "grant this user the permissions of `worker`, as listed in docs/permissions.md"
 _MISSING: Final = "import deploy/rabbitmq/definitions.json, or set HEIMDALL_DECLARE_TOPOLOGY=true"
 _OTHERWISE: Final = (
-    "it was declared with other properties: delete it while it is empty, or set HEIMDALL_DECLARE_TOPOLOGY=false"
+    "it already exists with other properties: delete it when it is empty, or keep it by setting "
+    "HEIMDALL_DECLARE_TOPOLOGY=false"
 )
 _REMEDIES: Final[tuple[tuple[type[AMQPError], str], ...]] = (
     (ChannelAccessRefused, _GRANT),
@@ -74,7 +75,9 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
         connection = await connect_to_any(url, f"heimdall doctor {settings.instance}")
     except Unavailable as error:
         found, advice = message_and_advice(error, encrypted=url.startswith("amqps"))
-        yield BROKER.wrong("connection", found, advice or _connection_remedy(found))
+        yield BROKER.wrong(
+            "connection", found, f"{advice} (see HEIMDALL_AMQP_URL)" if advice else _connection_remedy(found)
+        )
         yield BROKER.skipped("exchanges, queues and rights", "no connection")
         return
     try:
@@ -174,7 +177,7 @@ async def _tried(
 def _release(connection: StreamConnection, settings: Settings) -> Finding:
     transport: Any = connection.transport
     version = version_of(connection)
-    found = f"RabbitMQ {version}, frames of {transport.connection.connection_tune.frame_max} bytes"
+    found = f"RabbitMQ {version}, maximum frame size {transport.connection.connection_tune.frame_max} bytes"
     if older(version, _RELEASE):
         return BROKER.wrong("connection", found, f"RabbitMQ {_RELEASE} or later is needed")
     if not older(version, _SMALLER_MESSAGES) and settings.max_body_bytes > _MESSAGE_BYTES:

@@ -1,6 +1,7 @@
 """Check the worker's host: versions, limits, memory, folders, port, tracing, dataset stores and settings."""
 
 import asyncio
+import errno
 import importlib.metadata
 import os
 import platform
@@ -131,15 +132,22 @@ def _descriptors() -> Finding:
 
 def _memory(settings: Settings, limit: int) -> Finding:
     processes = wanted_processes(settings)
-    budget = f"the budget is {processes} process(es) x {settings.memory_budget_bytes} bytes"
+    budget = f"the memory budget is {settings.memory_budget_bytes} bytes for each of {processes} process(es)"
     if processes * settings.memory_budget_bytes + BASE_BYTES > limit:
-        found = f"{limit} bytes are available; {budget}, and the worker itself needs {BASE_BYTES}"
+        found = f"{limit} bytes are available; {budget}, and the worker itself needs another {BASE_BYTES}"
         return HOST.wrong("memory", found, "lower HEIMDALL_MEMORY_BUDGET_BYTES, or give the worker more memory")
     return HOST.well("memory", f"{limit} bytes; {budget}")
 
 
+def _folder_remedy(error: OSError) -> str:
+    if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+        return "free disk space"
+    if error.errno == errno.ENOTDIR:
+        return "choose a path that is a folder, not a file"
+    return "give the worker's user write access, or choose another folder"
+
+
 def _folders(settings: Settings) -> Iterator[Finding]:
-    remedy = "free disk space, and give the worker's user write access"
     for what, folder in (("temporary folder", _temporary_folder()), ("HEIMDALL_STATE_DIR", settings.state_dir)):
         if folder is None:
             found = "not set, so the worker cannot start while the registry is down"
@@ -150,11 +158,13 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             with tempfile.TemporaryFile(dir=existing):  # A worker creates the rest of the path.
                 free = shutil.disk_usage(existing).free
         except OSError as error:
-            yield HOST.wrong(what, f"{folder}: {error.strerror}", remedy)
+            yield HOST.wrong(what, f"{folder}: {error.strerror}", _folder_remedy(error))
             continue
         if free < _FREE_BYTES:
             yield HOST.note(
-                what, f"{folder}: {free} bytes are free", f"{remedy}, because this folder caches whole model versions"
+                what,
+                f"{folder}: {free} bytes are free",
+                "free disk space, because this folder caches whole model versions",
             )
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
@@ -214,7 +224,9 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
             status = answer.status
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         found = f"the collector does not answer: {reason_of(error)}"
-        yield HOST.wrong("traces", found, f"{' or '.join(ENDPOINTS)} must be the URL of a collector, or unset")
+        yield HOST.wrong(
+            "traces", found, f"set {' or '.join(ENDPOINTS)} to the URL of a running collector, or unset it"
+        )
         return
     yield HOST.well("traces", f"the collector answers ({status})")
 
@@ -235,11 +247,11 @@ def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
     try:
         with stores.check(url, _NOBODY).opened(url):
             return CLAIMS.well(prefix)
-    except ClaimMissing as error:
+    except ClaimMissing:
         folder = prefix.partition(USER)[0].removeprefix("file://")
         if prefix.startswith("file://") and not os.access(folder, os.R_OK | os.X_OK):
             return CLAIMS.wrong(prefix, "not a readable folder", "create it, and give the worker's user read access")
-        return CLAIMS.well(prefix, f"it answers: {error}")
+        return CLAIMS.well(prefix, "the store can be read")
     except JobError as error:
         return CLAIMS.wrong(
             prefix, str(error), "check the store's address, and give the worker credentials with read access"

@@ -86,7 +86,7 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
         try:
             directory = await asyncio.to_thread(kept.enter_context, registry.download(record))
         except HeimdallError as error:
-            yield MODEL.wrong(files, str(error), _files_remedy(error))
+            yield MODEL.wrong(files, str(error).partition(" - ")[0], _files_remedy(error))
             yield MODEL.skipped(load, "its files are not available")
             return
         yield MODEL.well(files, f"{_size(directory)} bytes from {_scheme(record.source)}")

@@ -133,7 +133,7 @@ async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
         wanted.append(("scores of beacons", f"{evidence.KEY_PREFIX}*", STORE.wrong))
     for what, key, complain in wanted:
         if (refusal := await _write_refusal(store, key)) is None:
-            yield STORE.well(what, f"{key} may be written")
+            yield STORE.well(what, f"the worker may write {key}")
         else:
             yield complain(what, f"{key}: {refusal}", _GRANT)
 
@@ -153,15 +153,16 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
 
 async def _unreachable(explained: str, settings: Settings) -> Finding:
     """Return the finding for a failed connection. A slow name server looks like a silent Redis, so test it first."""
-    finding = _refused("connection", explained, _CHECK_URL)
-    advice = await _slow_lookup(settings)
-    return finding if advice is None else STORE.wrong(finding.what, finding.found, advice)
+    found, _, advice = explained.partition(" - ")
+    if "the URL" in advice:
+        advice += " (see HEIMDALL_REDIS_URL)"
+    return STORE.wrong("connection", found, await _slow_lookup(settings) or advice or _CHECK_URL)
 
 
 async def _slow_lookup(settings: Settings) -> str | None:
     """Return advice if looking up a host name of the URL takes up half the time that a call to Redis may take."""
     address = redis_address(settings.redis_url.get_secret_value())
-    hosts = [host for host, _ in address.nodes] or [parse_url(address.first_url).host]
+    hosts = [host for host, _ in address.nodes] or [parse_url(address.first_url).host or ""]
     limit_s = settings.redis_timeout_s / 2
     for host in filter(None, hosts):
         try:
@@ -201,14 +202,14 @@ def _capacity(store: StoreConnection, ttl_s: int) -> Finding:
     if not store.max_memory:
         return STORE.well(
             what,
-            f"outcomes are kept for {ttl_s} s, which needs about {ttl_s * _BYTES_PER_JOB / 1e6:g} MB for each job per "
-            "second",
+            f"outcomes are kept for {ttl_s} s, and at one job per second, they need about "
+            f"{ttl_s * _BYTES_PER_JOB / 1e6:g} MB",
         )
     rate = shares.FULL_LIFE_USAGE * store.max_memory / (ttl_s * _BYTES_PER_JOB)
     rounded = float(f"{rate:.2g}")
     found = (
-        f"outcomes are kept for {ttl_s} s, for which the memory suffices up to about {rounded:g} jobs/s, at "
-        f"{_BYTES_PER_JOB // 1000} kB per job"
+        f"outcomes are kept for {ttl_s} s; at {_BYTES_PER_JOB // 1000} kB per job, Redis's memory is enough for about "
+        f"{rounded:g} jobs/s"
     )
     if store.usage <= shares.FULL_LIFE_USAGE:
         return STORE.well(what, found)
@@ -253,7 +254,9 @@ async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
 async def _check_info(info: dict[str, str]) -> Findings:
     """Check Redis's version, memory and clock."""
     if not info:
-        yield STORE.note("release", _NO_INFO, "allow INFO under its own name, as deploy/redis/users.acl does")
+        yield STORE.note(
+            "release", _NO_INFO, "allow the command INFO without renaming it, as deploy/redis/users.acl does"
+        )
         return
     yield _release(info.get("redis_version", "0"))
     yield _memory(int(info.get("used_memory", 0)), int(info.get("maxmemory", 0)))
@@ -279,4 +282,4 @@ def _clock(ahead_s: float) -> Finding:
         found = f"Redis's clock is {abs(ahead_s):.1f} s {'ahead of' if ahead_s > 0 else 'behind'} this machine's"
         remedy = "synchronise both clocks with NTP, because deadlines and the flag `stale` depend on the worker's clock"
         return CLOCK.wrong("agreement", found, remedy)
-    return CLOCK.well("agreement", f"within {_SKEW_S:g} s of Redis's clock")
+    return CLOCK.well("agreement", f"this machine's clock is within {_SKEW_S:g} s of Redis's")

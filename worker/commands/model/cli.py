@@ -14,6 +14,7 @@ from heimdall.commands.common.messages import stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
 from heimdall.errors import HeimdallError
+from heimdall.support.message import for_command
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, AsJson, Name, TrackingUri, Version
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
@@ -159,7 +160,7 @@ def init(  # noqa: PLR0913 - a command's options
     ] = None,
     values: Annotated[
         list[str] | None,
-        option("--set PLACE=VALUE", "Set a field of the contract, such as n_fft=512. Repeatable."),
+        option("--set PATH=VALUE", "Set a field of the contract, such as n_fft=512. Repeatable."),
     ] = None,
     like: Annotated[
         Path | None,
@@ -229,8 +230,18 @@ def golden(  # noqa: PLR0913 - a command's options
     samples: Annotated[
         int | None, option("--samples N", "Number of samples to use per receiver; default: all.", min=1)
     ] = None,
-    rtol: Annotated[float | None, option("--rtol NUMBER", "Relative tolerance.", min=0)] = None,
-    atol: Annotated[float | None, option("--atol NUMBER", "Absolute tolerance.", min=0)] = None,
+    rtol: Annotated[
+        float | None,
+        option(
+            "--rtol NUMBER",
+            "Relative tolerance with which workers compare the model's outputs with the expected ones.",
+            min=0,
+        ),
+    ] = None,
+    atol: Annotated[
+        float | None,
+        option("--atol NUMBER", "Absolute tolerance of that comparison, in the outputs' own units.", min=0),
+    ] = None,
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -354,7 +365,7 @@ def _errors() -> Iterator[None]:
     except OSError as error:
         _refuse(f"{error.filename}: {error.strerror}" if error.filename else str(error))
     except (NoSuchModel, HeimdallError) as error:
-        _refuse(str(error))
+        _refuse(for_command(error))
 
 
 def _refuse(reason: str) -> NoReturn:

@@ -75,8 +75,9 @@ def _shape_difference(example: Example, writer: NpzWriter) -> str | None:
     for name, tensor in example.features.inputs.items():
         if writer.rows and tensor.shape != writer.first_row[name].shape:
             return (
-                f"{example.name}: its {name} has the shape {tensor.shape}, but that of the first row has "
-                f"{writer.first_row[name].shape}; set inputs/{name}/frames in the contract"
+                f"{example.name}: the input `{name}` has the shape {tensor.shape}, but earlier items have "
+                f"{writer.first_row[name].shape}. To give all items the same length, set inputs/{name}/frames in the "
+                "contract"
             )
     return None
 

@@ -117,7 +117,9 @@ def _expected(file: Path | None, count: int, contract: ModelContract) -> list[di
         raise NoSuchModel(f"{file}: each output must be a list of numbers")
     unknown = {name for outputs in stated for name in outputs} - set(contract.outputs)
     if unknown:
-        raise NoSuchModel(f"{file}: {sorted(unknown)} are not among the contract's outputs, {list(contract.outputs)}")
+        raise NoSuchModel(
+            f"{file}: the outputs {sorted(unknown)} are unknown; the contract's outputs are {list(contract.outputs)}"
+        )
     return stated
 
 

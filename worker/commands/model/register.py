@@ -164,8 +164,11 @@ def _next(wanted: Registration, version: str) -> str:
             f"To try it beside production first, run `heimdall ctl canary {version} --weight 10{name}`."
         )
     role = {
-        "production": "it answers all jobs",
-        "canary": "it answers the share of sessions in its tag heimdall.canary_weight",
-        "shadow": "it runs beside production, for comparison only",
+        "production": "so it will answer all jobs",
+        "canary": "so it will answer a share of the sessions, which its tag heimdall.canary_weight sets",
+        "shadow": "so it will run beside production, for comparison only",
     }[wanted.alias]
-    return f"The alias {wanted.alias} points to it: {role}. Workers load it on `heimdall ctl reload`."
+    return (
+        f"The alias {wanted.alias} points to this version, {role}. To make the workers load it now, run `heimdall ctl "
+        "reload`."
+    )

@@ -52,7 +52,10 @@ def read_metrics(text: str, at: float) -> Reading:
         for sample in family.samples:
             samples.setdefault(sample.name, {})[frozenset(sample.labels.items())] = sample.value
     if "heimdall_jobs_total" not in samples and "heimdall_deliveries_total" not in samples:
-        raise ValueError("this URL serves no Heimdall worker metrics")
+        raise ValueError(
+            "this URL serves no Heimdall worker metrics: give the address of a worker's HTTP server "
+            "(HEIMDALL_HTTP_PORT)"
+        )
     return Reading(at, samples)
 
 

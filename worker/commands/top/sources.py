@@ -147,7 +147,9 @@ class Sources:
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]
         if await self._lacks_exchange():
-            problems.append(f"the exchange {EXCHANGE} is missing: no job can be published")
+            problems.append(
+                f"the exchange {EXCHANGE} is missing, so no job can be published: start a worker, which declares it"
+            )
         if self._management_url is not None:
             try:
                 queues = [await self._ask_management(http, self._management_url, queue) for queue in queues]

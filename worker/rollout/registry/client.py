@@ -238,7 +238,10 @@ class Registry:
             Unavailable: it cannot be migrated.
         """
         if not database.is_database(self._uri):
-            raise ModelRejected("the tracking URI is not a database: for a server, run `mlflow db upgrade` there")
+            raise ModelRejected(
+                "only a database can be migrated, and the tracking URI is not one. To migrate an MLflow server, run "
+                "`mlflow db upgrade` on it"
+            )
         return self._ask(lambda: database.migrate(self._uri), "the migration failed")
 
     def _ask(

@@ -41,8 +41,8 @@ def open_folder(data: Path) -> str | None:
         return None if stored["password"] is None else str(stored["password"])
     except (ValueError, LookupError, TypeError) as error:
         raise LocalStackError(
-            f"{marker}, which holds the servers' password, is damaged. Restore it, or move {data} aside, which loses "
-            "the models, results, waiting jobs and dead letters"
+            f"{marker}, which holds the servers' password, is damaged. Restore it, or rename the folder {data} to "
+            "start afresh, which loses the models, results, waiting jobs and dead letters"
         ) from error
 
 

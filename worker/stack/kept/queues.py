@@ -103,8 +103,8 @@ def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path
         return exits.enter_context(node)
     except StartFailed as error:
         raise StartFailed(
-            f"{error.headline}; see {folder / LOG}\n"
-            f"If its data is damaged, as after a power cut or a full disk, move {folder} aside. {_LOSS}"
+            f"{error.headline}; see {folder / LOG}\nIf its data is damaged, as after a power cut or a full disk, "
+            f"rename the folder {folder}, and start again. {_LOSS}"
         ) from error
 
 
@@ -146,8 +146,9 @@ def _check_place(folder: Path) -> None:
         found = _DATA_DIRECTORY.search(config.read_text(errors="replace"))
         if found and not (Path(found[1]).exists() and folder.samefile(found[1])):
             raise StartFailed(
-                f"RabbitMQ's queues in {folder} can be opened only at their original path, {found[1]}. Make that path "
-                f"a symbolic link to them, or move them aside. {_LOSS}"
+                f"the folder {folder} has been moved, and RabbitMQ can open its queues only at their original path, "
+                f"{found[1]}. Make that path a symbolic link to the folder. Alternatively, rename the folder to start "
+                f"without the queues. {_LOSS}"
             )
 
 

@@ -6,15 +6,21 @@ import shutil
 import socket
 from pathlib import Path
 from pwd import getpwuid
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+from aiormq.exceptions import ChannelInvalidStateError
 from typer.testing import CliRunner
 
+from heimdall import BrokerUnreachable
+from heimdall.amqp.connect import broker_errors
 from heimdall.errors import ModelRejected
 from heimdall.wire.control import CommandReply, ServedVersion
 from tests.support.models import write_model
 from worker.commands.ctl import cli as ctl
 from worker.commands.ctl.cli import ExitCode, app, exit_code
+from worker.commands.ctl.execution import carry_out
 from worker.commands.ctl.order import Change, Choice, Order
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
@@ -182,7 +188,7 @@ def test_rollback_restores_the_previous_version(rollouts: Rollouts) -> None:
     change = rollouts.rollback("alice", choice)
     assert change.parts == {"production": "1"}
     assert tags(rollouts, "2")[FAILED_TAG] == "rolled back by alice"
-    with pytest.raises(ModelRejected, match="no version but 1 has served"):
+    with pytest.raises(ModelRejected, match="only version 1 has served"):
         rollouts.rollback_choice("1")
 
 
@@ -196,7 +202,7 @@ def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollo
         rollouts.note_served(version)
     assert rollouts.rollback_choice("1").version == "3"
     rollouts.mark_failed("3", "bad")
-    with pytest.raises(ModelRejected, match="no version but 1"):
+    with pytest.raises(ModelRejected, match="only version 1 has served"):
         rollouts.rollback_choice("1")
     promote(rollouts, "2", "1")
     assert rollouts.rollback_choice("1").version == "1", "the registry names 2, which no worker took"
@@ -373,3 +379,16 @@ def test_all_ctl_commands_are_registered() -> None:
         *("promote", "rollback", "canary", "shadow"),
         *("pause", "resume", "drain", "reload", "info", "ping"),
     }
+
+
+async def test_connection_lost_after_a_registry_change_says_that_the_change_stands():
+    """The error says what was done and what follows, instead of showing the library's channel object."""
+
+    async def lose_the_connection(*_, **__):
+        with broker_errors("the broker did not accept the command"):
+            raise ChannelInvalidStateError("<Channel: '1' at 0x7f> closed")
+
+    fleet = SimpleNamespace(roll_call=AsyncMock(return_value={"a": answer("a")}), ask=lose_the_connection)
+    order = Order("pause", "pause", "heimdall", change=lambda: Change(("done",), {}))
+    with pytest.raises(BrokerUnreachable, match=r"connection to the broker was lost\. The registry was changed"):
+        await carry_out(fleet, order, 1)

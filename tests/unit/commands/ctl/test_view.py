@@ -61,7 +61,7 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
         (OrderStatus(replace(ORDER, instance="a")), ["worker a does not answer"]),
         (
             OrderStatus(replace(ORDER, model="heimdal"), other_models=frozenset({"heimdall"})),
-            ["every worker serves heimdall, not heimdal: correct --name"],
+            ["every worker serves the model heimdall, not heimdal: correct --name"],
         ),
     ],
 )

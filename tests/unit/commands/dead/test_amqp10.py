@@ -104,7 +104,7 @@ def test_each_kind_of_type_constructor_is_decoded(octets: bytes, value: object) 
 @pytest.mark.parametrize("octets", [b"\x70\x00", b"\xa1\x05ab", b"\x99", b"\xff\x00\x00\x00\x01\x00\x00\x00\x00"])
 def test_invalid_encoding_is_rejected(octets: bytes) -> None:
     """Truncated values and unknown type codes raise `ValueError`."""
-    with pytest.raises(ValueError, match=r"octets are announced|not a constructor"):
+    with pytest.raises(ValueError, match=r"a value announces|not a constructor"):
         Reader(octets).value()
 
 

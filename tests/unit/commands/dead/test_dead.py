@@ -50,7 +50,7 @@ def test_dead_letter_without_headers_is_readable() -> None:
     """Any message in the queue can be listed, shown and dropped."""
     read = letter(headers={})
     assert (read.job_id, read.code, read.failed_at) == (None, "broker:unknown", None)
-    assert json.loads(json.dumps(read.document()))["reason"] == "the letter does not say why"
+    assert json.loads(json.dumps(read.document()))["reason"] == "not recorded"
 
 
 def test_broker_dead_letter_is_described_by_its_x_death_header() -> None:
@@ -123,7 +123,7 @@ def test_since_option_accepts_durations_and_timestamps(text: str, ago_s: int | N
 @pytest.mark.parametrize("text", ["", "5", "m", "-5m", "5 m", "yesterday"])
 def test_since_option_rejects_invalid_text(text: str) -> None:
     """The error message describes the accepted formats."""
-    with pytest.raises(ValueError, match="RFC 3339"):
+    with pytest.raises(ValueError, match="neither an age"):
         since(text)
 
 

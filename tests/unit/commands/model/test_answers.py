@@ -28,8 +28,11 @@ def test_model_without_golden_vectors_fails(tmp_path):
 @pytest.mark.parametrize(
     ("golden", "found"),
     [
-        ({"expected": {"position": [[45.1, 7.6]], "uncertainty": [[0.01, 0.02]]}}, "times the tolerance (position)"),
-        ({"expected": {"position": [45.0, 7.6]}}, "the output has the shape [1, 2], expected has [2]"),
+        (
+            {"expected": {"position": [[45.1, 7.6]], "uncertainty": [[0.01, 0.02]]}},
+            "times the tolerance (output: position)",
+        ),
+        ({"expected": {"position": [45.0, 7.6]}}, "the output has the shape [1, 2], but the expected output has [2]"),
         ({"expected": {"position": [["north", 7.6]]}}, "not a rectangular array of numbers"),
         ({"expected": {"where": [[45.0, 7.6]]}}, "golden[0] cannot be run"),
         ({"expected": {}}, "golden[0]"),
@@ -52,7 +55,7 @@ def test_golden_recording_that_is_not_a_valid_job_fails(tmp_path):
     vector = iq_golden(document)
     vector["sigmf"]["global"]["core:sample_rate"] = 1e6
     output = failures(report_on(tmp_path, document=document | {"golden": [vector]}))[0][1]
-    assert "golden[0] cannot be run: the model takes 48000 Hz" in output
+    assert "golden[0] cannot be run: the model needs a sample rate of 48000 Hz" in output
 
 
 def test_deviation_from_a_golden_vector_is_reported_even_if_it_is_within_tolerance(tmp_path):
@@ -73,8 +76,8 @@ def test_golden_vector_tolerance_equivalent_to_kilometres_gives_a_warning(tmp_pa
     report = report_on(tmp_path, document=contract(golden=[tensor_golden()]))
     warned = [f.found for f in report.findings if f.state is State.NOTE]
     assert report.passed
-    assert any("golden[0] tolerates 5" in found and "km" in found for found in warned), warned
-    assert any("no vector has a recording" in found for found in warned), warned
+    assert any("golden[0] has a tolerance of 5" in found and "km" in found for found in warned), warned
+    assert any("no golden vector has a recording" in found for found in warned), warned
 
 
 def test_model_that_outputs_nan_fails(tmp_path):
@@ -92,7 +95,7 @@ def test_model_that_outputs_nan_for_silence_fails(tmp_path):
     report = report_on(tmp_path, change=nan_in_silence)
     [(name, output)] = failures(report)
     assert name == "answers"
-    assert "not finite, with silence, 1 receiver; silence, 3 receivers (2 of 32 recordings)" in output
+    assert "not finite for 2 of 32 test recordings: silence, 1 receiver; silence, 3 receivers" in output
 
 
 @pytest.mark.parametrize(
@@ -148,7 +151,7 @@ def test_model_whose_output_depends_on_its_batch_fails(tmp_path):
     report = report_on(tmp_path, document=document, change=against_the_batch)
     [(name, output)] = failures(report)
     assert name == "batch"
-    assert "positions differ by at most" in output
+    assert "changes the positions by at most" in output
     assert only(report, "batch").figures["shift_m"] > 100
     assert "eval mode" in only(report, "batch").cure
 
@@ -185,16 +188,20 @@ def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
     report = report_on(tmp_path, Shape(uncertainty=(sigma, sigma)))
     finding = only(report, "uncertainty")
     assert finding.state is State.NOTE
-    assert "is the unit right?" in finding.found
+    assert "implausible: check the unit" in finding.found
 
 
 @pytest.mark.parametrize(
     ("changes", "sigma", "cause"),
     [
-        ({}, 80.0, 'read as degrees, but may be in metres: if so, write uncertainty/unit "m"'),
-        ({}, 222.0, 'read as degrees, but may be in metres: if so, write uncertainty/unit "m"'),
+        ({}, 80.0, 'read as degrees, but may be in metres: if so, set uncertainty/unit to "m"'),
+        ({}, 222.0, 'read as degrees, but may be in metres: if so, set uncertainty/unit to "m"'),
         ({"kind": "log_variance"}, 80.0, "read as the logarithm of a variance"),
-        ({"unit": "m", "axes": ["east", "north"], "scale": 1e5}, 80.0, "read as metres: see uncertainty/kind, of and"),
+        (
+            {"unit": "m", "axes": ["east", "north"], "scale": 1e5},
+            80.0,
+            "read as metres: check uncertainty/kind, uncertainty/of and",
+        ),
     ],
 )
 def test_an_ellipse_larger_than_the_earth_fails_with_its_likely_cause(tmp_path, changes, sigma, cause):
@@ -207,7 +214,7 @@ def test_an_ellipse_larger_than_the_earth_fails_with_its_likely_cause(tmp_path, 
     assert cause in finding.cure
 
 
-@pytest.mark.parametrize(("sigma", "state", "cure"), [(80.0, State.WELL, ""), (0.001, State.NOTE, 'unit "deg"')])
+@pytest.mark.parametrize(("sigma", "state", "cure"), [(80.0, State.WELL, ""), (0.001, State.NOTE, 'unit to "deg"')])
 def test_millimetre_sigma_suggests_that_the_unit_is_degrees(tmp_path, sigma, state, cure):
     """With the unit "m", a sigma of 80 passes, while a sigma of 0.001 causes a warning."""
     shape = Shape(uncertainty=(sigma, sigma))

@@ -65,7 +65,7 @@ def test_draft_contract_of_an_upstream_model_passes_the_check_once_completed(tmp
     # These stand-in models give no fix when no receiver has a signal, which only merits a warning.
     warned = [f.found for f in report.findings if f.what == "answers" and f.state is State.NOTE]
     assert len(warned) == (name != "localization_net")
-    assert all("no receiver has a signal there" in found for found in warned)
+    assert all("no receiver detects a signal" in found for found in warned)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_each_open_question_is_reported_once(tmp_path):
     requested = [f.cure for f in report.findings if f.what == "contract" and f.state is State.WRONG]
     assert len(set(requested)) == len(requested) == len(found.missing)
     columns = next(f for f in report.findings if f.figures.get("place") == "inputs/features/columns")
-    assert columns.found == "inputs/features/columns (6 places) is not filled in"
+    assert columns.found == "inputs/features/columns (6 fields) is not filled in"
 
 
 def test_receiver_axis_is_identified_by_the_mask_size(tmp_path):

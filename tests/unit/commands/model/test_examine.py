@@ -52,7 +52,7 @@ def test_expected_outputs_of_time_of_arrival_golden_vectors_must_not_have_a_batc
     graph.metadata_props[0].value = json.dumps(document)
     onnx.save(graph, tmp_path / "m.onnx")
     report = examined(Candidate("m", tmp_path / "m.onnx", None), 1)
-    assert any("without batch axis" in finding.cure for finding in report.findings if finding.state is State.WRONG)
+    assert any("without a batch axis" in finding.cure for finding in report.findings if finding.state is State.WRONG)
 
 
 def test_positions_are_not_called_ok_if_nothing_checked_them():
@@ -95,7 +95,7 @@ def test_features_that_exceed_the_memory_limit_are_reported(tmp_path):
 @pytest.mark.parametrize(
     ("change", "limits", "verdict"),
     [
-        pytest.param(endless, ChildLimits(1.0, LIMITS.data_bytes), "does not end within", marks=pytest.mark.slow),
+        pytest.param(endless, ChildLimits(1.0, LIMITS.data_bytes), "does not finish within", marks=pytest.mark.slow),
         (greedy, LIMITS, "alloc"),
     ],
 )
@@ -202,7 +202,7 @@ def test_leftover_draft_questions_in_a_complete_contract_give_a_warning(tmp_path
     """Questions left over from a draft cause only a warning if all the contract's fields are filled in."""
     report = report_on(tmp_path, document=proven(card={"open_questions": {"area": "where?"}}))
     assert report.passed
-    assert "on area" in report.findings[2].found
+    assert "about area" in report.findings[2].found
     assert report.findings[2].state is State.NOTE
 
 
@@ -210,16 +210,40 @@ def test_leftover_draft_questions_in_a_complete_contract_give_a_warning(tmp_path
     ("shape", "changes", "found"),
     [
         (Shape(mel="spectrum"), {}, "the graph has no input 'mel'"),
-        (Shape(mel="spectrum"), {}, "nothing feeds the graph's input spectrum float32 [batch, 3, 8, 4]"),
-        (Shape(mel_type=onnx.TensorProto.DOUBLE), {}, "inputs/mel/dtype is float32, the graph takes float64"),
-        (Shape(mel_shape=("batch", 3, 8)), {}, "inputs/mel/axes are 4 (batch, receiver, mel, frame), the graph takes"),
-        (Shape(mel_shape=("batch", 3, 16, 4)), {}, "the axis mel is 16 in the graph, 8 by the contract"),
-        (Shape(mel_shape=("batch", 3, 8, 9)), {}, "the axis frame is 9 in the graph, 4 by the contract"),
-        (LINEAR, {"receivers": {"set": {"max": 2}}}, "the axis receiver is 3 in the graph, 2 by the contract"),
-        (LINEAR, {"uncertainty": {"output": "sigma", "kind": "sigma"}}, "'sigma', which the graph does not give"),
-        (LINEAR, {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}}, "2 numbers per item where 3 belong"),
-        (LINEAR, {"confidence": {"output": "uncertainty"}}, "2 numbers per item where 1 belong"),
-        (Shape(position_columns=4), {}, "the position is position float32 [batch, 4]: 4 numbers"),
+        (
+            Shape(mel="spectrum"),
+            {},
+            "the contract does not describe the graph's input spectrum float32 [batch, 3, 8, 4]",
+        ),
+        (Shape(mel_type=onnx.TensorProto.DOUBLE), {}, "inputs/mel/dtype is float32, but the graph takes float64"),
+        (
+            Shape(mel_shape=("batch", 3, 8)),
+            {},
+            "inputs/mel/axes has 4 entries (batch, receiver, mel, frame), but the graph takes",
+        ),
+        (
+            Shape(mel_shape=("batch", 3, 16, 4)),
+            {},
+            "the axis `mel` has the size 16 in the graph, but 8 in the contract",
+        ),
+        (
+            Shape(mel_shape=("batch", 3, 8, 9)),
+            {},
+            "the axis `frame` has the size 9 in the graph, but 4 in the contract",
+        ),
+        (
+            LINEAR,
+            {"receivers": {"set": {"max": 2}}},
+            "the axis `receiver` has the size 3 in the graph, but 2 in the contract",
+        ),
+        (LINEAR, {"uncertainty": {"output": "sigma", "kind": "sigma"}}, "'sigma', but the graph has no such output"),
+        (
+            LINEAR,
+            {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}},
+            "2 numbers per item, but 3 are expected",
+        ),
+        (LINEAR, {"confidence": {"output": "uncertainty"}}, "2 numbers per item, but 1 are expected"),
+        (Shape(position_columns=4), {}, "the output for the position has 4 numbers"),
     ],
 )
 def test_contract_that_does_not_match_its_graph_fails(tmp_path, shape, changes, found):
@@ -237,7 +261,7 @@ def test_several_differences_are_reported_at_once(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("change", "found"), [(one_item_only, "fixed batch of 1"), (second_input, "nothing feeds the graph's input")]
+    ("change", "found"), [(one_item_only, "fixed batch of 1"), (second_input, "does not describe the graph's input")]
 )
 def test_fixed_batch_size_or_undeclared_input_fails(tmp_path, change, found):
     """A fixed batch size and an input missing from the contract are detected without running the model."""
@@ -249,7 +273,7 @@ def test_fixed_batch_size_or_undeclared_input_fails(tmp_path, change, found):
 @pytest.mark.parametrize(
     ("changes", "found"),
     [
-        ({"inputs": {"mel": mel_input(fmax=30_000), "mask": mask_input()}}, "must ascend and lie within"),
+        ({"inputs": {"mel": mel_input(fmax=30_000), "mask": mask_input()}}, "must be in ascending order, and within"),
         ({"area": {"type": "Polygon", "coordinates": [[[0, 0], [1, 1]]]}}, "area is not a polygon"),
     ],
     ids=["band beyond the rate", "area of two points"],
@@ -266,7 +290,7 @@ def test_empty_mel_filters_are_a_warning(tmp_path):
     inputs = {"mel": mel_input(mel_scale="htk", fmin=-1000, fmax=1000), "mask": mask_input()}
     report = report_on(tmp_path, document=proven(inputs=inputs))
     assert statuses(report) == dict.fromkeys(ALL, "ok") | {"features": "warn"}
-    assert "4 of 8 mel filters hold no frequency bin, the first is number 1" in only(report, "features").found
+    assert "4 of 8 mel filters contain no frequency bin (the first is number 1)" in only(report, "features").found
 
 
 @pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])

@@ -66,7 +66,7 @@ def test_out_of_distribution_check_is_added_to_the_contract(model: Path, recordi
     assert [check.flag for check in checks] == ["poor_geometry", "unfamiliar"]
     assert checks[1].above
     assert "240 jobs" in done.output
-    assert "rough" in done.output
+    assert "imprecise" in done.output
 
 
 def test_no_recording_is_used_both_for_fitting_and_for_setting_the_threshold() -> None:
@@ -74,7 +74,7 @@ def test_no_recording_is_used_both_for_fitting_and_for_setting_the_threshold() -
     recordings = [[np.full(len(STATISTICS), float(number))] * count for number, count in enumerate([5, 2, 2, 1])]
     first, second = halves(recordings)
     assert ([*first[:, 0]], [*second[:, 0]]) == ([0.0] * 5, [1.0, 1.0, 2.0, 2.0, 3.0])
-    with pytest.raises(ValueError, match="one recording is too few"):
+    with pytest.raises(ValueError, match="give at least two recordings"):
         halves(recordings[:1])
 
 
@@ -107,4 +107,4 @@ def test_too_few_jobs_are_reported(model: Path, recordings: Path) -> None:
         app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(recording)]
     )
     assert done.exit_code == 2
-    assert "too few" in done.output
+    assert "at least two recordings" in done.output

@@ -106,14 +106,14 @@ def test_kept_job_gives_the_tensors_that_the_worker_computed(tmp_path):
     assert "recordings without ground truth left out: 1; the first was kept/2026-01-01/" in messages
     messages, arrays = features("model.onnx", "kept", "--unlabelled", "--force")
     assert sorted(np.isnan(arrays["target"][:, 0])) == [False, True]
-    assert messages == "warning: rows without ground truth, whose target is NaN: 1\n"
+    assert messages == "warning: 1 rows have no ground truth, so their target is NaN\n"
 
 
 def test_recordings_are_all_taken_if_none_has_a_ground_truth():
     """This serves to compare features. The command warns that there are no targets."""
     record("a")
     messages, arrays = features("net.json", "drives")
-    assert (np.isnan(arrays["target"]).tolist(), "target is NaN: 1" in messages) == ([[True, True]], True)
+    assert (np.isnan(arrays["target"]).tolist(), "1 rows have no ground truth" in messages) == ([[True, True]], True)
 
 
 def test_whatever_is_left_out_or_resampled_is_counted_with_its_reason():
@@ -137,7 +137,7 @@ def test_whatever_is_left_out_or_resampled_is_counted_with_its_reason():
         "unreadable recordings left out: 1; the first was drives/no data",
         "recordings without ground truth left out: 1; the first was drives/no truth",
         "recordings with invalid metadata left out: 1; the first was drives/off the earth",
-        "recordings that the model refuses left out: 2; the first was drives/short: sample 0 has 100 samples",
+        "recordings that the model refuses left out: 2; the first was drives/short: window 0 has 100 samples",
         "the first was drives/fast: resampled from 96000 to 48000 S/s",
     ):
         assert words in messages
@@ -146,7 +146,7 @@ def test_whatever_is_left_out_or_resampled_is_counted_with_its_reason():
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        ("net.json drives", "set.npz: exists; --force replaces it"),
+        ("net.json drives", "set.npz already exists: give --force to replace it"),
         ("net.json drives --force", "no recording is usable"),
         ("net.json nowhere --force", "nowhere: no such file or folder"),
         ("net.json net.json --force", "net.json: not SigMF"),

@@ -122,7 +122,7 @@ def test_first_scrape_gives_no_rates() -> None:
 
 def test_metrics_from_another_program_are_rejected() -> None:
     """Metrics of another program and non-metrics text both raise `ValueError`."""
-    with pytest.raises(ValueError, match="no metrics of a Heimdall worker"):
+    with pytest.raises(ValueError, match="this URL serves no Heimdall worker metrics"):
         read_metrics("up 1\n", 0.0)
     with pytest.raises(ValueError, match=r"."):
         read_metrics("<html>", 0.0)

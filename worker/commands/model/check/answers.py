@@ -129,7 +129,7 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
         hint = f"not finite: {', '.join(infinite)}; " if infinite else ""
         report.fail(
             ANSWERS,
-            f"{fault} for the test recordings {_list(labels)} ({len(labels)} of {len(batch)})",
+            f"{fault} for {len(labels)} of {len(batch)} test recordings: {_list(labels)}",
             f"{hint}{_REMEDIES.get(fault, _ELSE)}",
             items=labels,
         )
@@ -137,7 +137,7 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
         kinds = ", ".join(dict.fromkeys(label.partition(",")[0] for label in batch.labels))
         report.ok(
             ANSWERS,
-            f"all {len(batch)} test recordings give valid outputs ({kinds}; from the fewest to the most receivers)",
+            f"all {len(batch)} test recordings give valid outputs ({kinds}, with varying numbers of receivers)",
         )
 
 
@@ -319,8 +319,8 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
     excess[differences.rounded] = 0.0
     worst = int(np.argmax(excess))
     found = (
-        f"between running alone and in a batch of {len(batch)}, positions differ by at most "
-        f"{metres(float(shift.max()))}, sigmas by {100 * widening.max():.2g} %"
+        f"batching {len(batch)} items changes the positions by at most {metres(float(shift.max()))}, and the sigmas "
+        f"by at most {100 * widening.max():.2g} %"
     )
     figures = {"shift_m": float(shift.max()), "sigma_change": float(widening.max()), "items": len(batch)}
     if differences.fix_or_none:

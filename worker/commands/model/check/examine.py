@@ -121,7 +121,7 @@ def _check_graph(file: OnnxFile, contract: ModelContract, report: Report) -> Non
     for mismatch in mismatches:
         report.fail("graph", mismatch.found, mismatch.remedy)
     if not mismatches:
-        report.ok("graph", f"takes {names(file.inputs)} and gives {names(file.outputs)}, as in the contract")
+        report.ok("graph", f"it matches the contract; inputs: {names(file.inputs)}; outputs: {names(file.outputs)}")
 
 
 def _load(candidate: Candidate, file: OnnxFile | None, report: Report) -> OnnxSession | None:
@@ -193,7 +193,7 @@ def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], N
     shown = ", ".join(f"{size}: {ms:.3g} ms" for size, ms in runs.items())
     report.ok(
         "timing",
-        f"features take {features_ms:.3g} ms per item; on one thread, a run of {shown}",
+        f"features take {features_ms:.3g} ms per item; ONNX run time by batch size, on one thread: {shown}",
         features_ms=features_ms,
         run_ms={str(size): ms for size, ms in runs.items()},
     )

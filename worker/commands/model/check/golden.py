@@ -28,7 +28,7 @@ def check_golden(model: Model, report: Report) -> None:
     if not vectors:
         report.fail(
             CHECK,
-            "there are no golden vectors to show that the model computes the same as in training",
+            "there are no golden vectors, so the model's outputs cannot be compared with those from training",
             "add golden vectors with `heimdall model golden`, using the outputs of your training code (see "
             "docs/model-contract.md). Workers reject a model without them, unless HEIMDALL_REQUIRE_GOLDEN is false",
         )
@@ -87,7 +87,7 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
     worst = max(deviations, key=lambda name: deviations[name])
     share = deviations[worst]
     amount = f"{100 * share:.2g} % of" if share <= 1.0 else f"{share:.3g} times"
-    found = f"{where}: largest deviation is {amount} the tolerance ({worst})"
+    found = f"{where}: the largest deviation is {amount} the tolerance (output: {worst})"
     figures = {"deviation_of_tolerance": deviations}
     if share <= 1.0:
         report.ok(CHECK, found, **figures)

@@ -100,7 +100,10 @@ _GENERAL: Final = {
     "sample_rate": "the sample rate that the model needs, in hertz, or null if it accepts any",
     "min_samples": "minimum number of samples per receiver",
     "area": "where the model is valid: [west, south, east, north] or a GeoJSON Polygon",
-    "level": "`dbfs`, or `dbm` if training used the power at the antenna; each receiver must then state full_scale_dbm",
+    "level": (
+        "the unit of power in training: `dbfs` (relative to full scale) or `dbm` (at the antenna). With `dbm`, each "
+        "receiver must state full_scale_dbm"
+    ),
 }
 
 

@@ -147,10 +147,10 @@ _LOG_MEL_QUESTIONS: Final = {
     "axes": "is this the order of the graph's axes?",
     "n_fft": "FFT length in samples",
     "hop": "distance between frames in samples",
-    "fmin": "lowest frequency in hertz: minus half the sample rate for complex IQ, 0 for the envelope",
+    "fmin": "lowest frequency in hertz; usually minus half the sample rate for complex IQ, and 0 for the envelope",
     "fmax": "highest frequency in hertz; null = half the sample rate",
     "sample_rate": "sample rate for which the filters were built in training, in hertz",
-    "window": "hann, hamming, blackman or boxcar; periodic",
+    "window": "the FFT window: hann, hamming, blackman or boxcar (all in their periodic form)",
     "floor/kind": "how the logarithm avoids zero: `add` a constant, or `clamp` to a minimum",
     "floor/value": "the value added before the logarithm, or the minimum power, such as 1e-9",
     "boundary": (
@@ -159,11 +159,11 @@ _LOG_MEL_QUESTIONS: Final = {
     ),
     "signal": "what was transformed: `envelope` (the magnitude of the samples), `real` (their real part) or `iq`",
     "sides": "sides of the spectrum: `two`, or `one` (not possible for iq)",
-    "mel_scale": "htk, slaney or linear; librosa's default is slaney",
-    "filter_norm": "slaney or none; librosa's default is slaney",
+    "mel_scale": "the mel scale: htk, slaney or linear; librosa's default is slaney",
+    "filter_norm": "normalisation of the mel filters: slaney or none; librosa's default is slaney",
     "power_scale": "the factor by which your training library scales powers: none, 1/n_fft or 1/sum(w)²",
     "log": "`db` (10·lg) or `ln`",
-    "normalise/kind": "none, fixed (mean, std), per_sample or per_receiver",
+    "normalise/kind": "normalisation: none, fixed (mean, std), per_sample or per_receiver",
     "frames/place": "where to crop and pad: start or centre",
     "frames/pad": "how to pad: zeros, reflect or edge",
     "receiver_padding": "what empty rows contain: `fill` for a constant, or `repeat` for copies of the other rows",
@@ -242,9 +242,12 @@ def guess_position(outputs: list[Tensor]) -> Guess:
         "metres_per_degree": None,
     }
     questions = {
-        "frame": "wgs84_deg (absolute degrees); or delta_deg or enu_m, which also need position/origin. "
-        "If targets were standardised in training, also set position/scale and offset",
-        "axes": "order of the two numbers: [latitude, longitude], or [north, east] for enu_m, or reversed",
+        "frame": (
+            "the coordinates of the output: wgs84_deg (absolute degrees), delta_deg (degrees from position/origin) or "
+            "enu_m (metres from position/origin). If targets were standardised in training, also set position/scale "
+            "and offset"
+        ),
+        "axes": "the order of the two outputs, such as [latitude, longitude] or, for enu_m, [east, north]",
     }
     return Guess(document, questions if chosen else questions | {"output": "which output is the position?"})
 
@@ -260,10 +263,15 @@ def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
         return Guess(document, {"output": "which output is the uncertainty? Workers need one"})
     kind = next((kind for kind, words in _KINDS if _named(chosen, words)), None)
     questions = {
-        "kind": "sigma, variance, log_variance, cholesky [l11, l21, l22], sigma_rho [s1, s2, rho], or sigma_angle "
-        "[s1, s2, angle] with uncertainty/angle_unit deg or rad",
+        "kind": (
+            "what the output holds: sigma, variance, log_variance, cholesky [l11, l21, l22], sigma_rho [s1, s2, rho], "
+            "or sigma_angle [s1, s2, angle] with uncertainty/angle_unit deg or rad"
+        ),
         "unit": "set the unit to `m` or `deg`, unless the uncertainty has the unit and scale of the raw position",
-        "axes": "add [east, north] for sigma_x and sigma_y, or [north, east]; needed with a unit",
+        "axes": (
+            "if you set a unit, also give the order of the axes: [east, north] (as for sigma_x, sigma_y) or [north, "
+            "east]"
+        ),
     }
     per_axis = _components(chosen) in {_PAIR, _TRIPLE}
     if not per_axis:

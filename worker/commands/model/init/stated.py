@@ -146,7 +146,8 @@ def _places(document: Document, features: Mapping[str, str], key: str) -> list[s
     ]:
         return places
     raise NoSuchModel(
-        f"--set {key}: no input has this field; give the full path of any other field, such as uncertainty/unit"
+        f"--set {key}: no input has a field of this name. For a field elsewhere in the contract, give its full path, "
+        "such as uncertainty/unit"
     )
 
 
@@ -180,5 +181,5 @@ def _put(document: Document, place: str, value: Any) -> None:
         _put(document, parent, {})
     holder = value_at(document, parent)
     if not isinstance(holder, dict):
-        raise NoSuchModel(f"--set {place}: {parent} has no fields; set it as a whole")
+        raise NoSuchModel(f"--set {place}: {parent} is not an object, so set its whole value at once")
     holder[key] = value

@@ -61,14 +61,17 @@ class Comparison(BaseModel):
                 f"batches of {size}, and at least {MIN_SPEED_UP:g} is required"
             )
         if self.shift.median_sigmas > MAX_SHIFT_SIGMAS:
-            yield f"the median shift is {self.shift.median_sigmas:.2f} sigma, and the limit is {MAX_SHIFT_SIGMAS:g}"
+            yield (
+                f"the median shift is {self.shift.median_sigmas:.2f} sigma, but quantising may move the fixes by at "
+                f"most {MAX_SHIFT_SIGMAS:g} sigma"
+            )
         if self.shift.lost_fixes:
             yield f"it gives no valid fix for {self.shift.lost_fixes} items that the original locates"
 
     def lines(self) -> Iterator[str]:
         """Yield the report for the terminal."""
         shift = self.shift
-        yield f"calibrated on {self.calibrated_on} items, and compared on {self.held_out} from other recordings"
+        yield f"calibrated on {self.calibrated_on} items, and compared with the original on {self.held_out} other items"
         speeds = ", ".join(f"{ratio:.2f} in batches of {size}" for size, ratio in self.speed_up.items())
         yield f"speed-up:     {speeds} (the network alone, one thread)"
         yield (

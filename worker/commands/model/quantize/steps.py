@@ -131,7 +131,9 @@ def _compare(
         if pairs[-1].quantised.fix and len(kept) < VECTORS:
             kept.append(example)
     if not pairs:
-        raise NoSuchModel("too few usable recordings: none is left to compare the models on; give a few hundred")
+        raise NoSuchModel(
+            "too few usable recordings: after calibration, none is left for comparing the models. Give a few hundred"
+        )
     if (shift := shift_of(pairs)) is None:
         raise CannotQuantise("no held-out recording has a valid fix both before and after quantising")
     comparison = Comparison(

@@ -161,12 +161,12 @@ class HeimdallClient:
         (outcome,) = after_transport([request], [answer], report=options.get("report"))
         return cast(JobResult, outcome.result)
 
-    async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
+    async def ask(self, job: JobMessage, *, timeout: float | None, attempt_timeout: float | None = None) -> RawReply:
         """Publish a job, and return the worker's reply unparsed.
 
         Args:
             job: a message from `make_job`, with the default reply address and this client's `user`.
-            timeout: total time allowed, including retries and reconnections, in seconds.
+            timeout: total time allowed, including retries and reconnections, in seconds, or None for no limit.
             attempt_timeout: see `JobOptions`.
 
         Raises:
@@ -174,7 +174,8 @@ class HeimdallClient:
             PublishRefused: the broker refused the job.
             BrokerUnreachable: the connection was lost and not restored.
         """
-        return await self._asker.ask(self._connection, job, timeout=timeout, attempt_timeout=attempt_timeout)
+        limit_s = time_limit_s("timeout", timeout)
+        return await self._asker.ask(self._connection, job, timeout=limit_s, attempt_timeout=attempt_timeout)
 
     async def publish(self, capture: Locatable, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
         """Publish a capture as a job, and return once the broker has confirmed it.

@@ -116,7 +116,13 @@ class LocalClient(HeimdallClient):
             raise ValueError(f"unknown error {error!r}; the errors are {', '.join([*ERROR_TABLE, *REASON_TABLE])}")
         self._failures.extend([error] * times)
 
-    async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:  # noqa: ARG002
+    async def ask(
+        self,
+        job: JobMessage,
+        *,
+        timeout: float | None,  # noqa: ARG002
+        attempt_timeout: float | None = None,  # noqa: ARG002
+    ) -> RawReply:
         """Answer a job's message as a worker would."""
         return await self._receive(job)
 

@@ -161,9 +161,8 @@ class ReadOptions:
 
     def __repr__(self) -> str:
         """Show only the options that are set."""
-        shown = {
-            field.name: repr(value) for field in fields(self) if (value := getattr(self, field.name)) != field.default
-        }
+        defaults = {field.name: repr(field.default) for field in fields(self)}
+        shown = {name: text for name in defaults if (text := repr(getattr(self, name))) != defaults[name]}
         if self.receivers:
             shown["receivers"] = f"<{abridged(receiver.id for receiver in self.receivers)}>"
         return f"ReadOptions({', '.join(f'{name}={value}' for name, value in shown.items())})"

@@ -15,8 +15,6 @@ from rich.console import Console
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
-from heimdall.support.message import for_command
-
 if TYPE_CHECKING:
     from heimdall.omissions import InputReport
 
@@ -71,8 +69,9 @@ def showing_log(console: Console, *, verbose: bool = False) -> Iterator["InputRe
     Debug messages appear only if `verbose` is set.
     """
     from heimdall.omissions import InputReport  # noqa: PLC0415 - it loads pydantic, which `--help` does not need
+    from heimdall.support.message import for_command  # noqa: PLC0415
 
-    handler, report = _Messages(console), InputReport()
+    handler, report = _Messages(console, for_command), InputReport()
     logger = logging.getLogger("heimdall")
     logger.addHandler(handler)
     logger.setLevel(logging.DEBUG if verbose else logging.INFO)
@@ -108,12 +107,15 @@ def silence_amqp() -> None:
 
 
 class _Messages(logging.Handler):
-    def __init__(self, console: Console) -> None:
+    def __init__(self, console: Console, with_flags: Callable[[object], str]) -> None:
         super().__init__()
+        self._with_flags = with_flags
         self._console = console
 
     def emit(self, record: logging.LogRecord) -> None:
         worded = copy(record)
         if isinstance(record.args, tuple):
-            worded.args = tuple(for_command(arg) if isinstance(arg, str | Exception) else arg for arg in record.args)
+            worded.args = tuple(
+                self._with_flags(arg) if isinstance(arg, str | Exception) else arg for arg in record.args
+            )
         self._console.print(worded.getMessage(), style="dim", soft_wrap=True)

@@ -9,9 +9,7 @@ from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
 from heimdall.steps.assumptions import ASSUMPTION_CODES
 from heimdall.steps.complete import Outcome
-from heimdall.support import option
 from heimdall.support.job_errors import FaultyRow
-from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
@@ -92,12 +90,10 @@ class Review:
             if mismatch.ratio > 1
             else f"{1 / mismatch.ratio:.1f} times too large"
         )
-        typed = sigma.replace(" ", "").replace("µ", "u")
-        remedy: str = Message("give ", option.TIME_SIGMA.set_to(float(f"{mismatch.time_sigma_ns:.2g}"), typed))
+        remedy = f"give --time-sigma {sigma.replace(' ', '').replace('µ', 'u')}"
         if not self._by_option:
             remedy = "correct the receivers' time_sigma_ns"
-        return Message(
+        return (
             f"the ellipses are {size}: in {mismatch.transmissions} transmissions with redundant receivers, the "
-            f"timestamps scatter by about {sigma}; ",
-            remedy,
+            f"timestamps scatter by about {sigma}; {remedy}"
         )

@@ -153,7 +153,7 @@ async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_pat
 @pytest.mark.parametrize("sigma", ["", "-5m", "nan", "5 miles", "20000km"])
 def test_invalid_ground_truth_sigma_is_rejected(sigma):
     """The sigma of `--truth` is validated on the client, before anything is sent."""
-    with pytest.raises(heimdall.CaptureError, match=r"--truth.*sigma"):
+    with pytest.raises(heimdall.CaptureError, match=r"^truth.*sigma"):
         check_truth(f"45,7,sigma={sigma}")
 
 

@@ -131,7 +131,7 @@ async def test_promote_says_what_is_held_against_a_shadow_and_promotes_it(own_st
     await operator.reached("compared_count", 60)
     await operator.reached("truth_count", 60)
     said = await operator.run("ctl promote 3 --timeout 600")
-    assert all(f"fails the point `{point}`" in said for point in ("contradictions", "beacon coverage"))
+    assert all(f"fails the check `{point}`" in said for point in ("contradictions", "beacon coverage"))
     assert "production is version 3" in said
 
 

@@ -114,6 +114,7 @@ def test_library_spells_out_no_flag():
         ("steps/read.py", "--arrivals"),
         ("steps/read.py", "--each-capture"),
         ("steps/read.py", "--job-id"),
+        ("steps/review.py", "--time-sigma"),
     }
 
 

@@ -252,7 +252,7 @@ def test_processing_lag_is_logged_when_it_starts_doubles_and_ends(tmp_path, monk
         for waited_s in (5, 70, 80, 100, 170, 60, 5, 5):
             clock.time = lambda: file.stat().st_ctime + waited_s  # noqa: B023
             watched.begin([file], 30.0)
-    assert [message.split(" for its")[0] for message in caplog.messages] == [
+    assert [message.split(" to be processed")[0] for message in caplog.messages] == [
         "warning: falling behind: a.wav has waited 80 s",
         "warning: falling behind: a.wav has waited 170 s",
         "caught up with the receivers",

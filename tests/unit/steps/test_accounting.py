@@ -136,7 +136,7 @@ def test_receiver_with_an_expired_calibration_is_excluded_from_the_fix(given, tm
     Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
     (fix,), ran = locate(*given.split(), table="clocks.csv")
     (ignored,) = fix["receivers_ignored"]
-    assert "the calibration of oak holds from" in ignored["reason"]
+    assert "the calibration of oak is valid from" in ignored["reason"]
     assert (len(ids(fix)), sum(left_out(ran).values()), ran.exit_code) == (5, 1, 0)
 
 

@@ -299,7 +299,7 @@ def test_worker_that_differs_from_the_registry_is_reported() -> None:
     )
     assert set(status("info", differs, follows).complaints) == {"a"}
     requested = status("info", differs)
-    assert requested.complaints == {"a": "the registry names production 3; it serves production 2"}
+    assert requested.complaints == {"a": "the registry names production 3, but the worker serves production 2"}
     assert exit_code(requested) == ExitCode.FAILED
 
 

@@ -112,12 +112,13 @@ def test_invalid_input_is_rejected_with_the_cause(line, cause):
 
 
 def test_unreachable_default_broker_suggests_local_mode(monkeypatch):
-    """The error suggests `--local` and `heimdall up` only if the broker URL is the default."""
+    """The error always offers `--local`, but suggests `heimdall up` only if the broker URL is the default."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         url = f"amqp://127.0.0.1:{closed.getsockname()[1]}/"
         line = f"locate --timeout 0.1 --amqp-url {url} scene.sigmf-meta"
-        assert "--local" not in heimdall(line).stderr
+        named = heimdall(line).stderr
+        assert ("give --local instead" in named, "heimdall up" in named) == (True, False)
         monkeypatch.setattr(backend, "DEFAULT_URL", url)
         ran = heimdall(line)
     assert (ran.exit_code, "--local" in ran.stderr, "heimdall up" in ran.stderr) == (3, True, True)

@@ -58,7 +58,7 @@ def test_custom_solver_uses_its_configured_bands_clock_sigma_and_height(tmp_path
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ({"receivers": 2}, "min_present 3 is more than the 2 receivers"),
+        ({"receivers": 2}, "min_present is 3, but set/max allows only 2"),
         ({"bands": [(5, -5)]}, "must be in ascending order"),
         ({"weighting": "phat"}, "needs both the bands and the largest lag"),
         ({"bands": [(-5e3, 5e3)], "max_lag_s": 3e-3, "max_offset_hz": 400.0}, "max_offset_hz 400 is too large"),

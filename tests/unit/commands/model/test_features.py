@@ -132,7 +132,7 @@ def test_whatever_is_left_out_or_resampled_is_counted_with_its_reason():
     messages, arrays = features("net.json", "drives")
     assert arrays["name"].tolist() == ["drives/a", "drives/fast"]
     for words in (
-        "items of another length left out: 1; the first was drives/long: its mel has the shape (3, 8, 31)",
+        "items of another length left out: 1; the first was drives/long: the input `mel` has the shape (3, 8, 31)",
         "items with unusable samples left out: 1; the first was drives/nan: ",
         "unreadable recordings left out: 1; the first was drives/no data",
         "recordings without ground truth left out: 1; the first was drives/no truth",

@@ -21,6 +21,7 @@ from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
 from heimdall.support.connection_advice import described
+from heimdall.support.tasks import keeping_cancellation
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from heimdall.wire.urls import parse_url, split_urls
 
@@ -136,14 +137,15 @@ class JobChannel:
             LinkLost: the connection broke or timed out. The job may have been queued.
         """
         try:
-            await self._bare.basic_publish(
-                job.body,
-                exchange=EXCHANGE,
-                routing_key=self._routing_key,
-                properties=job.properties(),
-                mandatory=True,
-                timeout=timeout,
-            )
+            with keeping_cancellation():
+                await self._bare.basic_publish(
+                    job.body,
+                    exchange=EXCHANGE,
+                    routing_key=self._routing_key,
+                    properties=job.properties(),
+                    mandatory=True,
+                    timeout=timeout,
+                )
         except PublishError:
             raise PublishRefused(
                 job.job_id,
@@ -185,10 +187,11 @@ class JobChannel:
     async def queue_length(self, name: str) -> int | None:
         """Return the number of messages in a queue, or None if the broker does not tell at once."""
         try:
-            async with asyncio.timeout(_ASKING_S):
-                channel = await self._bare.connection.channel(publisher_confirms=False)  # A refusal closes it.
-                answer = await channel.queue_declare(name, passive=True)
-                await channel.close()
+            with keeping_cancellation():
+                async with asyncio.timeout(_ASKING_S):
+                    channel = await self._bare.connection.channel(publisher_confirms=False)  # A refusal closes it.
+                    answer = await channel.queue_declare(name, passive=True)
+                    await channel.close()
         except asyncio.CancelledError:
             if was_cancelled():
                 raise

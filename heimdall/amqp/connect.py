@@ -25,6 +25,7 @@ from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable
 from heimdall.support.connection_advice import described, explain
+from heimdall.support.tasks import keeping_cancellation
 from heimdall.wire.urls import trusting_parameter
 
 logger = logging.getLogger(__name__)
@@ -150,7 +151,8 @@ async def _connect_once(
             final=True,
         ) from error
     try:
-        return connection, await prepare(connection)
+        with keeping_cancellation():
+            return connection, await prepare(connection)
     except BaseException:
         await connection.close()
         raise
@@ -202,7 +204,8 @@ def _warn_once(parameter: str, server: str) -> None:
 def broker_errors(message: str) -> Iterator[None]:
     """Convert connection failures in the `with` block to `BrokerUnreachable`, prefixed with `message`."""
     try:
-        yield
+        with keeping_cancellation():
+            yield
     except Exception as error:
         if (reason := why_lost(error)) is None:
             raise

@@ -22,6 +22,7 @@ from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import connect, was_cancelled, why_lost
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S, time_limit_s
+from heimdall.support.tasks import keeping_cancellation
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.validation import explain
 
@@ -100,7 +101,8 @@ class Feed:
     def lost_on_error(self) -> Iterator[None]:
         """Mark the connection as lost if a call to the broker fails inside the `with` block."""
         try:
-            yield
+            with keeping_cancellation():
+                yield
         except Exception as error:
             self.lose(why_lost(error) or reason_of(error))
         except asyncio.CancelledError:  # The library cancels pending calls if the broker stops responding.

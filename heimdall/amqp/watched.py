@@ -19,6 +19,8 @@ from aiormq.exceptions import AMQPConnectionError, ConnectionClosed
 from pamqp.common import FieldTable
 from yarl import URL
 
+from heimdall.support.tasks import keeping_cancellation
+
 logger = logging.getLogger(__name__)
 
 JOBS_HEARTBEAT_S: Final = 5
@@ -58,11 +60,13 @@ class WatchedConnection(aio_pika.Connection):
     async def connect(self, timeout: float | None = None) -> None:
         """Connect, and begin to watch for silence. After a failure, nothing is left open."""
         try:
-            await super().connect(timeout)
-        finally:
-            if self.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
-                self._stream.abort()
-                await super().close()
+            with keeping_cancellation():
+                await super().connect(timeout)
+        except BaseException:
+            self._stream.abort()
+            # Otherwise its finaliser tries to close it, perhaps without an event loop.
+            await (super().close() if self.transport is None else self.close())
+            raise
         heartbeat = self.url.query.get("heartbeat", "")
         if heartbeat.isdecimal() and int(heartbeat) > 0:
             self._stream.watch(max(_MIN_SILENCE_S, _MISSED_HEARTBEATS * int(heartbeat)))
@@ -75,6 +79,7 @@ class WatchedConnection(aio_pika.Connection):
             await asyncio.wait({closing}, timeout=CLOSE_TIMEOUT_S)
         finally:
             self._stream.abort()
+            _cancel_later(closing)
 
     def _on_closed(self, closing: asyncio.Task[None]) -> None:
         if not closing.cancelled() and (error := closing.exception()) is not None:
@@ -82,6 +87,21 @@ class WatchedConnection(aio_pika.Connection):
 
     def _log_close_failure(self, error: BaseException) -> None:
         logger.debug("closing the connection: %r", error)
+
+
+def _cancel_later(closing: asyncio.Task[None]) -> None:
+    """Cancel the library's clean-up at every tick until it has ended.
+
+    It waits for a task of its own, even after a cancellation. If `asyncio.run` has cancelled that task before its first
+    step, the wait never ends, and neither does the program.
+    """
+
+    def cancel() -> None:
+        closing.cancel()
+        _cancel_later(closing)
+
+    if not closing.done():
+        closing.get_loop().call_later(_TICK_S, cancel)
 
 
 class _Protocol(asyncio.StreamReaderProtocol):

@@ -16,7 +16,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisClusterException, RedisError, ResponseError
 
 from heimdall.store.sentinels import Sentinels
-from heimdall.support.tasks import cancel_all
+from heimdall.support.tasks import cancel_all, keeping_cancellation
 from heimdall.wire.urls import RedisAddress, redis_address
 
 Word = bytes | str | int | float
@@ -174,19 +174,14 @@ class RedisClient:
         return self._limited(call)
 
     async def _limited(self, call: Awaitable[Any]) -> Any:
-        task = asyncio.current_task()
-        assert task is not None
-        cancellations = task.cancelling()
         try:
-            async with asyncio.timeout(self._timeout_s):
-                return await call
+            with keeping_cancellation():
+                async with asyncio.timeout(self._timeout_s):
+                    return await call
         except TimeoutError:
             raise redis.exceptions.TimeoutError(f"Timeout: no answer within {self._timeout_s} s") from None
         except RuntimeError as error:  # uvloop raises it for a write to a connection that has just been closed.
             raise redis.exceptions.ConnectionError(f"the connection was closed: {error}") from error
-        finally:
-            if task.cancelling() > cancellations:  # Python 3.11's `wait_for`, which redis-py uses, may swallow it.
-                raise asyncio.CancelledError
 
 
 class _SentinelClient(RedisClient):

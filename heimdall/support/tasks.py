@@ -1,8 +1,9 @@
 """Helpers that cancel asyncio tasks reliably and wait for them."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 ResultT = TypeVar("ResultT")
@@ -30,6 +31,26 @@ async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _
             task.cancel()
         _, running = await asyncio.wait(running, timeout=again_s)
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextmanager
+def keeping_cancellation() -> Iterator[None]:
+    """Raise `CancelledError` at the end of the `with` block if the task was cancelled inside it.
+
+    Put this around calls to the AMQP and Redis libraries. They may swallow a cancellation (see `cancel_all`), or turn
+    it into a connection error, which the caller would answer with a retry.
+    """
+    task = asyncio.current_task()
+    assert task is not None
+    cancellations = task.cancelling()  # Not 0 if the task is already cleaning up after a cancellation.
+    try:
+        yield
+    except Exception as error:
+        if task.cancelling() > cancellations:
+            raise asyncio.CancelledError from error
+        raise
+    if task.cancelling() > cancellations:
+        raise asyncio.CancelledError
 
 
 async def shield(future: asyncio.Future[ResultT]) -> ResultT:

@@ -62,7 +62,8 @@ class JobOptions(CommonOptions, total=False):
             capture with the same id again returns the stored outcome.
         timeout: seconds to wait for the reply, including retries and reconnections. Default: 10. None is no limit.
         attempt_timeout: seconds without a reply after which the job is republished. Default: 0.6 times `timeout`.
-            Duplicates are answered from the store, without a second inference.
+            Without a timeout, it starts at 60 and doubles. Duplicates are answered from the store, without a second
+            inference.
         expire: whether the worker may skip the job once the timeout has passed. Default: true.
         resample: whether to resample to the model's rate and send a new job if the worker replies
             `sample_rate_mismatch`. Default: false.

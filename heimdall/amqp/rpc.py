@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import random
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -17,6 +18,11 @@ logger = logging.getLogger(__name__)
 
 _FIRST_ATTEMPT: Final = 0.6
 """Fraction of the timeout after which an unanswered job is republished. This leaves time for one retry."""
+_UNLIMITED_ATTEMPT_S: Final = 60.0
+"""Seconds after which an unanswered job without a timeout is republished, since its reply may have been lost.
+
+The wait doubles each time, so that few copies pile up in the queue while no worker runs.
+"""
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
 _REFUSALS: Final = 5
@@ -42,6 +48,8 @@ class _Call:
 
     job: JobMessage
     attempt_timeout: float
+    backoff: float = 1.0
+    """Factor by which `attempt_timeout` grows after each attempt without a reply."""
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     publishes: int = 0
     refusals: list[PublishRefused] = field(default_factory=list)
@@ -81,14 +89,17 @@ class RpcClient:
             connection: a connection that delivers its replies to this object's `on_reply`.
             job: the message to publish. It must have a reply address.
             timeout: total time allowed for all attempts, in seconds.
-            attempt_timeout: seconds after which the job is republished. The default is 0.6 times `timeout`.
+            attempt_timeout: seconds after which the job is republished. See `JobOptions` for the default.
 
         Raises:
             LocalizationTimeout: no answer in time.
             PublishRefused: the broker refused the job.
             BrokerUnreachable: the connection was lost and not restored.
         """
-        call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout)
+        if attempt_timeout or math.isfinite(timeout):
+            call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout)
+        else:
+            call = _Call(job, _UNLIMITED_ATTEMPT_S, backoff=2)
         self._waiting[job.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
@@ -138,6 +149,7 @@ class RpcClient:
         if link.lost.done():
             call.trouble = f"the connection was lost: {link.lost.result()}"
             raise LinkLost(link.lost.result())
+        call.attempt_timeout *= call.backoff
         raise _NoReplyYet
 
 

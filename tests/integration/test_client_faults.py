@@ -16,7 +16,7 @@ from heimdall import (
     PublishRefused,
 )
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 from tests.unit.client.fakes import (
     FakeWorker,
     Proxy,
@@ -41,6 +41,14 @@ async def test_job_is_republished_when_its_reply_is_lost(amqp_url: str, worker: 
         await client.locate(capture(), timeout=10, attempt_timeout=0.3)
     first, second = worker.jobs
     assert (first.message_id, first.body, first.headers) == (second.message_id, second.body, second.headers)
+
+
+async def test_job_without_a_timeout_is_republished_too(amqp_url, worker, monkeypatch) -> None:
+    """Otherwise a single lost reply would leave the call waiting for ever."""
+    monkeypatch.setattr("heimdall.amqp.rpc._UNLIMITED_ATTEMPT_S", 0.05)
+    worker.answer = lambda message: result(message.message_id or "") if len(worker.jobs) >= 3 else None
+    async with HeimdallClient(amqp_url) as client, asyncio.timeout(PATIENCE_S):
+        assert (await client.locate(capture(), job_id="patient", timeout=None)).job_id == "patient"
 
 
 async def test_timeout_error_includes_the_job_id(amqp_url: str, worker: FakeWorker) -> None:

@@ -1,5 +1,6 @@
 """The output options shared by the `locate`, `follow` and `result` commands."""
 
+import logging
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,6 +15,8 @@ from heimdall.receivers.listed import frame_of
 from heimdall.steps.write import EXPORTS, Writing
 from heimdall.text.quantities import MAY_BE_METRES, parse_mark
 from heimdall.wire.geo import Receiver
+
+logger = logging.getLogger(__name__)
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
@@ -90,10 +93,12 @@ class OutputOptions:
             receivers: the receivers, which define the coordinate frame of `--mark`, or None if they are not known yet.
         """
         form = self.form
-        if meant := [name for name in files if name.lower().endswith(f".{form}") and not Path(name).exists()]:
-            raise CaptureError(
-                f"--{form} takes no file name, because it prints to standard output: write --{form} > {meant[0]}"
-            )
+        for name in (name for name in files if name.lower().endswith(f".{form}")):
+            mistake = f"--{form} takes no file name, because it prints to standard output"
+            if not Path(name).exists():
+                raise CaptureError(f"{mistake}: write --{form} > {name}")
+            # A wildcard may have matched the receiver table, so the advice must not be to overwrite this file.
+            logger.warning("warning: %s is read as an input. %s: write --%s > FILE", name, mistake, form)
         for text in self.mark or ():
             try:
                 parse_mark(text, frame_of(receivers or ()))

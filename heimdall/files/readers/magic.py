@@ -1,5 +1,7 @@
 """Recognise file formats by their first bytes, so that no other format is read as raw IQ."""
 
+import codecs
+import re
 import struct
 from pathlib import Path
 from typing import Final
@@ -35,8 +37,9 @@ _VRT_PACKETS: Final = 8
 _VRT_DATA: Final = range(4)
 _VRT_TYPES: Final = range(8)
 _TEXT_BYTES: Final = 256
-"""Number of leading bytes to inspect. If all of them are printable, the file is text rather than IQ."""
-_TEXT: Final = frozenset(b"\t\r\n") | frozenset(range(0x20, 0x7F))
+"""Number of leading bytes to inspect. If they are lines of UTF-8, the file is text rather than IQ."""
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+"""Matches the control characters that text does not contain."""
 
 
 def head(path: Path, at: int = 0) -> bytes:
@@ -68,11 +71,23 @@ def refuse_container(data: Bytes, name: str) -> None:
         what = OTHERS[b"VRLP"]
     if what is not None:
         raise CaptureError(f"{name}: it is {what}, not raw IQ: extract the samples first")
-    text = data.read(0, min(_TEXT_BYTES, data.size))
-    if b"\n" in text and _TEXT.issuperset(text):
+    if _is_text(data.read(0, min(_TEXT_BYTES, data.size))):
         raise CaptureError(
-            Message(f"{name}: it is text, not raw IQ; for a table of times of arrival, use ", option.ARRIVALS)
+            Message(
+                f"{name}: it is text, not raw IQ; for a receiver table, use ",
+                option.RECEIVERS,
+                ", and for a table of times of arrival, use ",
+                option.ARRIVALS,
+            )
         )
+
+
+def _is_text(first: bytes) -> bool:
+    try:
+        text = codecs.getincrementaldecoder("utf-8")().decode(first)  # The last character may be incomplete.
+    except UnicodeDecodeError:
+        return False
+    return "\n" in text and not _CONTROL.search(text)
 
 
 def is_gnuradio(data: Bytes) -> bool:

@@ -171,6 +171,8 @@ def test_real_recordings_are_read_with_the_right_datatype_and_length(
         ("iq.bin", bytes(64), r"sample_rate=2400000\); .* give ReadOptions.datatype, such as cu8 for rtl_sdr"),
         ("iq.cu8.gz", gzip.compress(bytes(64), mtime=0), "it is a gzip file, not raw IQ"),
         ("iq.csv", b"0.1,0.2\r\n0.3,0.4\r\n", "it is text, not raw IQ"),
+        ("excel.csv", "name,lat\r\na,45\r\n".encode("utf-8-sig"), "it is text, not raw IQ; for a receiver table"),
+        ("cut.csv", ("name,lat\n" + "ü" * 200).encode(), "it is text, not raw IQ"),
     ],
 )
 def test_all_missing_options_are_reported_in_one_error(tmp_path: Path, name: str, content: bytes, message: str) -> None:

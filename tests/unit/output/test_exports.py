@@ -196,6 +196,15 @@ def test_invalid_output_options_are_rejected(line, words):
     assert (words in ran.stderr, ran.stdout) == (True, "")
 
 
+def test_existing_file_after_a_format_flag_gets_a_warning():
+    """The file is taken for an input, and left as it is."""
+    Path("fixes.csv").write_text("transmission,time\na,1\n", "utf-8-sig")
+    ran = locate(f"--local {EXAMPLES / 'scene.sigmf-meta'} --csv fixes.csv", code=2)
+    assert "fixes.csv is read as an input. --csv takes no file name" in ran.stderr
+    assert "fixes.csv: it is text, not raw IQ" in ran.stderr
+    assert Path("fixes.csv").read_text("utf-8-sig") == "transmission,time\na,1\n"
+
+
 def test_csv_written_to_a_file_starts_with_a_utf8_bom(monkeypatch):
     """A file gets a single BOM for Excel and stays readable by pandas and GDAL. A pipe gets no BOM."""
     assert locate(f"{TABLE} --csv").stdout_bytes.startswith(b"transmission,")

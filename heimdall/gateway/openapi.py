@@ -199,7 +199,7 @@ def _schemas() -> dict[str, Any]:
     codes = {
         "type": "string",
         "examples": sorted({*ErrorCode, *TABLE}),
-        "description": "A more specific cause than `code`. Later releases may add values.",
+        "description": "The kind of problem. Accept unknown values, because later releases may add some.",
     }
     both = {"description": "RFC 9457 problem details, of a worker or of the gateway."}
     either = problem | both | {"properties": problem["properties"] | {"code": codes}}

@@ -27,6 +27,7 @@ MILLISECOND_NS: Final = NANOSECONDS // 1000
 
 
 CHOOSE_PART: Final = Message("choose another part with ", option.START, " and ", option.DURATION)
+UNKNOWN_RATE: Final = Message("its sample rate is unknown: give it, as in ", option.RATE.set_to(2.4e6, "2.4M"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +231,7 @@ def given_start_ns(options: ReadOptions) -> int | None:
 
 def unknown_rate(title: str) -> Message:
     """Return the error message for a recording that does not state its sample rate."""
-    return Message(f"{title}: its sample rate is unknown: give it, as in ", option.RATE.set_to(2.4e6, "2.4M"))
+    return Message(f"{title}: ", UNKNOWN_RATE)
 
 
 def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:

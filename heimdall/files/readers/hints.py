@@ -7,10 +7,8 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import ReadOptions, given_start_ns
 from heimdall.files.sidecars import is_file, sibling
-from heimdall.support import option
-from heimdall.support.message import Message
 from heimdall.text.instants import read_instant
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
@@ -65,10 +63,10 @@ class Hints:
         Raises:
             CaptureError: the user's time is not valid.
         """
-        frequency, time = options.center_frequency, options.capture_time
+        frequency, start_ns = options.center_frequency, given_start_ns(options)
         return (
             self.center_frequency if frequency is None else frequency,
-            self.start_ns if time is None else read_instant(time, Message(option.TIME)),
+            self.start_ns if start_ns is None else start_ns,
         )
 
 

@@ -10,7 +10,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import refuse_container
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import UNKNOWN_RATE, ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import Bytes, Interleaved, Spool, pieces_of, whole_file
 from heimdall.iq import normal_datatype
@@ -100,7 +100,7 @@ def _too_slow(title: str, rate: float) -> Message:
 def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
     """Yield an error message for each required parameter that is unknown."""
     if rate is None:
-        yield Message("its sample rate is unknown: give it, as in ", option.RATE.set_to(2.4e6, "2.4M"))
+        yield UNKNOWN_RATE
     if datatype is None:
         yield Message(
             "its datatype is unknown: give ",

@@ -21,7 +21,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
-from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype
+from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, given_start_ns
 from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
@@ -310,9 +310,9 @@ def _with_marks(recording: StoredCapture, spans: Sequence[tuple[float, float]], 
 
 
 def _start_ns(where: str, capture: CaptureOnDisk, options: ReadOptions, after_s: float) -> int | None:
-    given_ns = None
-    if options.capture_time is not None:
-        given_ns = read_instant(options.capture_time, Message(option.TIME)) + round(after_s * NANOSECONDS)
+    given_ns = given_start_ns(options)
+    if given_ns is not None:
+        given_ns += round(after_s * NANOSECONDS)
     field = f"{where}/core:datetime"
     own_ns = None if capture.datetime is None else read_instant(capture.datetime, field)
     if given_ns not in (None, own_ns) and own_ns is not None:

@@ -30,7 +30,7 @@ EXPECTED = {
     ("RabbitMQ", "plaintext client"): "if this port requires TLS",
     ("Redis", "wrong CA"): "the server's certificate is not signed by a trusted authority",
     ("Redis", "wrong host name"): "the server's certificate is for another host",
-    ("Redis", "plaintext server"): "TLS port",
+    ("Redis", "plaintext server"): "this is its TLS port",
     ("Redis", "plaintext client"): "if this port requires TLS",
 }
 

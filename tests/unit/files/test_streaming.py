@@ -199,12 +199,12 @@ def test_piped_and_archived_input_is_spooled_to_a_temporary_file(tmp_path, both,
     assert piped.capture.body() == body
 
 
-@pytest.mark.parametrize("is_tar", [True, False])
-def test_oversized_archive_is_rejected_before_it_is_fully_unpacked(tmp_path, is_tar):
+@pytest.mark.parametrize(("is_tar", "cause"), [(True, f"the limit is {4 << 30}"), (False, "not contain a tar file")])
+def test_oversized_archive_is_rejected_before_it_is_fully_unpacked(tmp_path, is_tar, cause):
     """The archive is rejected from its first bytes, so its truncated end is never reached."""
     member = tarfile.TarInfo("a/a.sigmf-data")
     member.size = 5 << 30
     header = member.tobuf() if is_tar else b""
     (tmp_path / "x.sigmf.gz").write_bytes(gzip.compress(header + bytes(12 << 20), 1)[:-100])
-    with pytest.raises(CaptureError, match=f"the limit is {4 << 30}|does not contain a tar file"):
+    with pytest.raises(CaptureError, match=cause):
         next(load_scenes([tmp_path / "x.sigmf.gz"], ReadOptions(), None))

@@ -116,10 +116,10 @@ def test_unusable_chirpstack_receptions_are_ignored_and_reported():
     first["fineTimeSinceGpsEpoch"], second["location"] = "0.000050s", {}
     (only,), _ = read(lines(event))
     assert heard(only)["g1"] == NOON_NS + 50_000
-    assert {rx.id: rx.reason.split(";")[0][-11:] for rx in only.ignored} == {
-        "g2": "no location",
-        "g1": " of arrival",
-    }
+    reasons = {rx.id: rx.reason for rx in only.ignored}
+    assert reasons.keys() == {"g1", "g2"}
+    assert "receiver 'g1' has more than one time of arrival; only one is used" in reasons["g1"]
+    assert "no location" in reasons["g2"]
 
 
 def test_roaming_gateways_are_identified_by_their_forwarder_id():

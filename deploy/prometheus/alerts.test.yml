@@ -38,7 +38,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: Over 1000 jobs wait in heimdall.inference.
+              summary: Over 1000 jobs are waiting in the queue heimdall.inference.
               runbook: docs/runbook.md#heimdallqueuegrows
   - name: HeimdallQueueNearlyFull
     interval: 1m
@@ -52,7 +52,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: heimdall.inference holds over 80 % of its bytes; at its limit it refuses publishers.
+              summary: The queue heimdall.inference is over 80 % full, by bytes. A full queue refuses new jobs.
               runbook: docs/runbook.md#heimdallqueuenearlyfull
   - name: HeimdallNoQueueMetrics
     interval: 1m
@@ -68,7 +68,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, queue: heimdall.inference }
             exp_annotations:
-              summary: Prometheus knows nothing of heimdall.inference; no alert about a queue can fire.
+              summary: Prometheus has no metrics for the queue heimdall.inference, so no queue alert can fire.
               runbook: docs/runbook.md#heimdallnoqueuemetrics
   - name: HeimdallUnrouted
     interval: 1m
@@ -82,7 +82,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: Jobs were published under a routing key that no worker serves; they lie in heimdall.unrouted.
+              summary: Jobs were published with a routing key that no worker serves. They are in heimdall.unrouted.
               runbook: docs/runbook.md#heimdallunrouted
   - name: HeimdallDeadLetters
     interval: 1m
@@ -96,7 +96,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, code: malformed_iq }
             exp_annotations:
-              summary: Jobs are dead-lettered as malformed_iq.
+              summary: Jobs were dead-lettered with the error code malformed_iq.
               runbook: docs/runbook.md#heimdalldeadletters
   - name: HeimdallJobCrashesWorker
     interval: 1m
@@ -110,7 +110,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: A job killed the worker that computed it, four times; keep its dead letter.
+              summary: A job crashed workers four times, and was dead-lettered. Keep it for a bug report.
               runbook: docs/runbook.md#heimdalljobcrashesworker
   - name: HeimdallDeadLetterQueueFills
     interval: 1m
@@ -126,7 +126,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: heimdall.dead holds over 1000 jobs, or over 80 % of its bytes; when full it drops its oldest.
+              summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it drops the oldest.
               runbook: docs/runbook.md#heimdalldeadletterqueuefills
   - name: HeimdallErrors
     interval: 1m
@@ -175,11 +175,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, priority: urgent }
             exp_annotations:
-              summary: Jobs of the priority urgent take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile).
               runbook: docs/runbook.md#heimdallslow
           - exp_labels: { severity: warning, priority: normal }
             exp_annotations:
-              summary: Jobs of the priority normal take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority normal take more than 0.5 s (95th percentile).
               runbook: docs/runbook.md#heimdallslow
   - name: HeimdallSlow, in a backlog that urgent jobs overtake
     interval: 1m
@@ -229,7 +229,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, priority: urgent }
             exp_annotations:
-              summary: Jobs of the priority urgent take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile).
               runbook: docs/runbook.md#heimdallslow
   - name: HeimdallEventLoopLags
     interval: 1m
@@ -251,7 +251,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "w:8080" }
             exp_annotations:
-              summary: The event loop of w:8080 is held up; heartbeats are at risk.
+              summary: The event loop of w:8080 lags by more than 0.5 s, so heartbeats may be missed.
               runbook: docs/runbook.md#heimdalleventlooplags
   - name: HeimdallNoWorker
     interval: 1m
@@ -265,7 +265,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: No worker answers; jobs collect in heimdall.inference.
+              summary: Prometheus cannot reach any worker. Jobs may be piling up in heimdall.inference.
               runbook: docs/runbook.md#heimdallnoworker
   - name: HeimdallWorkerDown
     interval: 1m
@@ -281,7 +281,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: heimdall-worker, instance: "w:8080" }
             exp_annotations:
-              summary: w:8080 does not answer.
+              summary: Prometheus cannot reach the worker w:8080.
               runbook: docs/runbook.md#heimdallworkerdown
   - name: HeimdallNobodyConsumes
     interval: 1m
@@ -295,7 +295,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: No worker takes jobs; /health/ready of each says why.
+              summary: No worker is consuming jobs. Each worker's /health/ready gives the reason.
               runbook: docs/runbook.md#heimdallnobodyconsumes
   - name: HeimdallWorkerDoesNotConsume, one of two, then both
     interval: 1m
@@ -312,7 +312,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "w:8080" }
             exp_annotations:
-              summary: w:8080 takes no jobs, while others do; its /health/ready says why.
+              summary: w:8080 is not consuming jobs, while other workers are. Its /health/ready gives the reason.
               runbook: docs/runbook.md#heimdallworkerdoesnotconsume
       - { eval_time: 35m, alertname: HeimdallNobodyConsumes, exp_alerts: [] }
       - { eval_time: 55m, alertname: HeimdallWorkerDoesNotConsume, exp_alerts: [] }
@@ -328,7 +328,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "w:8080" }
             exp_annotations:
-              summary: Redis takes no writes from w:8080, which takes no jobs until it does.
+              summary: w:8080 cannot write to Redis, and has stopped consuming jobs until it can.
               runbook: docs/runbook.md#heimdallstoredown
   - name: HeimdallWorkerStalled
     interval: 15s
@@ -356,7 +356,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: Replies or events were given up, because a queue never confirmed them; the results are in Redis.
+              summary: Replies or events were dropped, because the broker never confirmed them. The results are in Redis.
               runbook: docs/runbook.md#heimdallmessagesgivenup
   - name: HeimdallResultsExpireEarly
     interval: 1m
@@ -395,7 +395,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "w:8080" }
             exp_annotations:
-              summary: w:8080 loses its connection to RabbitMQ again and again.
+              summary: w:8080 keeps losing its connection to RabbitMQ.
               runbook: docs/runbook.md#heimdallreconnects
   - name: HeimdallModelSwapFails
     interval: 1m
@@ -409,7 +409,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "w:8080" }
             exp_annotations:
-              summary: "w:8080 could not follow the registry: MLflow is away, or a version may not serve."
+              summary: "w:8080 could not load a model version. The log event model.swap_failed gives the reason."
               runbook: docs/runbook.md#heimdallmodelswapfails
   - name: HeimdallRollback
     interval: 1m
@@ -458,7 +458,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: Clients leave before their replies come; the results are in Redis.
+              summary: Clients disconnect before their replies arrive. The results are in Redis.
               runbook: docs/runbook.md#heimdallrepliesundeliverable
   - name: HeimdallFixesDoubtful
     interval: 1m
@@ -478,7 +478,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, flag: inconsistent }
             exp_annotations:
-              summary: Over a fifth of the fixes are flagged inconsistent.
+              summary: Over a fifth of the fixes have the quality flag inconsistent.
               runbook: docs/runbook.md#heimdallfixesdoubtful
   - name: HeimdallRegistryNotServed
     interval: 1m
@@ -492,7 +492,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "w:8080" }
             exp_annotations:
-              summary: The registry names what w:8080 does not serve.
+              summary: w:8080 does not serve the model versions that the registry specifies.
               runbook: docs/runbook.md#heimdallregistrynotserved
   - name: HeimdallBeaconsMissed
     interval: 1m
@@ -512,7 +512,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, version: "1" }
             exp_annotations:
-              summary: The 95 % ellipses of version 1 miss over a fifth of the known positions.
+              summary: The 95 % ellipses of version 1 miss the beacon's true position in over a fifth of the fixes.
               runbook: docs/runbook.md#heimdallbeaconsmissed
   - name: HeimdallRefusalsAfterSwap
     interval: 1m
@@ -532,7 +532,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "More jobs are refused since the production version changed."
+              summary: "More jobs have been rejected since the production version changed."
               runbook: docs/runbook.md#heimdallrefusalsafterswap
   - name: HeimdallRefusalsAfterSwap, with as many refusals as before
     interval: 1m
@@ -588,7 +588,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, result: no_fix }
             exp_annotations:
-              summary: "Over a fifth of the beacon jobs are not scored: no_fix."
+              summary: "Over a fifth of the beacon jobs are not scored (reason: no_fix)."
               runbook: docs/runbook.md#heimdallbeaconsunscored
   - name: HeimdallTruthsIgnored
     interval: 1m
@@ -602,7 +602,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, cause: no_user_id }
             exp_annotations:
-              summary: "Ground truths are ignored: no_user_id."
+              summary: "The ground truth of some jobs is ignored (reason: no_user_id)."
               runbook: docs/runbook.md#heimdalltruthsignored
   - name: HeimdallJobsNotKept
     interval: 1m
@@ -618,7 +618,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, result: failed }
             exp_annotations:
-              summary: "Jobs that should be kept for retraining are dropped: failed."
+              summary: "Jobs that should be kept for retraining are dropped (reason: failed)."
               runbook: docs/runbook.md#heimdalljobsnotkept
   - name: HeimdallVersionsDisagree
     interval: 1m
@@ -653,12 +653,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Fiano }
             exp_annotations:
-              summary: "The receiver Fiano no longer takes part in jobs."
+              summary: "The receiver Fiano no longer appears in jobs."
               runbook: docs/runbook.md#heimdallreceivervanished
       - eval_time: 12m
         alertname: HeimdallReceiverFaulty
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Venaria, kind: level }
             exp_annotations:
-              summary: "The receiver Venaria departs from its own past: level."
+              summary: "The receiver Venaria behaves differently than usual (kind of fault: level)."
               runbook: docs/runbook.md#heimdallreceiverfaulty

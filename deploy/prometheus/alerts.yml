@@ -13,40 +13,40 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Over 1000 jobs wait in heimdall.inference.
+          summary: Over 1000 jobs are waiting in the queue heimdall.inference.
           runbook: docs/runbook.md#heimdallqueuegrows
       - alert: HeimdallQueueNearlyFull
         expr: sum(rabbitmq_detailed_queue_messages_bytes{queue="heimdall.inference"}) > 0.8 * 1073741824
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: heimdall.inference holds over 80 % of its bytes; at its limit it refuses publishers.
+          summary: The queue heimdall.inference is over 80 % full, by bytes. A full queue refuses new jobs.
           runbook: docs/runbook.md#heimdallqueuenearlyfull
       - alert: HeimdallNoQueueMetrics # The alerts about queues are blind then.
         expr: absent(rabbitmq_detailed_queue_messages{queue="heimdall.inference"})
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Prometheus knows nothing of heimdall.inference; no alert about a queue can fire.
+          summary: Prometheus has no metrics for the queue heimdall.inference, so no queue alert can fire.
           runbook: docs/runbook.md#heimdallnoqueuemetrics
       - alert: HeimdallUnrouted
         expr: sum(rabbitmq_detailed_queue_messages{queue="heimdall.unrouted"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Jobs were published under a routing key that no worker serves; they lie in heimdall.unrouted.
+          summary: Jobs were published with a routing key that no worker serves. They are in heimdall.unrouted.
           runbook: docs/runbook.md#heimdallunrouted
       - alert: HeimdallDeadLetters
         expr: sum by (code) (increase(heimdall_dead_letters_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Jobs are dead-lettered as {{ $labels.code }}."
+          summary: "Jobs were dead-lettered with the error code {{ $labels.code }}."
           runbook: docs/runbook.md#heimdalldeadletters
       - alert: HeimdallJobCrashesWorker
         expr: sum(increase(heimdall_dead_letters_total{code="crashes_worker"}[30m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: A job killed the worker that computed it, four times; keep its dead letter.
+          summary: A job crashed workers four times, and was dead-lettered. Keep it for a bug report.
           runbook: docs/runbook.md#heimdalljobcrashesworker
       - alert: HeimdallDeadLetterQueueFills
         expr: >-
@@ -54,7 +54,7 @@ groups:
           or sum(rabbitmq_detailed_queue_messages_bytes{queue="heimdall.dead"}) > 0.8 * 268435456
         labels: { severity: warning }
         annotations:
-          summary: heimdall.dead holds over 1000 jobs, or over 80 % of its bytes; when full it drops its oldest.
+          summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it drops the oldest.
           runbook: docs/runbook.md#heimdalldeadletterqueuefills
       - alert: HeimdallErrors
         # A quiet channel is no fault.
@@ -77,7 +77,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Jobs of the priority {{ $labels.priority }} take more than 0.5 s (95th percentile)."
+          summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile)."
           runbook: docs/runbook.md#heimdallslow
       - alert: HeimdallEventLoopLags
         expr: >-
@@ -85,35 +85,35 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "The event loop of {{ $labels.instance }} is held up; heartbeats are at risk."
+          summary: "The event loop of {{ $labels.instance }} lags by more than 0.5 s, so heartbeats may be missed."
           runbook: docs/runbook.md#heimdalleventlooplags
       - alert: HeimdallNoWorker
         expr: absent(up{job="heimdall-worker"} == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: No worker answers; jobs collect in heimdall.inference.
+          summary: Prometheus cannot reach any worker. Jobs may be piling up in heimdall.inference.
           runbook: docs/runbook.md#heimdallnoworker
       - alert: HeimdallWorkerDown
         expr: up{job="heimdall-worker"} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "Prometheus cannot reach the worker {{ $labels.instance }}."
           runbook: docs/runbook.md#heimdallworkerdown
       - alert: HeimdallNobodyConsumes
         expr: max(heimdall_consuming) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: No worker takes jobs; /health/ready of each says why.
+          summary: No worker is consuming jobs. Each worker's /health/ready gives the reason.
           runbook: docs/runbook.md#heimdallnobodyconsumes
       - alert: HeimdallWorkerDoesNotConsume
         expr: min by (instance) (heimdall_consuming) == 0 and on () max(heimdall_consuming) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} takes no jobs, while others do; its /health/ready says why."
+          summary: "{{ $labels.instance }} is not consuming jobs, while other workers are. Its /health/ready gives the reason."
           runbook: docs/runbook.md#heimdallworkerdoesnotconsume
       - alert: HeimdallWorkerStalled
         # A stalled worker reconnects from time to time, which interrupts the gauge.
@@ -127,14 +127,14 @@ groups:
         expr: sum(increase(heimdall_messages_given_up_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Replies or events were given up, because a queue never confirmed them; the results are in Redis.
+          summary: Replies or events were dropped, because the broker never confirmed them. The results are in Redis.
           runbook: docs/runbook.md#heimdallmessagesgivenup
       - alert: HeimdallStoreDown
         expr: min by (instance) (heimdall_store_up) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Redis takes no writes from {{ $labels.instance }}, which takes no jobs until it does."
+          summary: "{{ $labels.instance }} cannot write to Redis, and has stopped consuming jobs until it can."
           runbook: docs/runbook.md#heimdallstoredown
       - alert: HeimdallResultsExpireEarly
         expr: min(heimdall_result_lifetime_seconds < heimdall_result_ttl_seconds)
@@ -149,20 +149,20 @@ groups:
           / count by (instance) (heimdall_worker_info) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} loses its connection to RabbitMQ again and again."
+          summary: "{{ $labels.instance }} keeps losing its connection to RabbitMQ."
           runbook: docs/runbook.md#heimdallreconnects
       - alert: HeimdallModelSwapFails
         expr: sum by (instance) (increase(heimdall_model_swaps_total{result="failed"}[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} could not follow the registry: MLflow is away, or a version may not serve."
+          summary: "{{ $labels.instance }} could not load a model version. The log event model.swap_failed gives the reason."
           runbook: docs/runbook.md#heimdallmodelswapfails
       - alert: HeimdallRegistryNotServed
         expr: max by (instance) (heimdall_registry_differs) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The registry names what {{ $labels.instance }} does not serve."
+          summary: "{{ $labels.instance }} does not serve the model versions that the registry specifies."
           runbook: docs/runbook.md#heimdallregistrynotserved
       - alert: HeimdallRollback
         expr: sum by (alias) (increase(heimdall_model_rollbacks_total[10m])) > 0
@@ -181,7 +181,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "More jobs are refused since the production version changed."
+          summary: "More jobs have been rejected since the production version changed."
           runbook: docs/runbook.md#heimdallrefusalsafterswap
       - alert: HeimdallVersionsDiffer
         expr: count by (name) (count by (name, version) (heimdall_model_info{alias="production"})) > 1
@@ -194,7 +194,7 @@ groups:
         expr: sum(increase(heimdall_undeliverable_replies_total[10m])) > 10
         labels: { severity: warning }
         annotations:
-          summary: Clients leave before their replies come; the results are in Redis.
+          summary: Clients disconnect before their replies arrive. The results are in Redis.
           runbook: docs/runbook.md#heimdallrepliesundeliverable
       - alert: HeimdallFixesDoubtful
         expr: >-
@@ -203,7 +203,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Over a fifth of the fixes are flagged {{ $labels.flag }}."
+          summary: "Over a fifth of the fixes have the quality flag {{ $labels.flag }}."
           runbook: docs/runbook.md#heimdallfixesdoubtful
       - alert: HeimdallBeaconsMissed
         # Of 30 honest fixes, fewer than 80 % hold the truth once in 1,700 times.
@@ -213,7 +213,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The 95 % ellipses of version {{ $labels.version }} miss over a fifth of the known positions."
+          summary: "The 95 % ellipses of version {{ $labels.version }} miss the beacon's true position in over a fifth of the fixes."
           runbook: docs/runbook.md#heimdallbeaconsmissed
       - alert: HeimdallBeaconSilent
         # Looks back a day, so that it outlasts a restart of the workers. Then the beacon counts as retired.
@@ -230,19 +230,19 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Over a fifth of the beacon jobs are not scored: {{ $labels.result }}."
+          summary: "Over a fifth of the beacon jobs are not scored (reason: {{ $labels.result }})."
           runbook: docs/runbook.md#heimdallbeaconsunscored
       - alert: HeimdallTruthsIgnored
         expr: sum by (cause) (increase(heimdall_truth_ignored_total[30m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Ground truths are ignored: {{ $labels.cause }}."
+          summary: "The ground truth of some jobs is ignored (reason: {{ $labels.cause }})."
           runbook: docs/runbook.md#heimdalltruthsignored
       - alert: HeimdallJobsNotKept
         expr: sum by (result) (increase(heimdall_kept_jobs_total{result!="kept"}[30m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Jobs that should be kept for retraining are dropped: {{ $labels.result }}."
+          summary: "Jobs that should be kept for retraining are dropped (reason: {{ $labels.result }})."
           runbook: docs/runbook.md#heimdalljobsnotkept
       - alert: HeimdallVersionsDisagree
         # Two calibrated models hardly ever contradict each other. A few fixes prove nothing.
@@ -259,12 +259,12 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The receiver {{ $labels.receiver }} no longer takes part in jobs."
+          summary: "The receiver {{ $labels.receiver }} no longer appears in jobs."
           runbook: docs/runbook.md#heimdallreceivervanished
       - alert: HeimdallReceiverFaulty
         expr: max by (receiver, kind) (heimdall_receiver_fault{kind!="absent"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The receiver {{ $labels.receiver }} departs from its own past: {{ $labels.kind }}."
+          summary: "The receiver {{ $labels.receiver }} behaves differently than usual (kind of fault: {{ $labels.kind }})."
           runbook: docs/runbook.md#heimdallreceiverfaulty

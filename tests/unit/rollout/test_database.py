@@ -1,5 +1,6 @@
 """Tests that only `heimdall model migrate` changes the schema of a registry database."""
 
+import json
 import shutil
 import sqlite3
 from contextlib import closing
@@ -96,3 +97,19 @@ def test_reading_creates_no_tables(tmp_path):
     with pytest.raises(Unavailable, match="has no MLflow tables"):
         Registry(f"sqlite:///{tmp_path}/other.db", "heimdall").view()
     assert sql(tmp_path / "other.db", "select name from sqlite_master") == [("customers",)]
+
+
+@pytest.mark.parametrize(
+    ("statement", "advice"),
+    [
+        ("select 1", "run `heimdall model migrate"),
+        ("update alembic_version set version_num = 'future'", "upgrade mlflow-skinny"),
+    ],
+)
+def test_doctor_gives_the_advice_for_the_schema(older, statement, advice):
+    """The registry answers, so the advice must not be to check its address."""
+    sql(older, statement)
+    environment = {"HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{older}"}
+    ran = CliRunner().invoke(app, ["doctor", "--only", "models", "--json"], env=environment)
+    (cure,) = [finding["cure"] for finding in json.loads(ran.stdout)["findings"] if finding["what"] == "answer"]
+    assert advice in cure

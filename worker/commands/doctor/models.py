@@ -29,8 +29,8 @@ async def examine_models(settings: Settings) -> Findings:
         try:
             view = await asyncio.to_thread(registry.view)
         except HeimdallError as error:
-            yield REGISTRY.wrong("answer", str(error), _registry_remedy(error, settings.model_name))
-            yield MODEL.skipped("load", "the registry names no version")
+            yield REGISTRY.wrong("answer", str(error).partition(" - ")[0], _registry_remedy(error, settings.model_name))
+            yield MODEL.skipped("load", "the model's versions could not be read from the registry")
             return
         yield REGISTRY.well("answer", f"the registry has the model {settings.model_name}")
         yield _roll_out(view)

@@ -35,7 +35,7 @@ def check_schema(uri: str, *, may_be_empty: bool) -> None:
         file = sqlite_file(uri)
         option = "" if file is None else f" --tracking-uri sqlite:///{file}"
         raise Unavailable(
-            "the registry's database was written by an older MLflow, and was not changed: upgrade all workers that "
+            "the registry's database was written by an older MLflow, and was not changed - upgrade all workers that "
             f"use it, and run `heimdall model migrate{option}`"
         )
 
@@ -81,11 +81,11 @@ def _is_outdated(uri: str, *, may_be_empty: bool) -> bool:
         if may_be_empty:
             return False
         raise NoRegistry(
-            "there is no registry, because the database has no MLflow tables: `heimdall model register` creates them"
+            "there is no registry, because the database has no MLflow tables - `heimdall model register` creates them"
         )
     if revision is not None and revision not in _revisions():
         raise Unavailable(
-            f"the registry's database was migrated by a newer MLflow (schema {revision}): upgrade mlflow-skinny on "
+            f"the registry's database was migrated by a newer MLflow (schema {revision}) - upgrade mlflow-skinny on "
             "this machine"
         )
     return revision != _revisions()[0]

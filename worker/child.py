@@ -221,7 +221,7 @@ class Child:
         code = self._process.returncode or 0
         killed_by = signal.Signals(-code).name if code < 0 else None
         if self._killed or killed_by in _FROM_OUTSIDE:
-            raise Unavailable("a child process was killed, perhaps because the machine ran out of memory")
+            raise Unavailable("a child process was stopped from outside, for example by a shutdown or Ctrl-C")
         if killed_by == "SIGXCPU" and limits is not None:
             return f"does not finish within {limits.cpu_s:g} s of CPU time"
         if killed_by:

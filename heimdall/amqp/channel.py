@@ -36,7 +36,7 @@ REFUSES_ALL_S: Final = 3.0
 In a RabbitMQ 3.10 cluster, a channel opened during a queue's leader election has all its messages rejected until the
 old leader returns.
 """
-REFUSES_ALL: Final = "it refuses every job"
+REFUSES_ALL: Final = "the broker refuses every job"
 """The reason recorded when a channel is abandoned because the broker rejects every job on it."""
 
 BLOCKED: Final = "it is blocking all publishers, because it is short of memory or disk space"
@@ -150,7 +150,7 @@ class JobChannel:
             raise PublishRefused(
                 job.job_id,
                 f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}. Start a worker with that "
-                "routing key, which declares the queue",
+                "routing key to create the queue",
             ) from None
         except DeliveryError:
             if not self._confirmed and time.monotonic() > self._opened_at + REFUSES_ALL_S:
@@ -164,7 +164,9 @@ class JobChannel:
             refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel with {error}") from error
         except TimeoutError:
-            raise self._break(f"no confirm within {timeout:.3g} s: {await self.why_unconfirmed()}") from None
+            raise self._break(
+                f"the broker sent no confirmation within {timeout:.3g} s: {await self.why_unconfirmed()}"
+            ) from None
         except Exception as error:
             raise self._break(why_lost(error) or repr(error)) from error
         except asyncio.CancelledError:

@@ -94,7 +94,7 @@ class Sender:
             PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        link = await self._patiently(partial(self._attempt, job), f"the broker did not confirm job {job.job_id}")
+        link = await self._patiently(partial(self._attempt, job), f"job {job.job_id} may not have been published")
         await self._connection.routing_check.after_confirm(link)
 
     async def _patiently(self, attempt: Callable[[], Awaitable[Value]], missed: str) -> Value:

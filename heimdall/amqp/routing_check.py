@@ -38,8 +38,8 @@ class RoutingCheck:
         after = await link.queue_length(UNROUTED)
         if after is not None and 0 < after - before <= self._published:  # More would be another publisher's jobs.
             logger.warning(
-                "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: use the "
-                "workers' HEIMDALL_ROUTING_KEY",
+                "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: set the "
+                "routing key to the value of the workers' HEIMDALL_ROUTING_KEY",
                 self._routing_key,
                 UNROUTED,
             )

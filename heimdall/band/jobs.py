@@ -167,7 +167,9 @@ class EmissionJobs:
                     self._uncalibrated += 1
                     self._report.add("emissions", Message(f"at {offset_s + start / grid.rate_hz:.3f} s: ", error))
                     if self._uncalibrated == 1:
-                        self.notes.append(Message("some emissions are left out; the first because ", error))
+                        self.notes.append(
+                            Message("some emissions are left out; the first was left out because ", error)
+                        )
                     continue
                 emission = Emission(
                     job_id=self._next_id(capture),

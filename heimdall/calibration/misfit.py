@@ -164,8 +164,8 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
         yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the calibration table uses the measured value"
     for name, ppm in _mistuned(fitted).items():
         yield (
-            f"{name} may have lost samples: its clock drift differs from its frequency error by {ppm:+.2f} ppm, "
-            "although both come from one oscillator"
+            f"{name} may have lost samples: its clock drift differs from its tuning error by {ppm:+.2f} ppm, although "
+            "one oscillator should cause both"
         )
 
 

@@ -105,7 +105,9 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
     if capture.capture_time is None or len(capture.receivers) < 2:  # noqa: PLR2004 - a difference
         raise CaptureError(
             Message(
-                "a reference recording needs at least two receivers, and a start time: give that with ", option.TIME
+                "a reference recording needs at least two receivers and a start time: if the time is missing, give it "
+                "with ",
+                option.TIME,
             )
         )
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):

@@ -109,9 +109,9 @@ class _References(NamedTuple):
 
 @app.command(
     epilog=(
-        "Exit codes: 0 written; 2 wrong input, no calibration is possible, or an unusable recording was skipped. "
-        "Example: heimdall calibrate --at 45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out "
-        "clocks.csv a.wav b.wav c.wav"
+        "Exit codes: 0 written; 2 wrong input, no calibration is possible, or the table was written but an unusable "
+        "recording was skipped. Example: heimdall calibrate --at 45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 "
+        "--receivers receivers.csv --out clocks.csv a.wav b.wav c.wav"
     ),
 )
 @grouped
@@ -135,7 +135,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
     with reporting_errors(messages), showing_log(messages) as report:
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError(
-                "no input: give recordings of the reference transmitter, or its times of arrival with --arrivals"
+                "give recordings of the reference transmitter or its times of arrival (--arrivals), but not both"
             )
         if described.propagation == "sky":
             raise CaptureError(

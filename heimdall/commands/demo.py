@@ -40,7 +40,13 @@ def demo(  # noqa: PLR0913 - a command's options
     local: Annotated[bool, option("--local", "Locate in this process, without any server.")] = False,
     model: Annotated[
         Path | None,
-        typer.Option(metavar="FILE.onnx", help="An ONNX model file with its contract. Default: the built-in model."),
+        typer.Option(
+            metavar="FILE.onnx",
+            help=(
+                "An ONNX model file with its contract. Default: the demo's own model for torino, and the built-in "
+                "model for northwest."
+            ),
+        ),
     ] = None,
     echoes: Annotated[bool, typer.Option(metavar="", help="Simulate multipath at each receiver.")] = True,
     jobs: Annotated[int, typer.Option(min=1, max=10_000, metavar="N", help="Number of transmitters.")] = 60,

@@ -64,7 +64,7 @@ _OF_CLIENT: Final = {
 }
 _NOT_FOR_CLIENTS: Final = "it applies only to a worker's checks: omit it, or omit --client"
 _NOT_FOR_WORKERS: Final = (
-    "it applies only with --client: add that, or set the worker's HEIMDALL_… environment variables instead"
+    "it applies only with --client: add --client, or set the worker's HEIMDALL_… environment variables instead"
 )
 _OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url", "management_url": "--management-url"}
 
@@ -132,7 +132,7 @@ def _print(finding: Finding) -> None:
 def _of_worker(operator_url: str | None, only: Sequence[str], management_url: str | None) -> Findings:
     """Load the worker's checks by their entry point, since the client does not import the worker."""
     if sys.platform == "win32":
-        raise CaptureError("workers run only on Linux: check its settings there, or use --client")
+        raise CaptureError("workers run only on Linux: check a worker's settings on its own machine, or use --client")
     for point in entry_points(group=_EXAMINATIONS, name=_WORKER):
         if reason := why_hidden(point):
             raise CaptureError(reason)

@@ -33,7 +33,8 @@ class EvaluatedModel:
         Path | None,
         option(
             "--contract FILE",
-            "The model's contract file. Default: the contract embedded in the model, or contract.json beside it.",
+            "The model's contract file. Default: the contract embedded in the model, or contract.json beside it. For "
+            "a file named model.onnx, contract.json takes precedence.",
         ),
     ] = None
     tracking_uri: Annotated[

@@ -101,8 +101,8 @@ class WatchOptions:
         bool,
         _watching(
             "--watch",
-            "Treat each FILE as a folder, and watch it until Ctrl-C. New files with the same time and frequency are "
-            "located together.",
+            "Treat each FILE as a folder, and watch it until Ctrl-C. Existing and new files with the same time and "
+            "frequency are located together.",
         ),
     ] = False
     together: Annotated[bool, typer.Option("--together", hidden=True)] = False
@@ -124,8 +124,8 @@ app = command_app()
 
 @app.command(
     epilog=(
-        "Exit codes: 0 all located; 1 a job was answered with an error; 2 wrong input, nothing sent; 3 no answer from "
-        "the broker or the worker."
+        "Exit codes: 0 all located; 1 a job was answered with an error; 2 wrong input, or an unusable recording was "
+        "skipped; 3 no answer from the broker or the worker. With --watch, Ctrl-C gives 0, even if some jobs failed."
     ),
 )
 @grouped
@@ -163,7 +163,7 @@ def locate(  # noqa: PLR0913 - a command's options
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose) as input_report:
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError(
-                "no input: give recordings (FILE…), or a table of times of arrival (--arrivals); see --help"
+                "give recordings (FILE…) or a table of times of arrival (--arrivals), but not both; see --help"
             )
         if files and files.count(STDIN) > 1:
             raise CaptureError("- is given more than once, but standard input can be read only once")

@@ -127,8 +127,8 @@ app = command_app()
     cls=_PublishCommand,
     epilog=(
         "Exit codes: 0 all confirmed; 1 a worker rejects the first window, or there is no window; 2 wrong input, "
-        "nothing sent; 3 the broker does not accept a job; 130 Ctrl-C. Example: heimdall publish --window-ms 200 "
-        "--windows-per-s 5 drive.sigmf-collection"
+        "nothing sent; 3 the broker does not accept a job; 130 Ctrl-C (0 with --watch). Example: heimdall publish "
+        "--window-ms 200 --windows-per-s 5 drive.sigmf-collection"
     ),
 )
 @grouped
@@ -205,8 +205,8 @@ def _meant_as_windows(rate: str) -> bool:
     if not is_window_rate(parse_rate(rate, "--rate")):
         return False
     warn(
-        f"{rate} is too low for a sample rate, so it is read as windows per second, as in earlier releases: write "
-        f"--windows-per-s {rate} instead"
+        f"--rate {rate} is too low for a sample rate, so it is read as windows per second, as in earlier releases: "
+        f"write --windows-per-s {rate} instead"
     )
     return True
 

@@ -93,7 +93,7 @@ def find_labelled(dataset: Path) -> list[Labelled]:
         raise CaptureError(f"{dataset}: the folder has no {META_SUFFIX} or {COLLECTION_SUFFIX} file; {_WANTED}")
     found = [part for path in paths for part in read_labels(path, _name(path, dataset)) if part.labels]
     if not found:
-        raise CaptureError(f"{dataset}: none of its {len(paths)} kept recordings has a ground truth; {_WANTED}")
+        raise CaptureError(f"{dataset}: none of its {len(paths)} recordings has a ground truth; {_WANTED}")
     return found
 
 
@@ -192,7 +192,7 @@ def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | 
         raise _unlabelled(where)
     if len(labels) > 1:
         raise CaptureError(
-            f"{where}: one window has {len(labels)} different ground truths; each window must have exactly one {TRUTH}"
+            f"{where}: found {len(labels)} different ground truths, but each window must have exactly one {TRUTH}"
         )
     return labels.pop()
 

@@ -234,7 +234,7 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     raise CaptureError(
         f"{', '.join(unnamed or [captures[0].title for captures in files])}: cannot match {len(files)} files to "
         f"{len(options.receivers)} receivers: put one receiver's id ({names}) into each file's name, or give exactly "
-        "one file per receiver, in the table's order"
+        "one file per receiver, in the table's order and with no id in any name"
     )
 
 
@@ -334,8 +334,8 @@ def _timeline(captures: _Captures) -> _Captures:
             and overlap(earlier, later)
         ):
             raise CaptureError(
-                f"{earlier.title} and {later.title} both belong to the receiver {earlier.receivers[0].id}, going by "
-                "their names, but they overlap in time: give only one of them"
+                f"the names of {earlier.title} and {later.title} both refer to the receiver "
+                f"{earlier.receivers[0].id}, but the files overlap in time: give only one of them"
             )
     return [*timed, *(capture for capture in captures if capture.start_ns is None)]
 

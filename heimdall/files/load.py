@@ -273,8 +273,8 @@ def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
                 return source
         raise CaptureError(
             Message(
-                f"{first.title}: there is no capture {options.capture}; the recording has only capture "
-                f"{_numbers(sources)}: correct ",
+                f"{first.title}: there is no capture {options.capture}; the recording has only capture(s) "
+                f"{_numbers(sources)}: choose one with ",
                 option.CAPTURE,
             )
         )

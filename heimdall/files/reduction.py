@@ -193,12 +193,12 @@ class _Reduction:
                 narrow = _narrowed(self.source, self._band_hz, filtered / self.duration_s)
                 if filtered / narrow[0] > count / rate:
                     (rate, shift_hz), count = narrow, filtered
-                    changes.append(f"only the band {shift_hz - rate / 2:+.0f} to {shift_hz + rate / 2:+.0f} Hz")
+                    changes.append(f"keeping only the band {shift_hz - rate / 2:+.0f} to {shift_hz + rate / 2:+.0f} Hz")
             spare_s = self.duration_s - count / rate
             movable = self._survey if spare_s > 0 and not start_s else None
             if movable and (best_s := movable.best_start_s(count / rate, self._band_hz)):
                 start_s = min(max(0.0, best_s), spare_s)
-                changes.append(f"from {start_s:.3f} s on, where the signal is strongest")
+                changes.append(f"starting at {start_s:.3f} s, where the signal is strongest")
         count = max(1, min(count, math.floor(self.duration_s * rate + 1e-6)))
         capture = _read(self.source, start_s, rate, count, shift_hz)
         return with_time_sigma(capture, self.options.time_sigma_ns), start_s, changes
@@ -293,14 +293,14 @@ def _as_16_bits(capture: Capture) -> tuple[Capture, str] | None:
     fits &= peaks <= math.sqrt(2)
     if not fits.all():  # Weak samples that had 16 bits or fewer lose nothing.
         fits |= (peaks <= 1) & (np.rint(values * 32768) == values * 32768).all(axis=1)
-    receivers, words = capture.receivers, "16-bit samples"
+    receivers, words = capture.receivers, "converting to 16-bit samples"
     if not fits.all():
         if not _is_timed(receivers):
             return None
         gains = np.where(fits, 1.0, _LARGEST / np.where(fits, 1.0, peaks.astype(np.float64)))
         values = (values * gains[:, np.newaxis]).astype(np.float32)
         receivers = tuple(map(_amplified, receivers, gains))
-        words = "16-bit samples, scaled to their range"
+        words = "converting to 16-bit samples, scaled to use the full range"
     samples = np.clip(values, -1.0, _LARGEST).astype(np.float32, copy=False).view(np.complex64)
     return replace(capture, samples=samples, datatype="ci16_le", channels=None, receivers=receivers), words
 

@@ -343,9 +343,9 @@ def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: st
         )
     what = "absurdly large" if np.isfinite(peak) else "not finite (NaN or infinity)"
     return Implausible(
-        f"{title}: samples are {what}: the file may hold integers, another byte order or a header, so check ",
+        f"{title}: some samples are {what}. The file may hold integers, another byte order or a header: check ",
         option.DATATYPE,
-        "; or the recorder filled a gap with NaN",
+        ". It is also possible that the recorder filled a gap with NaN",
     )
 
 

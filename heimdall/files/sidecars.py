@@ -64,7 +64,5 @@ def below(file: Path, name: str, where: str) -> Path:
     """
     parts = PurePosixPath(name.replace("\\", "/"))
     if not parts.name or parts.is_absolute() or ".." in parts.parts or "\0" in name:
-        raise CaptureError(
-            f"{where} is {name[:100]!r}, but it must name a data file in the same folder, or in a subfolder"
-        )
+        raise CaptureError(f"{where} is {name[:100]!r}, but it must name a file in the same folder, or in a subfolder")
     return file.parent / parts

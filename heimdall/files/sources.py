@@ -247,7 +247,7 @@ def _refuse_missing_unit(title: str, edges: tuple[float, float], recorded_hz: tu
                 Message(
                     f"{title}: ",
                     option.BAND,
-                    " is read as hertz, which looks like a missing unit: write ",
+                    " seems to lack a unit, and would be read as hertz: write ",
                     meant,
                     Option("; offsets from the centre frequency need a sign, as in +300:+3000", ""),
                 )

@@ -67,7 +67,7 @@ TABLE: Final[dict[str, Row]] = {
     "too_many_requests": Row(429, "This caller has too many requests in progress", retriable=True),
     "internal": Row(500, "The gateway failed unexpectedly"),
     "bad_reply": Row(502, "The worker's reply is not valid"),
-    "unavailable": Row(503, "The broker, Redis or a worker does not respond", retriable=True),
+    "unavailable": Row(503, "The gateway is busy, or the broker, Redis or a worker is unavailable", retriable=True),
     "timeout": Row(504, "No reply in time; the job may still be computed", retriable=True),
 }
 """Gateway errors by code."""

@@ -101,15 +101,14 @@ def read_tokens(text: str, url: str) -> Tokens:
         tokens = _TOKENS.validate_python(tomllib.loads(text))
     except tomllib.TOMLDecodeError:  # The library's message may quote a token.
         raise CaptureError(
-            "the tokens file is not valid TOML: write one [table] per token, with the keys role, user, password and "
-            "token"
+            "the tokens are not valid TOML: write one [table] per token, with the keys role, user, password and token"
         ) from None
     except ValidationError as error:
         raise CaptureError(f"the tokens: {explain(error)}") from None
     if not tokens:
-        raise CaptureError("the tokens file contains no token")
+        raise CaptureError("no token is defined in the --tokens file or in HEIMDALL_GATEWAY_TOKENS")
     if len({token.digest for token in tokens.values()}) < len(tokens):
-        raise CaptureError("the tokens file contains the same token twice")
+        raise CaptureError("the same token is defined twice")
     return Tokens({token.digest: _caller(name, token, url) for name, token in tokens.items()})
 
 

@@ -98,7 +98,9 @@ class WorkerPages:
         except HeimdallError as error:
             raise GatewayProblem("unavailable", f"{error}; {_ADVICE}") from error
         if pages is None:
-            raise GatewayProblem("unavailable", f"no worker reports a model: start one. If one runs, {_ADVICE}")
+            raise GatewayProblem(
+                "unavailable", f"no worker reports a model: start a worker. If one is already running, {_ADVICE}"
+            )
         return orjson.dumps(orjson.loads(pages)[path])
 
 

@@ -270,8 +270,8 @@ def _length(n_bytes: int, datatype: Datatype, channels: int) -> int:
     length, rest = divmod(n_bytes, frame)
     if rest or not length:
         raise MalformedIq(
-            f"the body has {n_bytes} bytes, but {channels} channel(s) of {datatype.name} need a multiple of {frame} "
-            "bytes"
+            f"the body has {n_bytes} bytes, but {channels} channel(s) of {datatype.name} need a non-zero multiple of "
+            f"{frame} bytes"
         )
     return length
 

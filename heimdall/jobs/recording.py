@@ -163,7 +163,7 @@ def _held(samples: StreamedSamples) -> NDArray[np.complex64]:
     size = samples.size * _JSON_DATATYPE.sample_bytes
     if size > _LARGEST_DECODED_BYTES:
         raise TooLarge(
-            f"this model needs all samples in memory: {size / 2**30:.1f} GiB, but the limit is "
-            f"{_LARGEST_DECODED_BYTES / 2**30:g} GiB; locate a shorter part of the recording"
+            f"this model needs all samples in memory, which takes {size / 2**30:.1f} GiB, but the limit is "
+            f"{_LARGEST_DECODED_BYTES / 2**30:g} GiB: locate a shorter part of the recording"
         )
     return samples.read()

@@ -44,13 +44,13 @@ def path_warnings(
     apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
     tuned = f"{(frequency_hz or 0.0) / 1e6:g} MHz"
     if uses_path and prior.propagation == "sky":
-        why = "as stated" if prior.stated else f"because of {tuned} and {apart}"
+        why = "as stated" if prior.stated else f"because the frequency is {tuned}, with {apart}"
         yield (
             "sky_wave",
             (
-                f"assumed a one-hop sky wave to every receiver, reflected at a height of {prior.height_m / 1e3:.0f} ± "
-                f"{prior.height_sigma_m / 1e3:.0f} km, {why}. If that is wrong, state the reflection height, or set "
-                "the propagation to `ground`"
+                f"assumed a one-hop sky wave to every receiver ({why}), reflected at a height of "
+                f"{prior.height_m / 1e3:.0f} ± {prior.height_sigma_m / 1e3:.0f} km. If that is wrong, state the "
+                "reflection height, or set the propagation to `ground`"
             ),
         )
         if far := [receiver.id for receiver, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:

@@ -63,16 +63,11 @@ _REASONS: Final = {
     "unfamiliar": "unlike the training data",
 }
 _QUANTITIES: Final = {
-    "inconsistent": "consistency test's p-value",
-    "unfamiliar": "out-of-distribution score",
     "dop": "dilution of precision",
     "gap_deg": "azimuthal gap in degrees",
     "axis_ratio": "ellipse's axis ratio",
 }
-"""The names that messages use for the quantities tested by quality checks.
-
-Each key is either a check's `value` field or the flag that the check sets.
-"""
+"""The names that messages use for the quantities that a check's `value` field can name."""
 
 
 class Assessment(NamedTuple):
@@ -132,7 +127,9 @@ def assess(  # noqa: PLR0913, PLR0917
             second = None if second and circle.beyond_m(fix) <= 0 < circle.beyond_m(second) else second
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
-            warnings["second_position"] = "the times of arrival also fit {:.4f}, {:.4f}".format(*second)
+            warnings["second_position"] = "the times of arrival also fit a second position, at {:.4f}, {:.4f}".format(
+                *second
+            )
         warnings |= dict(sample.warnings(fix))
     if model.contract.checks:
         failed, members["quality"] = sample.checked(fix, list(warnings.values()))
@@ -210,8 +207,9 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"but the job has {sites}. Check the receivers' positions. Receivers also count as one site if the "
-                "signal's travel time between them is below their time_sigma_ns"
+                f"but the job has {sites}. Check the receivers' positions. Receivers within 30 m of each other also "
+                "count as one site if their time_sigma_ns is far above the signal's travel time between them: check "
+                "that value too"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
@@ -339,7 +337,7 @@ class _Evidence:
             return ""
         channel, receivers = self._rows.channels[int(row)], self._recording.receivers
         name = receivers[channel].id if receivers else f"channel {channel}"
-        return f"; {name} stands out (without it: {without:.3g})"
+        return f"; {name} stands out (without this receiver, the score is {without:.3g})"
 
     def _clock_warnings(self) -> Iterator[tuple[str, str]]:
         """Yield clock-offset warnings for an IQ job. Supplied timestamps are checked before solving instead."""
@@ -419,10 +417,15 @@ def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:
 
 
 def _reason(check: Check, value: float | None) -> str:
-    quantity = _QUANTITIES.get(
-        check.value or check.flag, f"output {check.output}" if check.output else _QUANTITIES["unfamiliar"]
-    )
-    return f"{_REASONS[check.flag]}: the {quantity} is {value:.3g}, which is {check.limit}"
+    return f"{_REASONS[check.flag]}: the {_quantity(check)} is {value:.3g}, which is {check.limit}"
+
+
+def _quantity(check: Check) -> str:
+    if check.value is not None:
+        return _QUANTITIES[check.value]
+    if check.output == "consistency":  # The output of the built-in solver.
+        return "consistency test's p-value"
+    return f"model's output `{check.output}`" if check.output else "out-of-distribution score"
 
 
 def _value(check: Check, row: Row, fix: Estimate, geometry: Mapping[str, float | None]) -> float | None:

@@ -57,8 +57,9 @@ _COMPANY: Final = {
     Company.FADING_OR_SECOND: ("fading_or_two_transmitters", _FADING_OR_TWO),
 }
 _TOO_SHORT: Final = (
-    "{} have a clear pulse, but it is too short to correlate: that needs a time-bandwidth product of 20 to 30. "
-    "Measure when it arrives at each receiver, and locate from those timestamps (`heimdall locate --arrivals`)"
+    "{} received a clear pulse, but the pulse is too short for correlation, which needs a time-bandwidth product "
+    "of 20 to 30. Measure when it arrives at each receiver, and locate from those timestamps (`heimdall locate "
+    "--arrivals`)"
 )
 
 
@@ -81,7 +82,8 @@ def clock_offsets(row: Row, names: Mapping[int, str]) -> dict[str, str]:
         if int(faults) & Fault.CLOCK_OFFSET:
             reasons[name] = (
                 f"it detects the signal, but its timestamps are about {1000 * abs(late_s):.3g} ms "
-                f"{'late' if late_s > 0 else 'early'}: correct its clock, or measure that with `heimdall calibrate`"
+                f"{'late' if late_s > 0 else 'early'}: correct its clock, or measure the offset with `heimdall "
+                "calibrate`"
             )
     return reasons
 

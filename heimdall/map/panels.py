@@ -64,7 +64,10 @@ def gap_note(feeds: Feeds, now_s: float) -> str:
     if feeds.gap is None or feeds.trouble or ago_s > feeds.state.limits.forget_s:
         return ""
     ago = _ago(ago_s)
-    return f"Gap: results may be missing until {ago if ago == 'now' else ago + ' ago'} ({feeds.gap})"
+    return (
+        "Some results may be missing, because of an interruption that lasted until "
+        f"{ago if ago == 'now' else ago + ' ago'} ({feeds.gap})"
+    )
 
 
 def worker_note(workers: Workers) -> str:

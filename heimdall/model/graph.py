@@ -19,7 +19,7 @@ _SET_BY: Final = {
     "frame": "frames/count, or the order of axes",
     "sample": "length, or the order of axes",
     "column": "the number of columns, or the order of axes",
-    "iq": "the order of axes: that of i and q is 2",
+    "iq": "the order of axes (the axis `iq` has the size 2)",
 }
 
 
@@ -137,8 +137,8 @@ def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence
     got = _components(tensor)
     if got is not None and got not in components:
         found = (
-            f"the output for the {what} has {got} numbers per item, but {' or '.join(map(str, components))} are "
-            f"expected ({tensor})"
+            f"the output for the {what} has {got} numbers per item, but must have {' or '.join(map(str, components))} "
+            f"({tensor})"
         )
         yield Difference(found, "correct the contract (uncertainty/kind, or the output), or the export")
 

@@ -164,8 +164,8 @@ def fit(trained: Floats, held_out: Floats, false_alarm: float) -> Check:
     """
     if len(trained) <= 2 * len(CURRENT) or len(held_out) * false_alarm < 1:
         raise ValueError(
-            f"too few jobs: give more recordings. The statistics need more than {2 * len(CURRENT)} jobs, and have "
-            f"{len(trained)}. The threshold needs at least {np.ceil(1 / false_alarm):.0f} others, and has "
+            f"too few jobs: give more recordings. The statistics need more than {2 * len(CURRENT)} jobs, but got "
+            f"{len(trained)}. The threshold needs at least {np.ceil(1 / false_alarm):.0f} further jobs, but got "
             f"{len(held_out)}"
         )
     spread = dict(zip(STATISTICS, trained.std(axis=0), strict=True))

@@ -98,7 +98,9 @@ class Model:
             return read_outputs(self.contract, outputs, origins)
         except (ValueError, IndexError) as error:
             shapes = ", ".join(f"{name} {list(values.shape)}" for name, values in outputs.items())
-            raise ValueError(f"{shapes} cannot be read for {len(origins)} items: {error}") from error
+            raise ValueError(
+                f"the outputs {shapes} cannot be read as a batch of {len(origins)} items: {error}"
+            ) from error
 
     def reproduce(self, golden: Golden) -> tuple[Outputs, Tensors, Item | None]:
         """Run a golden vector.

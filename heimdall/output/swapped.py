@@ -13,7 +13,7 @@ from heimdall.wire.result import Fix
 from heimdall.wire.time import NANOSECONDS
 
 _POLE_DEG: Final = 90.0
-_ADVICE: Final = "check whether their latitudes and longitudes are swapped (GeoJSON and SigMF put longitude first)"
+_ADVICE: Final = "check whether the latitudes and longitudes are swapped (GeoJSON and SigMF put longitude first)"
 _FEWEST_ARRIVALS: Final = 5
 """Two more than the unknowns. With only one to spare, the wrong order fits well by chance too often."""
 _FAR_BETTER: Final = 5.0
@@ -39,7 +39,7 @@ def swap_hint(fix: Fix) -> str | None:
     if 2 * at_sea >= len(positions) and not any(surface(at[::-1]) == "sea" for at in positions):
         return f"{at_sea} of {len(positions)} receivers are at sea: {_ADVICE}"
     if "inconsistent" in fix.flags and _agree_when_swapped(fix):
-        return f"the receivers would agree with their coordinates in the other order: {_ADVICE}"
+        return f"the times of arrival would fit if the receivers' coordinates were in the other order: {_ADVICE}"
     return None
 
 

@@ -81,8 +81,8 @@ class Assumptions:
             yield (
                 "outside_annotation",
                 (
-                    f"the fix uses {first_s:.4g} to {last_s:.4g} s of the recording, but its annotation marks "
-                    f"{start_s:.4g} to {end_s:.4g} s. The rest may contain another transmitter: {advice}"
+                    f"the part from {first_s:.4g} to {last_s:.4g} s of the recording was used, but its annotation "
+                    f"marks {start_s:.4g} to {end_s:.4g} s. The rest may contain another transmitter: {advice}"
                 ),
             )
 

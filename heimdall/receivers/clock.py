@@ -48,11 +48,13 @@ class Clock:
         for error_ns in (self.offset_ns, max(self.curve.wander_ns, key=abs) if self.curve else 0):
             if not abs(error_ns) < MOST_ERROR_NS:
                 raise CaptureError(
-                    f"a clock offset of {error_ns:g} ns is implausibly large; the limit is {MOST_ERROR_NS:.1e}"
+                    f"a clock offset of {error_ns:g} ns is implausibly large; the limit is {MOST_ERROR_NS:.1e} ns"
                 )
         for ppm in (self.drift_ppm, self.frequency_ppm or 0):
             if not abs(ppm) < _MOST_PPM:
-                raise CaptureError(f"a clock drift of {ppm:g} ppm is implausibly large; the limit is {_MOST_PPM:,.0f}")
+                raise CaptureError(
+                    f"a clock drift of {ppm:g} ppm is implausibly large; the limit is {_MOST_PPM:,.0f} ppm"
+                )
         if self.curve and self.curve.times_s[-1] < math.floor((self.until_ns - self.from_ns) / NANOSECONDS):
             raise CaptureError(
                 "the column clock_times_s ends before clock_until: repeat `heimdall calibrate --max-age` with a "

@@ -205,7 +205,7 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
     if coarse:
         logger.warning(
             "%s: the position of %s is only a Maidenhead locator, so its uncertainty of up to %.0f m (one sigma) is "
-            "added to the clock error",
+            "included in its timing uncertainty (time_sigma_ns)",
             where,
             ", ".join(coarse),
             max(coarse.values()),

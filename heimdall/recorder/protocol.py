@@ -57,7 +57,7 @@ _COARSE_DEG: Final = 0.01
 _BUSY: Final = "all its channels are in use"
 _DOWN: Final = "it is out of service"
 _REFUSALS: Final = {
-    "too_busy": f"{_BUSY}, or all those that its owner allows programs to use",
+    "too_busy": f"{_BUSY}, or its owner's limit on channels for programs is reached",
     "down": _DOWN,
     "redirect": REFERRAL,
     "ip_limit": "your IP address has used up its daily time limit",
@@ -188,7 +188,7 @@ class Dialogue:
         if refusals := [reason for name, reason in _REFUSALS.items() if name in stated]:
             raise ReceiverLost(refusals[0])
         if stated.get("badp", "0") != "0":
-            raise ReceiverLost(_BAD_LOGINS.get(stated["badp"], "it rejects the credentials"))
+            raise ReceiverLost(_BAD_LOGINS.get(stated["badp"], "it refuses the login"))
         if "load_cfg" in stated:
             self._settings(stated["load_cfg"])
         if "audio_rate" in stated:

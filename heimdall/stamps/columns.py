@@ -98,7 +98,7 @@ class Columns:
         if self.has_pairs and "other_receiver" not in self.at:
             raise CaptureError(
                 f"{where}: {self.stamp} is a difference between two receivers: add the column other_receiver, which "
-                "names the second one"
+                "names the receiver whose time of arrival is subtracted"
             )
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
         unused = STAMP_COLUMNS.keys() - {self.stamp}  # Their units must not be checked.

@@ -144,7 +144,8 @@ class Counter:
                 raise CaptureError(
                     Message(
                         option.TICK_RATE,
-                        f" applies only to a column arrival_ticks, but the table has {column}: omit it",
+                        " applies only to the columns arrival_ticks and difference_ticks, but the table has "
+                        f"{column}: omit it",
                     )
                 )
             unit_ns: Exact = _METRE_NS / per_metre if unit == "m" else _UNITS_NS[unit]

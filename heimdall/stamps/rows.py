@@ -111,7 +111,7 @@ class RowReader:
         row = self.header.row(cells, line)
         self.filled(cells)
         if row and self.columns.name not in row.cells:
-            self.report.announce("rows without a name", f"{row.where}: the column `transmission` is empty")
+            self.report.announce("rows without a name", f"{row.where}: the column `{self.columns.name}` is empty")
         return row.cells.get(self.columns.name) if row else None
 
     def filled(self, cells: list[str]) -> list[str]:

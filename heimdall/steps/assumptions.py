@@ -98,7 +98,7 @@ def _clock_drift(
         (
             f"clock drift may have caused range errors of about {max(np.ptp(errors_m), staggered_m):,.0f} m, which "
             f"the ellipse does not include. The receivers' oscillators differ by {apart_ppm:.2g} ppm, and the signal "
-            f"comes up to {times_s.max():.3g} s after their last timestamp. Use the first samples of recordings that "
-            "start together, or measure the drift with `heimdall calibrate`"
+            f"arrives as much as {times_s.max():.3g} s after their last timestamp. Use the first samples of "
+            "recordings that start together, or measure the drift with `heimdall calibrate`"
         ),
     )

@@ -38,7 +38,7 @@ EXPORTS: Final[dict[str, type[Export]]] = {
 }
 """The export formats, keyed by the name of the command-line option that selects each."""
 _NOT_ON_EARTH: Final = (
-    "the receivers have local coordinates, but this format needs degrees, so their origin is placed at 0° N 0° E"
+    "the receivers have local coordinates, but this format needs degrees, so they are placed near 0° N 0° E"
 )
 _PAGE_PAUSE_S: Final = 1.0
 _PAGE_PAUSES: Final = 4.0

@@ -36,7 +36,7 @@ _OF_HANDSHAKE: Final = {
     "UNKNOWN_CA": "the server does not trust the client certificate: use one from the server's certificate authority",
     "CERTIFICATE_EXPIRED": "the client certificate has expired: renew it",
     "BAD_CERTIFICATE": "the server rejects the client certificate: check who issued it, and its validity",
-    "KEY_VALUES_MISMATCH": "the client certificate does not belong to the private key: check both files",
+    "KEY_VALUES_MISMATCH": "the client certificate does not match the private key: check both files",
     "PEM lib": f"the client certificate or its key cannot be read: give PEM files in {_CLIENT_OPTIONS}",
     "NO_CERTIFICATE_OR_CRL_FOUND": f"the CA file contains no certificate: give a PEM file in {_CA_OPTION}",
     "PROTOCOL_VERSION": "the server supports no TLS version that this client accepts: enable TLS 1.2 or 1.3 on it",

@@ -93,7 +93,7 @@ def listening(host: str, port: int) -> Iterator[socket.socket]:
     except (OSError, UnicodeError) as error:
         reason = getattr(error, "strerror", None) or error
         raise PortUnavailable(
-            f"--host {host} --port {port}: {reason}; choose another port, or give --port 0 for any free one"
+            f"--host {host} --port {port}: {reason}; check --host, or choose another port (--port 0 takes any free one)"
         ) from None
     with listener:
         yield listener

@@ -191,7 +191,9 @@ class Header:
         """Return the likely cause of a row with more cells than the header, and what to do about it."""
         if self.delimiter == "," and not any("." in cell for cell in cells):
             return "probably because of decimal commas: write numbers like 45.04"
-        return f"so name every column in the header, and quote any cell that contains {self.delimiter!r}"
+        return (
+            f"so either a column name is missing in the header, or a cell that contains {self.delimiter!r} needs quotes"
+        )
 
 
 def read_text(path: Path, where: str, if_too_large: str = "") -> str:

@@ -201,7 +201,9 @@ class Track:
             fix = _checked(seconds, position.latitude, position.longitude, result.covariance_m2)
             return self._add(fix._replace(is_confirmed=_is_confirmed(result)))
         if latitude is None or longitude is None or covariance_m2 is None:
-            raise TypeError("update() takes a result, or time_s, latitude, longitude and covariance_m2")
+            raise TypeError(
+                "update() takes either a result, or all four of time_s, latitude, longitude and covariance_m2"
+            )
         return self._add(_checked(time_s, latitude, longitude, covariance_m2))
 
     def _add(self, fix: _Observation) -> TrackPoint:

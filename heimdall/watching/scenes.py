@@ -164,7 +164,7 @@ class SceneWatcher:
         for number, (since, held) in list(self._partial.items()):
             if now - since >= self._patience_s:
                 del self._partial[number]
-                why = "already located before; other files of the same time have since changed or been removed"
+                why = "already used in an earlier run; other files of the same time have since changed or been removed"
                 self._report.skip("files", f"{_names(held)}: {why}", len(held))
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
@@ -175,11 +175,11 @@ class SceneWatcher:
         files = group.usable()
         if not group.is_enough:
             raise CaptureError(
-                f"{_names(files)}: only {len(group.receivers)} receiver(s) have delivered a file of this time and "
-                f"frequency, and a fix needs {UNAMBIGUOUS_RECEIVERS}"
+                f"{_names(files)}: only {len(group.receivers)} receiver(s) delivered a file for this time and "
+                f"frequency, but a fix needs {UNAMBIGUOUS_RECEIVERS} receivers"
             )
         if stubs := [file for file in group.files.values() if file not in files]:
-            text = f"{_names(stubs)}: left out, because it is much shorter than the other files of the same time"
+            text = f"{_names(stubs)}: left out for being much shorter than the other files of the same time"
             self._report.add("files", text, len(stubs))
             _warn(text)
         if missing := [receiver.id for receiver in self._receivers if receiver.id in self._seen - group.receivers]:
@@ -201,7 +201,10 @@ class SceneWatcher:
             for file in sorted(files, key=lambda delivery: delivery.path)
         ]
         if not all(captures and captures[0].receivers for captures in opened):
-            raise CaptureError(f"{_names(files)}: a file or its receiver was replaced meanwhile")
+            raise CaptureError(
+                f"{_names(files)}: one of these files, or its receiver's entry, changed before the files could be "
+                "processed"
+            )
         number = int(identity(path for captures in opened for path in captures[0].files)[:_DIGITS], 16)
         if journal_number not in {None, number}:
             return ()
@@ -243,4 +246,4 @@ def _warn(text: str) -> None:
 def check_folders(paths: Iterable[Path]) -> None:
     """Raise CaptureError unless all paths are folders."""
     if others := [str(path) for path in paths if not path.is_dir()]:
-        raise CaptureError(f"--watch needs existing folders, but these are not: {', '.join(others)}")
+        raise CaptureError(f"--watch needs existing folders, but these paths are not folders: {', '.join(others)}")

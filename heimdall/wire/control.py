@@ -97,7 +97,9 @@ class Rollback(BaseModel):
 
     version: str
     at: str | None = Field(
-        description="When the version was rolled back, as RFC 3339. Null if an older release did it."
+        description=(
+            "When the version was rolled back, as RFC 3339. Null if an older release of Heimdall made the rollback."
+        )
     )
     reason: str
 
@@ -134,10 +136,15 @@ class ComparisonFigures(BaseModel):
     )
     width_ratios: Distribution = Field(description="Ratios of this version's mean ellipse radius to production's.")
     contradictions: int = Field(
-        description="Number of compared fixes that are too far from production's for both to be right."
+        description=(
+            "Number of the recent fixes in `distances_m` that are too far from production's for both to be right."
+        )
     )
     offset_sigmas: tuple[float, float] = Field(
-        description="Sum of the compared fixes' offsets from production's, to the east and to the north."
+        description=(
+            "Sums of the offsets from production's fixes as [east, north], in standard deviations, over the recent "
+            "fixes in `distances_m`."
+        )
     )
 
 
@@ -154,7 +161,9 @@ class VersionFigures(BaseModel):
     truth_fixes: int = Field(description="Number of samples with a ground truth that this version has located.")
     truth_no_fixes: int = Field(description="Number of samples with a ground truth that this version could not locate.")
     truth_errors_m: Distribution
-    truth_covered: int = Field(description="Number of fixes whose 95 % ellipse contains the ground truth.")
+    truth_covered: int = Field(
+        description="Number of the recent fixes in `truth_errors_m` whose 95 % ellipse contains the ground truth."
+    )
     comparison: ComparisonFigures | None = Field(
         None, description="The comparison with production. Present only for a canary or a shadow."
     )
@@ -177,7 +186,11 @@ class ReceiverFigures(BaseModel):
             "distance and the other receivers' levels."
         )
     )
-    residual_ns: float | None = Field(description="Median of this receiver's measured minus predicted time of arrival.")
+    residual_ns: float | None = Field(
+        description=(
+            "Median timing residual of this receiver (measured minus predicted time of arrival), in nanoseconds."
+        )
+    )
     faults: dict[str, str] = Field(
         description="This receiver's departures from its usual behaviour: a description for each kind."
     )

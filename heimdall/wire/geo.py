@@ -51,7 +51,7 @@ class Receiver(BaseModel):
         None,
         description=(
             "Known offset of the receiver's clock, in nanoseconds. It is subtracted from the timestamps, so a "
-            "positive value means that they are late."
+            "positive value means that the timestamps are late."
         ),
     )
     time_sigma_ns: Annotated[float, Field(ge=0, le=1e12, allow_inf_nan=False)] | None = Field(

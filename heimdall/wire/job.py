@@ -92,8 +92,9 @@ class JobHeaders(BaseModel):
     frame: Json[tuple[Metres, Metres]] | None = Field(
         None,
         description=(
-            "Receivers with local coordinates are sent as positions near 0° N 0° E. This header gives the local point "
-            "that was placed there, as the JSON text `[x, y]` in metres. The result then has a `local_position`."
+            "Receivers with local coordinates are sent as positions near 0° N 0° E. This header gives the local "
+            "coordinates that correspond to 0° N 0° E, as the JSON text `[x, y]` in metres. The result then has a "
+            "`local_position`."
         ),
     )
     # These two are headers, because released workers refuse unknown fields of a body.
@@ -200,7 +201,9 @@ class Arrival(Receiver):
     @classmethod
     def _is_exact(cls, value: float | None) -> float | None:
         if value is not None and abs(value) >= _EXACT_FLOAT_NS:
-            raise ValueError(f"{value:g} is too large for a float to hold exactly: subtract it from arrival_ns instead")
+            raise ValueError(
+                f"{value:g} is too large for a float to hold exactly: subtract this clock error from arrival_ns instead"
+            )
         return value
 
 

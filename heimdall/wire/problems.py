@@ -87,7 +87,7 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.MALFORMED_ENVELOPE,
             "The message properties or headers are not valid",
-            "Set message_id to the job id (1 to 128 letters, digits, dots, underscores or hyphens), and use a "
+            "Set message_id to the job id (1 to 128 ASCII letters, digits, dots, underscores or hyphens), and use a "
             "supported content_type and valid headers.",
         ),
         ErrorRow(
@@ -113,12 +113,13 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.TOO_LARGE,
             "The body, the metadata or the number of samples exceeds its limit",
-            "Send a shorter part or fewer receivers. JSON bodies are for small tests; use SigMF for everything else.",
+            "Send a shorter recording, or fewer receivers. JSON bodies are for small tests; use SigMF for everything "
+            "else.",
         ),
         ErrorRow(
             ErrorCode.UNSUPPORTED_DATATYPE,
             "The datatype is real-valued or unknown",
-            "Send complex samples: cf32, cf64, ci32, ci16, ci8, cu32, cu16 or cu8, with _le or _be.",
+            "Send complex samples: ci8 or cu8, or one of cf32, cf64, ci32, ci16, cu32 and cu16 with _le or _be.",
         ),
         ErrorRow(
             ErrorCode.SAMPLE_RATE_MISMATCH,
@@ -144,7 +145,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.CLAIM_MISSING,
             "The claimed dataset does not exist or cannot be read",
-            "Store it before publishing, keep it until the job has an outcome, and give the workers read access.",
+            "Store the dataset before publishing, keep it until the job has an outcome, and give the workers read "
+            "access.",
         ),
         ErrorRow(
             ErrorCode.CLAIM_MISMATCH,
@@ -178,7 +180,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.INTERNAL,
             "The worker failed unexpectedly on this job",
-            "Report it with the job id; the worker's log has the traceback. Replay the dead letter after a fix.",
+            "Report it with the job id; the worker's log has the traceback. Replay the dead letter once the bug is "
+            "corrected.",
         ),
     )
 }
@@ -263,7 +266,10 @@ class Problem(BaseModel):
         return (
             row.remedy
             if row
-            else "This client does not know this error yet: follow the error's detail, or upgrade the client."
+            else (
+                "This error code is newer than the client: see the error's `detail` for the cause, or upgrade the "
+                "client."
+            )
         )
 
 

@@ -190,7 +190,7 @@ class SignalPath(_Wire):
 class SecondPosition(_Wire):
     """Another position that fits the measurements."""
 
-    position: Coordinates = Field(description="The other position.")
+    position: Coordinates = Field(description="The second position that fits the measurements.")
     covariance_m2: Covariance
     ellipses: list[Ellipse] = Field(
         min_length=1, description="The error ellipses of this position, one per requested confidence level."
@@ -238,7 +238,10 @@ class Fix(_Wire):
         [], description="What was measured at each receiver, if the model uses times of arrival."
     )
     signal: Signal | None = Field(
-        None, description="The band and time span that were located, if times of arrival were measured in IQ."
+        None,
+        description=(
+            "The band and time span that were used for the fix, if the times of arrival were measured from IQ samples."
+        ),
     )
     path: SignalPath | None = Field(
         None, description="The assumed propagation and the estimated height, if the model uses them."
@@ -402,7 +405,7 @@ class BatchResult(Presentable, JobFields):
     )
     total_time_ms: NonNegative = Field(description="Time from delivery to the encoded result, in milliseconds.")
     samples_per_second: NonNegative = Field(
-        description="Throughput: the number of predictions per second of processing time."
+        description="Throughput: the number of predictions per second of `total_time_ms`."
     )
     inference_time_ms: NonNegative = Field(
         description="Duration of the ONNX runs that the job was part of, in milliseconds."

@@ -164,7 +164,8 @@ class SigmfGlobal(BaseModel):
                 )
             if extension.name == EXTENSION_NAME and extension.version.split(".")[0] != EXTENSION_VERSION.split(".")[0]:
                 raise ValueError(
-                    f"the extension heimdall must have the version {EXTENSION_VERSION}, not {extension.version!r}"
+                    f"the extension heimdall must have the same major version as {EXTENSION_VERSION}, but its version "
+                    f"is {extension.version!r}"
                 )
         return self
 

@@ -39,8 +39,8 @@ class Transmitter(BaseModel):
     height_m: Annotated[float, Field(ge=-500, le=REFLECTION_RANGE_M[1])] | None = Field(
         None,
         description=(
-            "Expected height of the transmitter above the ellipsoid, in metres. With the propagation `sky`, the "
-            "reflection height."
+            "Expected height above the ellipsoid of a transmitter in line of sight, in metres. With the propagation "
+            "`sky`, the reflection height."
         ),
     )
     height_sigma_m: Annotated[float, Field(gt=0, le=100_000)] | None = Field(
@@ -56,7 +56,7 @@ class Transmitter(BaseModel):
         if self.height_m is None:
             return self
         if self.propagation == "ground":
-            raise ValueError("height_m applies to line_of_sight and sky, not to the propagation ground")
+            raise ValueError("height_m applies only if the propagation is `line_of_sight` or `sky`, not `ground`")
         lowest_km, highest_km = REFLECTION_RANGE_M[0] // 1000, MAX_HEIGHT_M // 1000
         if self.propagation == "sky" and self.height_m < REFLECTION_RANGE_M[0]:
             raise ValueError(

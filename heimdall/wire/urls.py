@@ -125,7 +125,7 @@ def redis_address(text: str) -> RedisAddress:
         return RedisAddress(first + query, "cluster", nodes)
     service, _, database = path.removeprefix("/").partition("/")
     if not service or (service.isdigit() and not database):
-        raise ValueError("must name the Sentinels' service after the hosts, such as /heimdall/0")
+        raise ValueError("must give the Sentinel service name (master name) after the hosts, such as /heimdall/0")
     return RedisAddress(f"{first}/{database}{query}", "sentinel", nodes, unquote(service))
 
 

@@ -74,7 +74,7 @@ def test_invalid_promotion_or_rollback_fails_and_leaves_the_registry_unchanged(
     """
     worker = own_station.worker(HEIMDALL_INSTANCE="a")
     assert "99" in ctl(own_station, "promote", "99", code=1)["error"]
-    assert "has served without failing" in ctl(own_station, "rollback", code=1)["error"]
+    assert "is known to have served without failing" in ctl(own_station, "rollback", code=1)["error"]
     wrong = write_model(tmp_path / "wrong.onnx", golden_error=0.1)
     document = ctl(own_station, "promote", own_station.registry.register(wrong, alias=None), *PATIENT, code=1)
     assert ("golden[0]" in document["workers"][0]["complaint"], document["reverted"]) == (True, [])

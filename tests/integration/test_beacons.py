@@ -185,7 +185,7 @@ async def test_ground_truth_from_an_untrusted_publisher_is_ignored(own_station, 
         assert f'heimdall_truth_ignored_total{{cause="{cause}"}} 2.0' in await worker.get("/metrics")
         assert [line["publisher"] for line in worker.logged("truth.ignored")] == [properties.get("user_id")]
     assert own_station.redis.keys("heimdall:truth:*") == []
-    with pytest.raises(heimdall.CaptureError, match="none of its 2 kept recordings has a ground truth"):
+    with pytest.raises(heimdall.CaptureError, match="none of its 2 recordings has a ground truth"):
         find_labelled(tmp_path / "kept")
 
 

@@ -356,7 +356,7 @@ async def test_dead_letters_from_a_newer_worker_can_be_listed_and_dropped(world:
 WRONG = [
     (["replay"], "--all"),
     (["drop"], "--all"),
-    (["drop", "a", "--all"], "or only --all"),
+    (["drop", "a", "--all"], "or give --all by itself"),
     (["list", "--since", "yesterday"], "neither an age"),
     (["list", "--url", "amqp://127.0.0.1:PORT/"], "its port must be a number"),
     (["replay", "a", "--redis-url", "redis://127.0.0.1:PORT/0"], "its port must be a number"),

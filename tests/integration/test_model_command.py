@@ -282,7 +282,7 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("init MODEL --like LIST", "not a contract"),
         ("init MODEL --set n_fft", "it must be PATH=VALUE"),
         ("init MODEL --set nfft=512", "--set nfft: no input has a field of this name"),
-        ("init MODEL --set position/scale/0=2", "position/scale is not an object"),
+        ("init MODEL --set position/scale/0=2", "position/scale has no fields"),
         ("init MODEL --recording none.sigmf-meta", "none.sigmf-meta: no such file"),
         ("init runs:/abc/model", "runs:/abc/model: the registry refuses"),
         ("golden DEMO SCENE --expected WORDS", "each output must be a list of numbers"),

@@ -47,7 +47,7 @@ def test_unknown_error_code_raises_a_localization_error():
     assert (error.code, error.code.value, error.reason) == ("quota_2", "quota_2", "monthly")
     assert error.code not in list(ErrorCode)
     assert json.loads(error.problem.model_dump_json())["code"] == "quota_2"
-    assert "does not know this error yet" in shown(describe_error("file", error))
+    assert "is newer than the client" in shown(describe_error("file", error))
 
 
 def test_batch_result_with_unknown_fields_keeps_every_prediction():

@@ -83,7 +83,7 @@ def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
 @pytest.mark.parametrize("end", [lambda _: end_all(), lambda line: os.kill(line["pid"], signal.SIGTERM)])
 def test_child_killed_from_outside_raises_unavailable(end):
     """A worker shutdown or an external SIGTERM is not blamed on the child's task."""
-    with pytest.raises(Unavailable, match="was killed"):
+    with pytest.raises(Unavailable, match="was stopped from outside"):
         run(WAITS, on_line=end)
 
 

@@ -275,7 +275,7 @@ class AmqpSession:
     def _on_lost(self, _source: object = None, error: object = None, *_: object) -> None:
         self.refused |= isinstance(error, aiormq.exceptions.ChannelClosed)
         if error is None:
-            self.lose("the broker closed it, or cancelled the consumer")
+            self.lose("the broker closed the connection or a channel, or cancelled the consumer")
         elif isinstance(error, asyncio.CancelledError):  # aiormq cancels on a missed heartbeat, and only logs why.
             self.lose("no heartbeat from the broker")
         else:

@@ -110,7 +110,7 @@ class Canary:
         locatable = sum(computed.fixes for computed in answered + handed_over)
         reason = self._watches.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
         if any(isinstance(error, CrashesWorker) for error in errors):  # Counters reset on a crash, so act at once.
-            self._fail(version, "it crashed the worker process on a job that production then located")
+            self._fail(version, "the canary crashed the worker process on a job that production then located")
         elif lane and lane.timeout and lane.timeout in errors:
             self._fail(version, f"{lane.timeout.detail} for a job that production then located")
         elif reason is not None and errors:

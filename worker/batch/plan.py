@@ -192,8 +192,9 @@ def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: 
             needed_bytes = _DECODED_BYTES * sample.iq_count + _TENSOR_COPIES * features.item_bytes(sample.length)
             if needed_bytes > limits.memory_bytes:
                 oversized[sample] = TooLarge(
-                    f"locating this recording needs {needed_bytes} bytes of memory, but this worker's budget is "
-                    f"{limits.memory_bytes} (HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter recording"
+                    f"locating this recording needs {needed_bytes} bytes of memory, but this worker has only "
+                    f"{limits.memory_bytes} for computation (a part of HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter "
+                    "recording"
                 )
                 continue
             samples_by_kind.setdefault((job.version, features.shape_key(sample.length)), []).append(sample)

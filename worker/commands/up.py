@@ -36,7 +36,7 @@ Heimdall is running, with version {version} of its model. Ctrl-C stops everythin
   worker    {worker}   (/health/ready, /metrics, /model/info)
   folder    {folder}   (logs; {keeps})
 
-Programs of your own need these; the `heimdall` commands do not:
+Your own programs need these environment variables; the `heimdall` commands do not:
 
 {exports}
 
@@ -73,9 +73,9 @@ app = command_app()
     epilog=(
         "Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password; the gateway, the map and the worker "
         "have no authentication. Other heimdall commands use these servers if you give them no URL. Registry, queues "
-        f"and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. Servers that are "
-        "missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual settings from the "
-        "environment, and has one process per core unless HEIMDALL_PROCESSES is set."
+        f"and results are kept in ~/.local/share/heimdall/up, or in the folder that {up_state.DIRECTORY_VARIABLE} "
+        "names. Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its "
+        "usual settings from the environment. It has up to one process per core, unless HEIMDALL_PROCESSES is set."
     )
 )
 def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = None) -> None:

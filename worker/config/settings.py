@@ -142,7 +142,7 @@ class Settings(BaseSettings):
         ge=0,
         description=(
             "Batching window: the longest time that a job waits for its batch to fill, in milliseconds. It applies "
-            "only while HEIMDALL_EAGER is false. Setting this variable makes that the default."
+            "only while HEIMDALL_EAGER is false. If you set this variable, HEIMDALL_EAGER defaults to false."
         ),
     )
     eager: bool = Field(
@@ -161,7 +161,9 @@ class Settings(BaseSettings):
         4.0,
         ge=1.0,
         le=100.0,
-        description="Maximum total length of a batch job's samples, as a multiple of the dataset's length.",
+        description=(
+            "Maximum total length of a batch job's windows (heimdall:samples), as a multiple of the dataset's length."
+        ),
     )
     claim_sources: Names = Field(
         (),
@@ -369,7 +371,7 @@ class Settings(BaseSettings):
             )
             raise ValueError(
                 f"HEIMDALL_MEMORY_BUDGET_BYTES is {self.memory_budget_bytes}, but must be at least {held + fetched}. "
-                "Raise it, or lower one of the following settings. Jobs in progress need (HEIMDALL_PREFETCH_COUNT + "
+                "Raise it, or lower a setting in this formula: jobs in progress need (HEIMDALL_PREFETCH_COUNT + "
                 f"{_DECODED} x HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES = {held} bytes{more}"
             )
         return self

@@ -247,5 +247,5 @@ def _add(differences: Sequence[Difference], stored: bytes) -> tuple[bytes, Contr
 def _verdict(finding: str, version: str) -> str:
     return (
         f"{finding}, by more than their ellipses allow. If this version is meant to give different fixes, run "
-        f"`heimdall ctl canary {version} --expect-change` with a --weight"
+        f"`heimdall ctl canary {version} --expect-change --weight PERCENT`"
     )

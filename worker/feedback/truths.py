@@ -52,7 +52,7 @@ def _of_sample(truths: Sequence[Annotation], start: int, count: int) -> Annotati
     by_position = {annotation.truth: annotation for annotation in truths if annotation.covers(sample)}
     if len(by_position) != 1:
         raise ValueError(
-            f"the window that starts at sample {start} has {len(by_position)} different ground truths; it must have "
+            f"the window that starts at sample {start} has {len(by_position)} ground-truth positions; it must have "
             "exactly one"
         )
     return by_position.popitem()[1]

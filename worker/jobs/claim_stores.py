@@ -260,7 +260,9 @@ class ClaimStores:
         if "\0" in plain or any(part in _NO_SEGMENTS for part in parts):
             raise ClaimRefused(f"{url:.200}: a reference must not have empty, `.` or `..` segments")
         if not plain.startswith(_of_user(self.prefixes, user)):
-            raise ClaimRefused(f"{url:.200}: this location is not in the worker's HEIMDALL_CLAIM_SOURCES")
+            raise ClaimRefused(
+                f"{url:.200}: the worker's HEIMDALL_CLAIM_SOURCES does not allow this location for this publisher"
+            )
         return self.stores[scheme]
 
     def read(self, claim: Claim, user: str | None, ends: float) -> bytes:

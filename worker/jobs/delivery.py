@@ -241,7 +241,7 @@ def _check_properties(message: Message, job_id: str | None) -> None:
         raise MalformedEnvelope("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
     if job_id is None:
         raise MalformedEnvelope(
-            f"message_id is {message.message_id!r:.140}; it must be the job id: 1 to 128 letters, digits, dots, "
+            f"message_id is {message.message_id!r:.140}; it must be the job id: 1 to 128 ASCII letters, digits, dots, "
             "underscores or hyphens"
         )
     if media_type(message.content_type) not in TYPES:

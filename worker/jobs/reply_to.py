@@ -26,8 +26,8 @@ def refuse_reply_to(reply_to: str | None, user_id: str | None) -> MalformedEnvel
         return None
     return MalformedEnvelope(
         f"reply_to {reply_to!r:.140} is not allowed. Use direct reply-to, a server-named queue (amq.gen-…, "
-        f"amq.dyn-…), or a queue {_USER_QUEUE}<user>.<name>. For the last, user_id must be <user>, and <name> must "
-        "not contain a dot"
+        f"amq.dyn-…), or a queue {_USER_QUEUE}<user>.<name>. For such a named queue, user_id must be <user>, and "
+        "<name> must not contain a dot"
     )
 
 

@@ -46,8 +46,8 @@ log = structlog.get_logger(__name__)
 MAX_COMMAND_BYTES: Final = 4096
 _REMEMBERED: Final = 1000
 _NO_USER: Final = (
-    "the command lacks the AMQP property user_id, so it may not command this worker: set user_id to your user name, "
-    "which must be in HEIMDALL_CONTROL_USERS"
+    "the command lacks the AMQP property user_id, so this worker refuses it: set user_id to your user name, which "
+    "must be in HEIMDALL_CONTROL_USERS"
 )
 
 
@@ -156,7 +156,14 @@ class Control:
         if not message.user_id:
             return self._reply(None, ok=False, detail=_NO_USER)
         if message.user_id not in self._users:
-            return self._reply(None, ok=False, detail=f"user {message.user_id!r} may not command this worker")
+            return self._reply(
+                None,
+                ok=False,
+                detail=(
+                    f"user {message.user_id!r} may not command this worker, because that user is not in "
+                    "HEIMDALL_CONTROL_USERS"
+                ),
+            )
         if len(message.body) > MAX_COMMAND_BYTES:
             return self._reply(None, ok=False, detail=f"the command exceeds the limit of {MAX_COMMAND_BYTES} bytes")
         try:

@@ -92,7 +92,7 @@ def check(evidence: Evidence) -> list[Point]:
             for point in agreement
         ]
     elif evidence.expects_change:
-        remark = f"different fixes are expected, so deciding needs {BEACON_FIXES} fixes of beacons"
+        remark = f"this version is expected to differ from production, so a verdict needs {BEACON_FIXES} beacon fixes"
         agreement = [_excused(point, "unknown", remark) for point in agreement]
     elif is_proven:
         agreement = [point._replace(state="skipped") if point.state == "unknown" else point for point in agreement]
@@ -133,13 +133,13 @@ def _samples(figures: Figures) -> Point:
 
 def _failures(figures: Figures) -> Point:
     count = figures["rescued_count"] + figures["compared_no_fix_count"]
-    return Point("failures", _state(fails=count > 0), f"it failed on {count:,} samples that production located")
+    return Point("failures", _state(fails=count > 0), f"it failed in {count:,} cases in which production gave a fix")
 
 
 def _errors(figures: Figures, production: Figures) -> Point:
     jobs, their_jobs = figures["job_count"], production["job_count"]
     if not jobs or not their_jobs:
-        return Point("error rate", "skipped", "only one of the versions has answered jobs")
+        return Point("error rate", "skipped", "both versions must have answered jobs")
     ours, theirs = figures["error_count"] / jobs, production["error_count"] / their_jobs
     pooled = (figures["error_count"] + production["error_count"]) / (jobs + their_jobs)
     margin = _MORE_ERRORS + _CHANCE_SIGMAS * math.sqrt(pooled * (1 - pooled) * (1 / jobs + 1 / their_jobs))
@@ -176,7 +176,7 @@ def _agreement(figures: Figures) -> Iterator[Point]:
         f"(limit {MEDIAN_SIGMAS:g}); the systematic offset is {offset:.2f} sigmas (limit {MEAN_OFFSET_SIGMAS:g})"
     )
     remark = (
-        ", which is overconfident, because the fixes are nearly the same"
+        "; that is too narrow, given that both versions give nearly the same fixes"
         if is_too_narrow
         else f"; the limit is {WIDER:g}"
     )

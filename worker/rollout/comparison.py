@@ -194,7 +194,7 @@ _CHECKS: Final = (
         per_place=False,
         findings={
             "its error clearly exceeded production's": _errs_more,
-            "the ground truth was far outside its ellipse": _covers_less_without_erring_less,
+            "the ground truth was far outside this version's ellipse": _covers_less_without_erring_less,
         },
     ),
 )
@@ -302,6 +302,6 @@ class Blunders:
         if self.capital < math.log(ODDS):
             return None
         return (
-            f"the ground truth was far outside its ellipse in {self.canary} of {self.pairs} fixes (production: "
-            f"{self.production})"
+            f"the ground truth was far outside this version's ellipse in {self.canary} of {self.pairs} fixes "
+            f"(production: {self.production})"
         )

@@ -44,11 +44,11 @@ def _positions(old: ModelContract, new: ModelContract) -> Iterator[str]:
         was, now = before.get(receiver.id, receiver.geolocation), receiver.geolocation
         moved_m = distance_m(was.latitude, was.longitude, now.latitude, now.longitude)
         if moved_m > SLOT_TOLERANCE_M:
-            yield f"jobs with the receiver {receiver.id}, which it expects {moved_m:.0f} m from its present position"
+            yield f"jobs with the receiver {receiver.id}, whose position in the new contract differs by {moved_m:.0f} m"
     if new.area is not None and new.area != old.area:
         area = Area(new.area)
         if not before or not all(area.within(at.latitude, at.longitude, AREA_TOLERANCE_M) for at in before.values()):
-            yield f"jobs with receivers over {AREA_TOLERANCE_M / 1000:.0f} km from its changed area"
+            yield f"jobs with receivers more than {AREA_TOLERANCE_M / 1000:.0f} km outside the new contract's area"
 
 
 def _rate(old: ModelContract, new: ModelContract) -> Iterator[str]:
@@ -69,7 +69,7 @@ def _length(old: ModelContract, new: ModelContract) -> Iterator[str]:
     if after > before:
         yield f"jobs with a length below {after} samples per receiver (production: {before})"
     if rate is None and new.timing is not None and new.timing != old.timing:
-        yield "any jobs whose sample rate or length is too low for its changed `timing`"
+        yield "any jobs whose sample rate or length is too low for the new contract's `timing`"
 
 
 def _metadata(old: ModelContract, new: ModelContract) -> Iterator[str]:

@@ -83,7 +83,7 @@ def _run(model: Model, items: list[Tensors], size: int) -> list[Outputs]:
     try:
         outputs = model.session.run(model.contract.outputs, feed)
     except RuntimeError as error:
-        raise ModelRejected(f"the model fails on a batch of {size} golden items: {error}") from error
+        raise ModelRejected(f"the model fails on a batch of {size} inputs from its golden vectors: {error}") from error
     if any(values.shape[:1] != (size,) for values in outputs.values()):
         shapes = {name: list(values.shape) for name, values in outputs.items()}
         raise ModelRejected(

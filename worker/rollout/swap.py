@@ -351,7 +351,8 @@ class Swapper:
         if expect is not None and plan.primary.version != expect:
             raise ModelRejected(
                 f"the command expects version {expect} in production, but the registry names version "
-                f"{plan.primary.version}: promote the expected version first"
+                f"{plan.primary.version}: check that the command and the worker use the same registry, and that "
+                "nobody else has changed it"
             )
         before = self._models.current
         try:

@@ -79,7 +79,7 @@ class Installation:
         for resource, raised in self.stack.broker.alarm_changes():
             alarm = f"RabbitMQ's {resource} alarm"
             self.tell(
-                f"{alarm} is on, so it accepts no jobs until more {_FREE[resource]} is free"
+                f"{alarm} is on, so RabbitMQ accepts no jobs until more {_FREE[resource]} is free"
                 if raised
                 else f"{alarm} is over"
             )
@@ -91,7 +91,9 @@ class Installation:
     def _restart(self, name: str, server: Server) -> None:
         if time.monotonic() < self._restarted_at.get(name, -math.inf) + _STAYS_UP_S:
             home = self.stack.directory / name.lower()
-            where = f"; its log is below {home}" if any(home.rglob("*.log")) else ""
+            where = (
+                f"; its log is in the folder {home}, or in one of its subfolders" if any(home.rglob("*.log")) else ""
+            )
             raise LocalStackError(f"{name} has stopped twice within {_STAYS_UP_S:g} s{where}")
         self.tell(f"{name} has stopped, and is being restarted")
         server.start()
@@ -127,7 +129,7 @@ def running(
         if password is None:
             say(
                 "note: this folder is from Heimdall 0.3.0, so its servers have no password, and other users of this "
-                f"machine can use them. To start afresh with a password, move {data} aside."
+                f"machine can use them. To start afresh with a password, rename the folder {data}."
             )
 
         def home(name: str) -> Home | None:
@@ -165,7 +167,7 @@ def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Reg
     if registry.absent_file() is not None:
         unfinished.touch()
     elif copy := registry.migrate()[1]:  # Safe, because no other worker reads this registry.
-        say(f"migrated it to the installed MLflow, and kept a copy as {copy}")
+        say(f"migrated the registry to the installed MLflow version, and kept a backup as {copy}")
     yield registry
     unfinished.unlink(missing_ok=True)
 

@@ -39,7 +39,8 @@ class PortLease:
             if claim is not None:
                 return cls(port, claim)
         raise LocalStackError(
-            f"no free TCP port on 127.0.0.1 between {FIRST} and {LAST} in {ATTEMPTS} tries; free some"
+            f"no free TCP port on 127.0.0.1 between {FIRST} and {LAST} in {ATTEMPTS} tries; stop programs that use "
+            "ports in this range"
         )
 
     def __enter__(self) -> Self:

@@ -131,9 +131,13 @@ class OwnedProcess:
         deadline = time.monotonic() + timeout
         while not probe():
             if not self.running:
-                raise StartFailed(f"{self.name} ended with code {self.returncode} before {what}\n{self.log_tail()}")
+                raise StartFailed(
+                    f"{self.name} ended with code {self.returncode} while Heimdall waited for {what}\n{self.log_tail()}"
+                )
             if time.monotonic() > deadline:
-                raise StartFailed(f"{self.name}: no {what} within {timeout:g} s\n{self.log_tail()}")
+                raise StartFailed(
+                    f"{self.name}: timed out after {timeout:g} s while waiting for {what}\n{self.log_tail()}"
+                )
             time.sleep(POLL_S)
 
     @contextmanager

@@ -135,11 +135,14 @@ class Metrics:
         "heimdall_queue_age_seconds", "Time from publishing to delivery, for jobs with a timestamp.", QUEUE_SECONDS
     )
     priority_job = histogram(
-        "heimdall_priority_job_seconds", "As heimdall_job_seconds, but by the job's priority.", SECONDS, "priority"
+        "heimdall_priority_job_seconds",
+        "The same as heimdall_job_seconds, but by the job's priority.",
+        SECONDS,
+        "priority",
     )
     priority_queue_age = histogram(
         "heimdall_priority_queue_age_seconds",
-        "As heimdall_queue_age_seconds, but by the job's priority.",
+        "The same as heimdall_queue_age_seconds, but by the job's priority.",
         QUEUE_SECONDS,
         "priority",
     )

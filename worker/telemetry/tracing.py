@@ -182,7 +182,11 @@ def configure(instance: str, queue: str) -> None:
             _spans = _Spans(_provider(instance), queue)
             log.info("tracing.enabled", endpoint=str(parse_url(url).with_user(None)))
     except (ImportError, ValueError) as error:
-        remedy = 'pip install ".[tracing]"' if isinstance(error, ImportError) else "correct or unset it"
+        remedy = (
+            'in Heimdall\'s folder, run pip install ".[tracing]"'
+            if isinstance(error, ImportError)
+            else "correct or unset that variable"
+        )
         log.warning("tracing.unavailable", error=str(error), remedy=remedy)
 
 

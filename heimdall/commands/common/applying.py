@@ -51,7 +51,7 @@ RULES: Final = (
     Rule(
         "locate",
         "--each-capture",
-        "the latter uses only one capture of a recording",
+        "the second option allows only one capture per recording",
         not_with="--capture --job-id --watch",
     ),
     Rule(
@@ -89,7 +89,7 @@ RULES: Final = (
     Rule(
         "locate evaluate",
         "--amqp-url --timeout --concurrency --priority",
-        "this process locates, without a broker or a worker",
+        "the jobs run in this process, without a broker or a worker",
         "",
         "--local --model",
         True,
@@ -97,13 +97,13 @@ RULES: Final = (
     Rule(
         "locate evaluate",
         "--routing-key",
-        "it selects workers, but this process locates without them",
+        "it selects workers, but the jobs run in this process",
         not_with="--local --model",
     ),
     Rule(
         "evaluate",
         "--contract",
-        "without --model, workers locate, and they use their own model's contract",
+        "the jobs then go to workers, which use their own model's contract",
         needs="--model --local",
     ),
     Rule("evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True),

@@ -65,7 +65,9 @@ class FileOptions:
             max=32,
         ),
     ] = None
-    verify: Annotated[bool, _raw("--verify", "Require valid SHA-512 hashes of SigMF datasets.")] = False
+    verify: Annotated[
+        bool, _raw("--verify", "Check the SHA-512 hashes of all SigMF datasets, and fail if one is wrong.")
+    ] = False
     band: Annotated[
         str | None,
         _transmitter(

@@ -71,7 +71,8 @@ Within = Annotated[
     str | None,
     panel("What is known of the transmitter")(
         "--within [LAT,LON,]RADIUS",
-        "Search area: a circle that contains the transmitter, such as 5km. By default, it is centred on the receivers.",
+        "Search area: a circle that contains the transmitter, with a radius such as 5km. By default, it is centred on "
+        "the receivers.",
     ),
 ]
 JobPriority = Annotated[
@@ -81,7 +82,7 @@ JobPriority = Annotated[
         "Urgent jobs overtake normal ones. Default: urgent if `locate` sends a single job, otherwise normal.",
     ),
 ]
-Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per file, in seconds.", min=0.1)]
+Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per job, in seconds.", min=0.1)]
 JobId = Annotated[
     str | None,
     broker("--job-id ID", "The job's id. Sending the same input with the same id again returns the stored outcome."),
@@ -101,7 +102,8 @@ WindowMs = Annotated[
     float | None,
     windows(
         "--window-ms MS",
-        "Split the recording into windows of this length, and make each a job. Default: one job per file.",
+        "Split the recording into windows of this length, and send each window as a separate job. Default: one job "
+        "per file.",
     ),
 ]
 

@@ -186,9 +186,9 @@ def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[lis
             segments = [replace(segment, rate=counted) for segment in segments]
         if given is None:
             advice = (
-                ": using the latter; if it is wrong, give "
+                ". Using the rate from the timestamps; if it is wrong, give "
                 if evident
-                else ": if the recording has no gaps, give the latter as "
+                else ". If the recording has no gaps, give the rate from the timestamps with "
             )
             note = Message(note, advice, option.RATE)
     return segments, note if given in (None, stated) else Message(note, "; using ", option.RATE, " instead")

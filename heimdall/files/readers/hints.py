@@ -54,8 +54,8 @@ class Hints:
             f"{frequency:.12g} Hz" if frequency is not None and options.center_frequency is None else "",
             "the time" if self.start_ns is not None and options.capture_time is None else "",
         ]
-        used = ", ".join(filter(None, parts))
-        return Routine(f"{title}: {used} from {self.where}") if used else None
+        used = " and ".join(filter(None, parts))
+        return Routine(f"{title}: using {used} from {self.where}") if used else None
 
     def unless_given(self, options: ReadOptions) -> tuple[float | None, int | None]:
         """Return the centre frequency and start time, preferring the user's values to the inferred ones.

@@ -32,7 +32,8 @@ def raised(samples: Interleaved, options: ReadOptions, where: str) -> Interleave
             Message(
                 f"{where}: ",
                 option.BITS,
-                f" applies only to ci16 and ci32 samples, but these are {samples.datatype}: omit it",
+                " applies only to ci16 and ci32 samples, and must not exceed their width; these are "
+                f"{samples.datatype}: correct it or omit it",
             )
         )
     return replace(samples, shift_bits=width - options.bits)
@@ -47,7 +48,8 @@ def unused_bits(samples: Interleaved, name: str, options: ReadOptions) -> str | 
     if not 0 < largest <= _LARGEST_OF_12_BITS:
         return None
     return Message(
-        f"{name}: no value exceeds {largest} of 32,767; if these are 12-bit samples (sc16_q11), give ",
+        f"{name}: no value exceeds {largest}, although full scale is 32,767; if these are 12-bit samples (sc16_q11), "
+        "give ",
         option.BITS.set_to(12),
     )
 

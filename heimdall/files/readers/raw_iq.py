@@ -117,4 +117,4 @@ def _datatype(title: str, options: ReadOptions, hints: Hints) -> tuple[str | Non
     guess = hints.datatype or BY_SUFFIX.get(Path(title).suffix.lower())
     if guess is None:
         return None, None
-    return guess, Message(f"{title}: read as {guess}, going by its name; if that is wrong, give ", option.DATATYPE)
+    return guess, Message(f"{title}: read as {guess}, based on its name; if that is wrong, give ", option.DATATYPE)

@@ -57,7 +57,10 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredCapture]:
     recordings = [recording for pair in pairs for recording in captures_of(pair, replace(options, capture=None))]
     numbered = [replace(recording, index=index) for index, recording in enumerate(recordings)]
     collections = [str(name) for name in members if name.suffix.lower() == COLLECTION_SUFFIX]
-    note = f"{path.name}: {', '.join(map(printable, collections))}: ignored; unpack the archive to align its streams"
+    note = (
+        f"{path.name}: the collection {', '.join(map(printable, collections))} is ignored; unpack the archive to "
+        "align its streams"
+    )
     return with_notes(numbered, [note] if collections else [])
 
 

@@ -74,7 +74,8 @@ class Position(Document):
     metres_per_degree: tuple[Positive, Positive] | None = Field(
         None,
         description=(
-            "Origin of the flat-Earth plane used in training, as [latitude, longitude]. If absent, WGS84 is used."
+            "Metres per degree of latitude and of longitude, if training used a flat-Earth approximation. If absent, "
+            "WGS84 is used."
         ),
     )
 
@@ -179,7 +180,7 @@ class Golden(Document):
     """A golden test vector: an input (IQ, arrivals or tensors) and the outputs that the model must give for it."""
 
     sigmf: dict[str, Any] | None = Field(None, description="Metadata of the recording, as in a job.")
-    body: str | None = Field(None, description="The dataset, base64.")
+    body: str | None = Field(None, description="The recording's samples, encoded as base64.")
     arrivals: dict[str, Any] | None = Field(None, description="The JSON body of a job of arrival times.")
     tensors: dict[str, list[Any]] | None = Field(
         None, description="The graph's input tensors. Use these only if you cannot give a recording."
@@ -211,7 +212,9 @@ class ModelContract(Document):
     """The model contract, which describes a model's inputs, outputs and checks."""
 
     version: Literal["1"] = "1"
-    sample_rate: float | None = Field(None, gt=0, description="Hertz; null = any.")
+    sample_rate: float | None = Field(
+        None, gt=0, description="Sample rate that the model needs, in hertz. If null, any rate is accepted."
+    )
     min_samples: int = Field(512, ge=1)
     max_batch: int | None = Field(
         None, ge=1, description="Largest batch that the graph can run. If null, there is no limit."
@@ -275,7 +278,8 @@ class ModelContract(Document):
             raise ValueError("state the band in timing/bands, not in transmitter")
         if (self.transmitter is not None or self.details.height) and not self.needs_path:
             raise ValueError(
-                "transmitter and details/height need an input column path_*, through which the model receives them"
+                "transmitter and details/height need an input column path_*, which gives the model the propagation "
+                "and the expected height"
             )
         if self.details.outputs and not self.needs_arrivals:
             raise ValueError("details can be used only if an input column holds times of arrival")

@@ -191,7 +191,7 @@ class Column(Document):
     @model_validator(mode="after")
     def _clip_ascends(self) -> Self:
         if self.clip is not None and self.clip[0] > self.clip[1]:
-            raise ValueError(f"column {self.name}: clip {list(self.clip)} must ascend")
+            raise ValueError(f"column {self.name}: clip {list(self.clip)} must be in the order [low, high]")
         return self
 
     @model_validator(mode="after")
@@ -307,7 +307,7 @@ class Measurement(Document):
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         if self.max_chunks is not None and self.chunk_s is None:
-            raise ValueError("max_chunks and chunk_s belong together: give both, or neither")
+            raise ValueError("max_chunks needs chunk_s: set chunk_s too, or remove max_chunks")
         return self
 
     @property

@@ -48,7 +48,13 @@ class Timing(Document):
         description="False-alarm probability per receiver: the chance that noise counts as a detection.",
     )
     time_sigma_ns: float | None = Field(
-        None, ge=0, allow_inf_nan=False, description="Default clock sigma. If null, each receiver must specify one."
+        None,
+        ge=0,
+        allow_inf_nan=False,
+        description=(
+            "Standard deviation of the clock error, in nanoseconds, for receivers that state none. If null, each "
+            "receiver must state one."
+        ),
     )
 
     @model_validator(mode="after")

@@ -185,7 +185,7 @@ class Overview:
         if self._tracks:
             legend += ", ■&nbsp;end of a track"
         if len(symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
-            legend += ". Fixes with warnings are pale"
+            legend += ". Fixes that failed a quality check are pale"
         figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' if self._is_monitor else ''}")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
             figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "Only the fixes are shown."))

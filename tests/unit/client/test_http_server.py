@@ -20,6 +20,6 @@ def test_port_in_use_raises_port_unavailable() -> None:
     """The error for a port that is in use suggests `--port 0`."""
     with (
         listening("127.0.0.1", 0) as first,
-        pytest.raises(PortUnavailable, match="choose another port, or give --port 0 for any free one"),
+        pytest.raises(PortUnavailable, match="check --host, or choose another port"),
     ):
         listening(*first.getsockname()).__enter__()

@@ -162,7 +162,7 @@ def test_sky_wave_ellipse_keeps_its_coverage_when_reflection_heights_vary():
     assert np.median([fix.ellipse.semi_major_m for _, fix in found]) < 400e3
 
 
-@pytest.mark.parametrize(("pulse", "words"), [(1.0, "too short to correlate"), (0.0, "the transmitter was on")])
+@pytest.mark.parametrize(("pulse", "words"), [(1.0, "too short for correlation"), (0.0, "the transmitter was on")])
 def test_strong_short_pulse_is_rejected_as_too_short_to_correlate(pulse, words):
     """A pulse that is too short to correlate gives a different error message than pure noise."""
     made = simulate(Situation(receivers=4, hearing=0, snr_db=40, duration_s=0.2), np.random.default_rng(0))

@@ -182,7 +182,7 @@ def test_the_warning_names_the_receiver_that_makes_a_job_unfamiliar():
     noise = job[0], np.random.default_rng(0).normal(0, 20, len(job[1])).astype(np.int8).tobytes()
     sound, one, every = (json.loads(a.outcome.body) for a in answers("network", [job, with_fault(job, "noise"), noise]))
     assert "unfamiliar" not in sound["flags"]
-    assert f"; {NAME} stands out (without it: " in one["warnings"][0]["detail"]
+    assert f"; {NAME} stands out (without this receiver, the score is " in one["warnings"][0]["detail"]
     assert (every["warnings"][0]["code"], "stands out" in every["warnings"][0]["detail"]) == ("unfamiliar", False)
 
 

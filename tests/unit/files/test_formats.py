@@ -340,7 +340,7 @@ def test_auxi_chunk_and_file_name_metadata_are_combined(
     content = riff(fmt(), auxi(hour, int(frequency) % (1 << 32)), chunk(b"data", components("<i2")))
     loaded = load(written(tmp_path / name, content))
     assert (loaded.capture.capture_time, loaded.capture.center_frequency) == (TIME, frequency)
-    assert f"{name}: {frequency:.0f} Hz, the time from {where}" in loaded.notes
+    assert f"{name}: using {frequency:.0f} Hz and the time from {where}" in loaded.notes
 
 
 def test_each_pair_of_wav_channels_is_one_receiver(tmp_path: Path) -> None:
@@ -469,7 +469,7 @@ def test_options_override_values_from_the_file_name(tmp_path: Path) -> None:
     """Values taken from a file name are reported in a note, and explicit options take precedence."""
     path = written(tmp_path / "g001_433.92M_250k.cu8", components("u1"))
     loaded = load(path)
-    assert any("250000 S/s, 433920000 Hz from its name" in note for note in loaded.notes)
+    assert any("using 250000 S/s and 433920000 Hz from its name" in note for note in loaded.notes)
     other = load(path, ReadOptions(sample_rate=1e6, center_frequency=1e8))
     assert (other.capture.sample_rate, other.capture.center_frequency) == (1e6, 1e8)
     assert not any("from its name" in note and "Hz" in note for note in other.notes)
@@ -490,7 +490,7 @@ def test_each_recording_in_a_sigmf_archive_is_a_capture(tmp_path: Path) -> None:
         file.addfile(extra, io.BytesIO(b""))
     loaded = load(path, ReadOptions(capture=1))
     assert loaded.capture.length == LENGTH
-    assert any("all.sigmf-collection: ignored" in note for note in load(path).notes)
+    assert any("all.sigmf-collection is ignored" in note for note in load(path).notes)
     with tarfile.open(path, "w:gz") as file:
         file.add(meta, meta.name)
     with pytest.raises(CaptureError, match=r"two\.sigmf: not a SigMF archive"):

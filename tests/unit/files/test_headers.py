@@ -168,7 +168,7 @@ def test_sdr_console_xml_metadata_is_read(tmp_path, time):
 @pytest.mark.parametrize("at", [0, 9000])
 @pytest.mark.parametrize(
     ("value", "words"),
-    [(np.nan, "not finite"), (1e25, "absurdly large: the file may hold integers"), (2000, "raw ADC values")],
+    [(np.nan, "not finite"), (1e25, "absurdly large. The file may hold integers"), (2000, "raw ADC values")],
 )
 def test_implausible_sample_values_give_exactly_one_note(tmp_path, suffix, at, value, words):
     """The note gives the likely cause of a NaN or huge value, wherever in the file it occurs."""

@@ -77,7 +77,7 @@ def test_receiver_that_does_not_use_utc_is_reported_even_if_a_fix_is_possible(tm
 @pytest.mark.parametrize("edges", [(76.5, 78.5), (0.0765, 0.0785), (76.5, 78_500.0)])
 def test_band_without_a_unit_prefix_is_rejected(tmp_path, edges):
     """The error shows the band with the k or M prefix that was probably meant."""
-    with pytest.raises(CaptureError, match=r"looks like a missing unit: write \(76500, 78500\)"):
+    with pytest.raises(CaptureError, match=r"would be read as hertz: write \(76500, 78500\)"):
         load(sigmf(tmp_path, "a"), ReadOptions(band_hz=edges))
 
 

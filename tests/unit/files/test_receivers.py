@@ -57,7 +57,7 @@ def test_common_csv_dialects_give_the_same_receivers(tmp_path: Path, text: str |
 
 def test_unnamed_column_is_not_blamed_on_decimal_commas(tmp_path: Path) -> None:
     """Numbers with a point have no decimal comma, so the advice is about the header."""
-    with pytest.raises(CaptureError, match="4 cells for 3 columns, so name every column in the header"):
+    with pytest.raises(CaptureError, match="4 cells for 3 columns, so either a column name is missing in the header"):
         read(tmp_path / "rx.csv", "name,latitude,longitude\nTorino,45.044,7.672,250\n")
 
 

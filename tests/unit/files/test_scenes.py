@@ -163,7 +163,7 @@ def test_files_with_a_gap_are_not_joined(tmp_path):
     assert scene(files).capture.length == 3000
     files += [sigmf(tmp_path, f"{name}_c", 3600 * 10**9, 1000) for name in NAMES]
     assert [loaded.capture.length for loaded in load_scenes(files, LISTED)] == [3000, 1000]
-    with pytest.raises(CaptureError, match=r"both belong to the receiver Torino, .* overlap in time"):
+    with pytest.raises(CaptureError, match=r"both refer to the receiver Torino, .* overlap in time"):
         scene([*files, sigmf(tmp_path, "Torino_copy")])
 
 
@@ -280,7 +280,7 @@ def test_transmitter_options_override_the_file_annotation(tmp_path, given, state
         ({"band": "145M:146M"}, "was not recorded: the recording covers ±6000 Hz around 77500 Hz"),
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
-        ({"height": "1km", "propagation": "ground"}, "--height applies to line_of_sight"),
+        ({"height": "1km", "propagation": "ground"}, "--height applies only if the propagation is"),
         ({"height": "1km", "propagation": "sky"}, "--height is the reflection height, which must be at least 50 km"),
         ({"height": "300km"}, "--height may be at most 100 km; .* set the propagation to `sky`"),
     ],

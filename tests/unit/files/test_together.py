@@ -108,7 +108,7 @@ def test_incomplete_group_is_reported_and_kept_until_more_files_arrive(watched, 
     """A group with too few files is kept, so a slow upload does not lose the scene."""
     watched.write(NAMES[:2])
     assert watched.after() + watched.after(WAIT_S) + watched.after(WAIT_S) == []
-    assert caplog.text.count("only 2 receiver(s) have delivered") == 1
+    assert caplog.text.count("only 2 receiver(s) delivered") == 1
     watched.write(NAMES[2:])
     assert watched.after() == [sorted(NAMES)]
 
@@ -213,8 +213,8 @@ def test_restarted_watcher_waits_for_all_files_of_a_group_recorded_in_the_journa
         away.rename(late)
         assert watched.after() == [sorted(NAMES)]
         assert watched.after(WAIT_S) == []
-        assert "already located" not in caplog.text
+        assert "already used in an earlier run" not in caplog.text
         late.unlink()
         watched.start(journal=journal)
         assert watched.after() + watched.after(WAIT_S) == []
-        assert caplog.text.count("already located") == 1
+        assert caplog.text.count("already used in an earlier run") == 1

@@ -67,7 +67,7 @@ def test_clock_error_too_large_for_a_float_is_rejected():
     """A clock offset as large as a Unix timestamp is rejected, because a float would round it to 256 ns steps."""
     job = document(UNIX_NS, 5, UNIX_NS)
     job["receivers"][1]["time_error_ns"] = -UNIX_NS
-    with pytest.raises(MalformedMetadata, match="subtract it from arrival_ns"):
+    with pytest.raises(MalformedMetadata, match="subtract this clock error from arrival_ns"):
         read_json(json.dumps(job).encode())
 
 

@@ -103,7 +103,7 @@ def test_job_with_a_single_window_is_a_batch_job():
         (sigmf(**{"core:datatype": "rf32_le"}), b"", UnsupportedDatatype, "real-valued"),
         (sigmf(**{"core:datatype": "cf16_le"}), b"", UnsupportedDatatype, "unknown"),
         (sigmf(), b"", MalformedIq, "the body has 0 bytes"),
-        (sigmf(), b"x" * 7, MalformedIq, "a multiple of 8 bytes"),
+        (sigmf(), b"x" * 7, MalformedIq, "a non-zero multiple of 8 bytes"),
         (sigmf(2), b"x" * 24, MalformedIq, "2 channel"),
         (
             sigmf(**{"heimdall:samples": [{"sample_start": 250, "sample_count": 7}]}),

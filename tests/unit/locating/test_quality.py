@@ -131,10 +131,10 @@ def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
 @pytest.mark.parametrize(
     ("check", "start"),
     [
-        (CONSISTENT, "the receivers disagree: the consistency test's p-value is 0, which is below 0.01"),
+        (CONSISTENT, "the receivers disagree: the model's output `confidence` is 0, which is below 0.01"),
         (
             CONSISTENT | {"flag": "poor_geometry"},
-            "poor geometry of the receivers: the output confidence is 0, which is below 0.01",
+            "poor geometry of the receivers: the model's output `confidence` is 0, which is below 0.01",
         ),
         (GEOMETRY | {"value": "gap_deg"}, "poor geometry of the receivers: the azimuthal gap in degrees "),
         (GEOMETRY | {"value": "axis_ratio", "above": 1.3}, "poor geometry of the receivers: the ellipse's axis ratio "),

@@ -176,9 +176,9 @@ def test_graph_that_matches_the_contract_is_accepted(tmp_path, shape):
         (
             LINEAR,
             {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}},
-            "2 numbers per item, but 3 are expected",
+            "2 numbers per item, but must have 3",
         ),
-        (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item, but 1 or 2 are expected"),
+        (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item, but must have 1 or 2"),
     ],
 )
 def test_graph_that_does_not_match_the_contract_is_rejected(tmp_path, shape, changes, message):

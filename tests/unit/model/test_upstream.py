@@ -178,7 +178,7 @@ def test_golden_vectors_catch_any_wrong_measurement_setting(path, value, tmp_pat
     ("changes", "message"),
     [
         ({"measurement": {"chunk_s": 0.2}}, "signal_above_db"),
-        ({"measurement": {"max_chunks": 5, "signal_above_db": 3}}, "give both, or neither"),
+        ({"measurement": {"max_chunks": 5, "signal_above_db": 3}}, "max_chunks needs chunk_s"),
         ({"measurement": {"epsilon": -1, "signal_above_db": 3}}, "greater than or equal to 0"),
         ({"measurement": {"chunk_s": 0, "signal_above_db": 3}}, "greater than 0"),
         ({"measurement": {"epsilom": 1e-12}}, "Extra inputs"),

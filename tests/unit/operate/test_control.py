@@ -130,7 +130,7 @@ async def test_command_from_an_unauthorised_user_is_rejected(desk, user):
     """Without a validated and allowed user nothing is done, and the reply gives the reason."""
     reply = await desk.send(RELOAD, user_id=user)
     assert not reply.ok
-    assert "may not command" in reply.detail
+    assert ("may not command" in reply.detail) == bool(user)
     assert ("lacks the AMQP property user_id" in reply.detail) == (not user)
     assert desk.reloads == []
     assert desk.count("refused") == 1

@@ -100,7 +100,9 @@ def test_a_canary_that_is_far_off_at_a_tenth_of_the_places_is_rolled_back_within
     reasons = [world.verdict(seed, 300, is_lost_at_times=True) for seed in range(20)]
     assert None not in reasons
     assert any(
-        re.fullmatch(r"the ground truth was far outside its ellipse in \d+ of \d+ fixes \(production: 0\)", text)
+        re.fullmatch(
+            r"the ground truth was far outside this version's ellipse in \d+ of \d+ fixes \(production: 0\)", text
+        )
         for text in reasons
     )
 

@@ -28,8 +28,11 @@ def changed(**changes):
     [
         ({"receivers": {"slots": SLOTS[1:]}}, "any of the receivers rx0 (it knows rx1, rx2)"),
         ({"receivers": {"slots": SLOTS, "min_present": 3}}, "fewer than 3 receivers"),
-        ({"receivers": {"slots": [SLOTS[2] | {"id": "rx0"}, *SLOTS[1:]]}}, "receiver rx0, which it expects 19"),
-        ({"area": [100, 10, 101, 11]}, "500 km from its changed area"),
+        (
+            {"receivers": {"slots": [SLOTS[2] | {"id": "rx0"}, *SLOTS[1:]]}},
+            "receiver rx0, whose position in the new contract differs by 19",
+        ),
+        ({"area": [100, 10, 101, 11]}, "500 km outside the new contract's area"),
         ({"sample_rate": 96_000}, "48000 Hz (it needs 96000 Hz)"),
         ({"min_samples": 513}, "below 513 samples per receiver (production: 512)"),
         ({"level": "dbm"}, "without full_scale_dbm"),

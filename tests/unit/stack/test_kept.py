@@ -98,7 +98,7 @@ def test_queues_orphaned_by_an_earlier_release_can_be_recovered(tmp_path):
     vanished, last = first_format(tmp_path, "4.2.5"), first_format(tmp_path, "4.2.5", "ffffffffffff")
     os.utime(vanished / "rabbitmq.log", (0, 0))
     letter, said = started(tmp_path, "4.2.5")
-    assert (letter, f"move {last} aside" in said) == (last.name, True)
+    assert (letter, f"rename the folder {last}" in said) == (last.name, True)
     last.rename(last.with_suffix(".aside"))
     assert started(tmp_path, "4.2.5") == (HASH, "")
 

@@ -92,13 +92,15 @@ def test_error_for_a_process_that_exits_early_includes_its_log(tmp_path: Path) -
     """The error has the exit code and the log."""
     process = python(tmp_path, "print('no disk left'); raise SystemExit(3)")
     process.start()
-    with pytest.raises(StartFailed, match=r"ended with code 3 before readiness\n(.|\n)*no disk left"):
+    with pytest.raises(
+        StartFailed, match=r"ended with code 3 while Heimdall waited for readiness\n(.|\n)*no disk left"
+    ):
         process.wait_ready(lambda: False, 120, "readiness")
 
 
 def test_waiting_for_readiness_times_out(sleeper: OwnedProcess) -> None:
     """A process that never becomes ready is an error after the time limit."""
-    with pytest.raises(StartFailed, match=r"no readiness within 0\.2 s"):
+    with pytest.raises(StartFailed, match=r"timed out after 0\.2 s while waiting for readiness"):
         sleeper.wait_ready(lambda: False, 0.2, "readiness")
 
 

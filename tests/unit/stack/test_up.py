@@ -127,7 +127,7 @@ def test_dead_server_is_restarted_once_and_alarms_are_reported(tmp_path):
     assert told == [
         "Redis has stopped, and is being restarted",
         "Redis is running again",
-        "RabbitMQ's disk alarm is on, so it accepts no jobs until more disk space is free",
+        "RabbitMQ's disk alarm is on, so RabbitMQ accepts no jobs until more disk space is free",
         "RabbitMQ's disk alarm is over",
     ]
     with pytest.raises(LocalStackError, match="Redis has stopped twice"):

@@ -68,7 +68,10 @@ def test_only_recording_windows_outside_the_clock_calibration_period_fail():
     late = TABLE.read_text().replace("00Z,2026-01-01T12:00:00.45Z", "00.3Z,2026-01-01T12:00:01Z")
     TABLE.write_text(late)
     rows, ran = locate("--all", *FILES)
-    assert (rows, "emissions are left out; the first because the calibration of" in ran.stderr) == ([], True)
+    assert (rows, "emissions are left out; the first was left out because the calibration of" in ran.stderr) == (
+        [],
+        True,
+    )
     assert "warning: emissions left out: " in ran.stderr
 
 

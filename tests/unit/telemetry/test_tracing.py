@@ -59,4 +59,5 @@ def test_missing_tracing_extra_logs_an_install_hint(monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://{NOBODY}")
     with capture_logs() as log:
         tracing.configure("w", "heimdall.inference")
-    assert [(line["event"], line["remedy"]) for line in log] == [("tracing.unavailable", 'pip install ".[tracing]"')]
+    remedy = 'in Heimdall\'s folder, run pip install ".[tracing]"'
+    assert [(line["event"], line["remedy"]) for line in log] == [("tracing.unavailable", remedy)]

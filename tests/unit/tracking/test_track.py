@@ -180,7 +180,7 @@ def test_track_update_accepts_a_localization_result():
     """Passing a result is equivalent to passing its time, position and covariance."""
     fix = result("job", capture_time="1970-01-01T00:00:07Z")
     assert Track().update(fix) == Track().update(7, fix.position.latitude, fix.position.longitude, fix.covariance_m2)
-    with pytest.raises(TypeError, match="takes a result, or time_s"):
+    with pytest.raises(TypeError, match="takes either a result, or all four of time_s"):
         Track().update(7)
 
 

@@ -179,7 +179,7 @@ def test_the_extension_is_compatible_within_its_major_version(version, taken):
     if taken:
         SigmfMetadata.model_validate(document)
     else:
-        assert "extension heimdall must have the version" in refusal(document)
+        assert "extension heimdall must have the same major version" in refusal(document)
 
 
 @pytest.mark.parametrize(

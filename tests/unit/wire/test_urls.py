@@ -53,8 +53,8 @@ def test_sentinel_and_cluster_urls_have_their_own_default_ports():
     ("url", "message"),
     [
         ("redis://u:c4nary@a:1,b:2/0", "has several hosts"),
-        ("redis+sentinel://u:c4nary@a,b", "must name the Sentinels' service"),
-        ("redis+sentinel://u:c4nary@a,b/0", "must name the Sentinels' service"),
+        ("redis+sentinel://u:c4nary@a,b", "must give the Sentinel service name"),
+        ("redis+sentinel://u:c4nary@a,b/0", "must give the Sentinel service name"),
         ("redis+sentinel://u:c4nary@a/store/x", "database number"),
         ("redis+sentinel://a/store?sentinel_password=x#c4nary", "percent-encoded"),
         ("redis+sentinel://a/store?sentinel_pasword=c4nary", "sentinel_pasword"),

@@ -163,8 +163,8 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
         await change_registry(status, partial(order.promotion.commit, choice, before), watch)
     else:
         raise NoWorkers(
-            f"{status.silence}, so version {choice.version} cannot be validated, and it has never served before. "
-            "Nothing was changed; start a worker first"
+            f"{status.silence}. Version {choice.version} has never served before, so a running worker must validate "
+            "it. Nothing was changed; start a worker first"
         )
     return status
 
@@ -237,7 +237,7 @@ class _Steps:
         except HeimdallError as failure:
             raise Unavailable(
                 f"{reason}, and restoring the registry failed ({failure}). Check the alias `{PRODUCTION}`; before "
-                f"this command, its version was {self.choice.left or 'none'}"
+                f"this command, it pointed to version {self.choice.left or 'none'}"
             ) from failure
 
 

@@ -32,7 +32,9 @@ def _matching(pattern: str, demand: str) -> Callable[[str | None], str | None]:
 check_version = _matching(
     "[1-9][0-9]{0,11}", "give the version's number in the registry, such as 7, not a URL or a path"
 )
-_instance = _matching("(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name may contain only letters, digits and _ . -")
+_instance = _matching(
+    "(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name must not be `all`, and may contain only letters, digits and _ . -"
+)
 _name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
 
 
@@ -67,10 +69,14 @@ ExpectChange = Annotated[
         "The canary is meant to give different fixes, so do not withdraw it for disagreeing with production.",
     ),
 ]
-Off = Annotated[bool, option("--off", "Stop it.")]
+Off = Annotated[bool, option("--off", "Stop the canary or the shadow.")]
 Report = Annotated[bool, option("--report", "Print statistics on the jobs that were answered during the promotion.")]
 Reason = Annotated[
-    str, option("--reason TEXT", "Why you do this. It is recorded in the registry, with your user name.")
+    str,
+    option(
+        "--reason TEXT",
+        "The reason for the change. It is recorded in the registry with your user name, unless you give --instance.",
+    ),
 ]
 Instance = Annotated[
     str | None,
@@ -92,7 +98,7 @@ Name = Annotated[
     _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
 ]
 Timeout = Annotated[
-    float, option("--timeout SECONDS", "How long to wait for all workers to apply the change, in seconds.", min=0.1)
+    float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", min=0.1)
 ]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 

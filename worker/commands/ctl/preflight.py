@@ -101,5 +101,5 @@ def _contract(folder: Path, record: VersionRecord) -> ModelContract:
         metadata = onnx.load(folder / MODEL_NAME, load_external_data=False).metadata_props
         text = next((entry.value.encode() for entry in metadata if entry.key == METADATA_KEY), b"")
     if not text:
-        raise ModelRejected(f"version {record.version} has none")
+        raise ModelRejected(f"version {record.version} has no contract")
     return ModelContract.model_validate(parse_contract(text))

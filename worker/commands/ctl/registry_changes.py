@@ -229,8 +229,8 @@ class Rollouts(UndoableRegistry):
         if previous in sound:
             return previous
         raise ModelRejected(
-            f"there is no earlier version to return to, because only version {left} has served without failing: "
-            "choose one with `heimdall ctl promote VERSION`"
+            f"no version other than {left} is known to have served without failing: name the version to return to "
+            "with `heimdall ctl promote VERSION`"
         )
 
     @_changing

@@ -43,7 +43,10 @@ class OrderStatus:
         who = f"worker {self.order.instance}" if self.order.instance else None
         if self.other_models:
             served = ", ".join(sorted(self.other_models))
-            return f"{who or 'every worker'} serves the model {served}, not {self.order.model}: correct --name"
+            return (
+                f"{who or 'every worker'} serves the model {served}, not {self.order.model}: give the right model "
+                "with --name"
+            )
         return f"{who} does not answer" if who else "no worker answers"
 
     @property

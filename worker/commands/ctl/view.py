@@ -86,14 +86,16 @@ def _table(status: OrderStatus, *, ended: bool) -> Table:
 def _verdict(status: OrderStatus) -> Text:
     title, number = status.order.title, len(status.replies)
     if status.stopped:
-        why = "refused" if status.refused else "not proven"
-        return Text(f"{title}: {why}, nothing was changed; see {', '.join(sorted(status.complaints))}", "bold red")
+        why = "refused" if status.refused else "not validated"
+        return Text(
+            f"{title}: {why}, nothing was changed; see the rows of {', '.join(sorted(status.complaints))}", "bold red"
+        )
     if status.reverted is not None:
-        return Text(f"{title}: not all workers serve it, so the registry was restored", "bold red")
+        return Text(f"{title}: not all workers switched to the version, so the registry was restored", "bold red")
     if not status.called:
-        rest = "; workers that start follow the registry" if status.change else ""
+        rest = "; workers will apply the change when they start" if status.change else ""
         return Text(f"{title}: {status.silence}{rest}", "red")
     if status.agreed:
         return Text(f"{title}: {number} of {number} workers agree", "green")
     names = sorted({*status.complaints, *status.missing})
-    return Text(f"{title}: workers disagree; see {', '.join(names)}", "bold red")
+    return Text(f"{title}: workers disagree; see the rows of {', '.join(names)}", "bold red")

@@ -63,7 +63,7 @@ class Explanation:
         if self.undecided:
             return "undecided: the job passes all steps that need no model"
         if self.died is not None:
-            finding = f"the model {self.died}, in the step {step}"
+            finding = f"fails in the step `{step}`, where the model {self.died}"
         elif self.code is not None:
             finding = f"fails in the step `{step}` with {self.code}"
         else:
@@ -146,7 +146,7 @@ def _notes(letter: Letter, record: VersionRecord | None) -> list[str]:
             "in production"
         )
     elif record is not None and record.version != letter.model_version:
-        notes.append(f"it failed on version {letter.model_version}")
+        notes.append(f"the job originally failed on version {letter.model_version}")
     digest = letter.diagnostics.get("model-digest")
     if record is not None and digest and record.version == letter.model_version and record.digest != digest:
         notes.append(
@@ -154,9 +154,7 @@ def _notes(letter: Letter, record: VersionRecord | None) -> list[str]:
             f"{record.digest}"
         )
     if letter.batch_job_ids:
-        notes.append(
-            f"the job failed in a batch with {len(letter.batch_job_ids)} other jobs, but is run by itself here"
-        )
+        notes.append("the job failed in a batch with other jobs, but is run by itself here")
     return notes
 
 

@@ -244,7 +244,7 @@ def _first_death(headers: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def _broker_reason(death: Mapping[str, Any]) -> str:
     death_reason = str(_text(death.get("reason", "")))
-    return _BROKER_REASONS.get(death_reason, "not recorded") + (
+    return _BROKER_REASONS.get(death_reason, "the letter does not say why") + (
         f" ({_text(death['queue'])})" if "queue" in death else ""
     )
 

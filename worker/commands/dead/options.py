@@ -22,7 +22,7 @@ from worker.commands.dead.letter import Selection, since
 DEFAULT_REDIS_URL: Final = "redis://127.0.0.1:6379/0"
 DEFAULT_LIMIT: Final = 10_000
 
-_which = panel("Which letters")
+_which = panel("Which dead letters")
 _LOOK_AGAIN_S: Final = 0.05
 
 
@@ -30,7 +30,7 @@ Job = Annotated[str, typer.Argument(metavar="JOB", help="Job id.")]
 Jobs = Annotated[list[str] | None, typer.Argument(metavar="JOB", help="Job ids.")]
 Codes = Annotated[
     list[str] | None,
-    _which("--code CODE", "Error code; repeatable."),
+    _which("--code CODE", "Select the dead letters with this error code. Repeatable."),
 ]
 Since = Annotated[
     str | None,
@@ -39,7 +39,7 @@ Since = Annotated[
         "Only jobs that failed since this time: an age (90s, 30m, 2h, 7d), or a time such as 2026-01-01T12:00:00Z.",
     ),
 ]
-All = Annotated[bool, _which("--all", "Every letter.")]
+All = Annotated[bool, _which("--all", "All dead letters.")]
 Limit = Annotated[int, _which("--limit N", "Use at most this many dead letters, starting with the oldest.", min=1)]
 RedisUrl = Annotated[
     str, option("--redis-url URL", "URL of the Redis that holds the stored outcomes.", envvar="HEIMDALL_REDIS_URL")
@@ -75,8 +75,8 @@ def deliberate(selected: Selection, *, everything: bool) -> Selection:
     """Return the selection after checking that the user gave either a filter or --all, but not both."""
     if selected.everything != everything:
         raise typer.BadParameter(
-            "say which dead letters you mean: give job ids, --code or --since to select some, or only --all for all "
-            "of them"
+            "say which dead letters you mean: either select some with job ids, --code or --since, or give --all by "
+            "itself"
         )
     return selected
 

@@ -65,7 +65,7 @@ class Rerun:
             "envelope", self._check_envelope, lambda _: f"{self.order['content_type']}, {len(self.body)} bytes"
         )
         recording = self._step("metadata", self._read, _describe_recording)
-        version = self._step("model", self._load, lambda v: f"version {v.label}, {v.digest}, proven")
+        version = self._step("model", self._load, lambda v: f"version {v.label}, {v.digest}, validated")
         self._step(
             "admission", lambda: version.model.admission.check(recording), lambda _: "the model accepts this recording"
         )
@@ -158,7 +158,7 @@ def _describe_recording(recording: JobDataset) -> str:
     datatype = recording.datatype.name if recording.datatype else "numbers as JSON"
     count = len(recording.ranges)
     return f"{datatype}, {recording.channels} receivers, {recording.ranges[0][1]} samples each, {rate}" + (
-        f"; {count} samples to locate" if recording.batch else ""
+        f"; {count} windows to locate" if recording.batch else ""
     )
 
 

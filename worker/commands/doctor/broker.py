@@ -183,7 +183,7 @@ def _release(connection: StreamConnection, settings: Settings) -> Finding:
     if not older(version, _SMALLER_MESSAGES) and settings.max_body_bytes > _MESSAGE_BYTES:
         return BROKER.note(
             "connection",
-            f"{found}; its messages are limited to {_MESSAGE_BYTES} bytes by default",
+            f"{found}; this version limits messages to {_MESSAGE_BYTES} bytes by default",
             f"raise RabbitMQ's max_message_size to {settings.max_body_bytes}, or lower HEIMDALL_MAX_BODY_BYTES",
         )
     missing = missing_priorities(version)
@@ -237,8 +237,8 @@ def _judged(instance: str, counts: Mapping[str, int]) -> Finding:
         return NAME.wrong(_SAME_NAME, f"{answers} workers have the name {instance}", remedy)
     if answers == 1:
         remedy = (
-            "if that is the worker you are checking, no action is needed; otherwise, give each worker its own "
-            "HEIMDALL_INSTANCE"
+            "if the running worker is the one that you are checking, no action is needed; otherwise, give each worker "
+            "its own HEIMDALL_INSTANCE"
         )
         return NAME.note(_SAME_NAME, f"a worker named {instance} is already running", remedy)
     return NAME.well(_SAME_NAME, f"no running worker has the name {instance}")

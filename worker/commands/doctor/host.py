@@ -91,7 +91,7 @@ def _kernels() -> Finding:
     if kernels.fallback_reason:
         return HOST.note(
             "kernels",
-            f"numpy is used, which doubles the built-in model's CPU time, because {kernels.fallback_reason}",
+            f"numpy is used because {kernels.fallback_reason}; this doubles the built-in model's CPU time",
             remedy,
         )
     return HOST.well(
@@ -134,7 +134,7 @@ def _memory(settings: Settings, limit: int) -> Finding:
     processes = wanted_processes(settings)
     budget = f"the memory budget is {settings.memory_budget_bytes} bytes for each of {processes} process(es)"
     if processes * settings.memory_budget_bytes + BASE_BYTES > limit:
-        found = f"{limit} bytes are available; {budget}, and the worker itself needs another {BASE_BYTES}"
+        found = f"{limit} bytes are available; {budget}, and the worker itself needs another {BASE_BYTES} bytes"
         return HOST.wrong("memory", found, "lower HEIMDALL_MEMORY_BUDGET_BYTES, or give the worker more memory")
     return HOST.well("memory", f"{limit} bytes; {budget}")
 
@@ -164,7 +164,7 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             yield HOST.note(
                 what,
                 f"{folder}: {free} bytes are free",
-                "free disk space, because this folder caches whole model versions",
+                "free disk space, because whole model versions are written to this folder",
             )
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
@@ -209,12 +209,14 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
     try:
         url = traces_url(environment)
     except ValueError as error:
-        yield HOST.wrong("traces", str(error), "correct or unset it")
+        yield HOST.wrong("traces", str(error), "correct or unset that variable")
         return
     if url is None:
         return
     if not _installed("opentelemetry-exporter-otlp-proto-http"):
-        yield HOST.wrong("traces", "OpenTelemetry is not installed", 'pip install ".[tracing]"')
+        yield HOST.wrong(
+            "traces", "OpenTelemetry is not installed", 'in Heimdall\'s folder, run pip install ".[tracing]"'
+        )
         return
     try:
         async with (
@@ -247,11 +249,11 @@ def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
     try:
         with stores.check(url, _NOBODY).opened(url):
             return CLAIMS.well(prefix)
-    except ClaimMissing:
+    except ClaimMissing as error:
         folder = prefix.partition(USER)[0].removeprefix("file://")
         if prefix.startswith("file://") and not os.access(folder, os.R_OK | os.X_OK):
             return CLAIMS.wrong(prefix, "not a readable folder", "create it, and give the worker's user read access")
-        return CLAIMS.well(prefix, "the store can be read")
+        return CLAIMS.well(prefix, f"the store answers a request for a made-up dataset: {error}")
     except JobError as error:
         return CLAIMS.wrong(
             prefix, str(error), "check the store's address, and give the worker credentials with read access"

@@ -62,11 +62,13 @@ def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
         )
     members = queue.get("members")
     if not members:
-        return _BROKER.note(what, "the management API does not list them yet", "try again in a few seconds")
+        return _BROKER.note(
+            what, "the management API does not list the queue's members yet", "try again in a few seconds"
+        )
     if len(members) < _SURVIVING:
         found = (
-            f"the queue has members on only {len(members)} of {nodes} nodes ({', '.join(members)}), so it becomes "
-            "unavailable if one of them fails"
+            f"the queue has only {len(members)} member(s) ({', '.join(members)}) in a cluster of {nodes} nodes, so it "
+            "becomes unavailable if a member fails"
         )
         return _BROKER.wrong(
             what,

@@ -79,7 +79,7 @@ async def examine_store(settings: Settings) -> Findings:
             )
             yield STORE.note("restart", found, "use the rules in deploy/redis/users.acl, and restart Redis")
     except FAILURES as error:
-        yield _refused("connection", store.explain(error), "check that every primary runs")
+        yield _refused("connection", store.explain(error), "check that every Redis primary is running")
     finally:
         await store.close()
 
@@ -222,7 +222,11 @@ async def _replicas(store: StoreConnection) -> Findings:
     if store.commands.kind == "single":
         if any(counts):
             found = "this Redis has replicas, but the URL names one server, so the worker cannot follow a failover"
-            yield STORE.note("replicas", found, "use a redis+sentinel:// URL, unless this address follows the primary")
+            yield STORE.note(
+                "replicas",
+                found,
+                "use a redis+sentinel:// URL, unless this address always leads to the current primary",
+            )
     elif 0 in counts:
         found = f"primaries without a replica: {counts.count(0)} of {len(counts)}"
         yield STORE.note(

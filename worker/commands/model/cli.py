@@ -149,7 +149,9 @@ def init(  # noqa: PLR0913 - a command's options
     *,
     preset: Annotated[
         Preset | None,
-        option("--preset librosa|torchaudio", "Training used this library's default mel spectrogram, in dB."),
+        option(
+            "--preset librosa|torchaudio", "The library whose default mel spectrogram, in dB, was used in training."
+        ),
     ] = None,
     recording: Annotated[
         Path | None,
@@ -299,7 +301,8 @@ def quantize(  # noqa: PLR0913 - a command's options
         bool,
         option(
             "--force",
-            "Write the model even if it is no faster, if it shifts the fixes too far, or if the output file exists.",
+            "Write the model even if it is no faster, shifts the fixes too far or loses some. Replace an existing "
+            "file.",
         ),
     ] = False,
     json: Annotated[bool, option("--json", "Print the comparison as one line of JSON.")] = False,
@@ -333,7 +336,7 @@ def solver(
     stdout(soft_wrap=True).print(f"written: {file}")
 
 
-@app.command(epilog="Exit codes: 0 it is up to date; 2 it cannot be migrated.")
+@app.command(epilog="Exit codes: 0 the registry is up to date; 2 the registry cannot be migrated.")
 def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
     """Migrate the registry database to the installed MLflow. Older MLflow versions can then no longer read it."""
     with _errors():

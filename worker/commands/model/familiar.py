@@ -84,8 +84,8 @@ def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:
         min(first, second, key=len).extend(jobs)
     if first and not second:
         raise ValueError(
-            "give at least two recordings, because the threshold must be measured on recordings that the statistics "
-            "did not use"
+            "give at least two recordings, because some are needed to fit the statistics, and others to set the "
+            "threshold"
         )
     return np.array(first).reshape(-1, len(STATISTICS)), np.array(second).reshape(-1, len(STATISTICS))
 

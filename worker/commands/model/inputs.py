@@ -26,7 +26,7 @@ from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 
-_FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/RUN/PATH or models:/m-ID"
+_FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or, for a logged model, runs:/RUN/PATH or models:/m-ID"
 _LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
 _REFERENCE: Final = re.compile(r"models:/+(?P<name>[A-Za-z0-9_.-]{1,64})(?:@(?P<alias>[\w.-]+)|/(?P<version>[0-9]+))")
 Document = dict[str, Any]

@@ -32,7 +32,8 @@ Contract = Annotated[
     Path | None,
     option(
         "--contract FILE",
-        "The model's contract file. Default: the contract embedded in the model, or contract.json beside it.",
+        "The model's contract file. Default: the contract embedded in the model, or else contract.json beside it. For "
+        "a file named model.onnx, contract.json takes precedence.",
     ),
 ]
 Recordings = Annotated[
@@ -80,7 +81,7 @@ def check_output(output: Path, *, force: bool) -> None:
 class Target:
     """Where to write a contract."""
 
-    output: Annotated[Path | None, option("-o --output FILE", "Default: standard output.")] = None
+    output: Annotated[Path | None, option("-o --output FILE", "The file to write. Default: standard output.")] = None
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False
 
     def check(self) -> None:

@@ -156,19 +156,19 @@ def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:
 
 
 def _next(wanted: Registration, version: str) -> str:
+    # Without --name, the commands would address the default model.
+    name = "" if wanted.name == DEFAULT_NAME else f" --name {wanted.name}"
     if wanted.alias is None:
-        # Without --name, the command would promote a version of the default model.
-        name = "" if wanted.name == DEFAULT_NAME else f" --name {wanted.name}"
         return (
             f"It has no alias, so workers do not use it yet. To serve it, run `heimdall ctl promote {version}{name}`. "
             f"To try it beside production first, run `heimdall ctl canary {version} --weight 10{name}`."
         )
     role = {
         "production": "so it will answer all jobs",
-        "canary": "so it will answer a share of the sessions, which its tag heimdall.canary_weight sets",
+        "canary": f"but it answers no jobs until you run `heimdall ctl canary {version} --weight PERCENT{name}`",
         "shadow": "so it will run beside production, for comparison only",
     }[wanted.alias]
     return (
         f"The alias {wanted.alias} points to this version, {role}. To make the workers load it now, run `heimdall ctl "
-        "reload`."
+        f"reload{name}`."
     )

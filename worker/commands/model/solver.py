@@ -72,9 +72,15 @@ class SolverOptions:
         PropagationChoice | None, _transmitter("--propagation ground|sky|line_of_sight", "How the signal travels.")
     ] = None
     height_m: Annotated[
-        float | None, _transmitter("--height-m METRES", "The transmitter's height above the ellipsoid.")
+        float | None,
+        _transmitter(
+            "--height-m METRES",
+            "The transmitter's height above the ellipsoid. With --propagation sky, the reflection height.",
+        ),
     ] = None
-    height_sigma_m: Annotated[float | None, _transmitter("--height-sigma-m METRES", "Its 1 sigma.")] = None
+    height_sigma_m: Annotated[
+        float | None, _transmitter("--height-sigma-m METRES", "Standard deviation of --height-m.")
+    ] = None
 
     def write(self, file: Path) -> None:
         """Write the model with its contract and golden vectors.

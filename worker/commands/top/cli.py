@@ -48,8 +48,9 @@ app = typer.Typer(name="top", pretty_exceptions_show_locals=False)
     subcommand_metavar="",
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=(
-        "Exit codes: 0 done; 1 with --once, no worker answered, or a given URL did not; 2 wrong argument; 3 the "
-        "broker does not answer. Example: heimdall top --worker http://127.0.0.1:8080"
+        "Exit codes: 0 done; 1 (only with --once) no worker answered, or a problem was reported, such as a URL that "
+        "does not answer; 2 wrong argument; 3 the broker does not answer. Example: heimdall top --worker "
+        "http://127.0.0.1:8080"
     ),
 )
 def top(  # noqa: PLR0913 - a command's options

@@ -154,11 +154,11 @@ def _check_place(folder: Path) -> None:
 
 def _left_behind(other: Queues, used: Path, version: str) -> str:
     if series(other.version) == series(version):
-        remedy = f"move {used} aside"
+        remedy = f"rename the folder {used}, and start again"
     else:
         named = "the RabbitMQ that wrote them" if other.version == _UNKNOWN else f"RabbitMQ {other.version}"
         remedy = f"choose the --servers value that provides {named}"
     return (
-        f"{other.folder} holds waiting jobs and dead letters that this RabbitMQ {version} does not use. "
-        f"To get them back, {remedy}. If you do not need them, delete that folder."
+        f"{other.folder} holds waiting jobs and dead letters that this RabbitMQ {version} does not use. To get them "
+        f"back, {remedy}. If you do not need them, delete the folder that holds them."
     )

@@ -75,7 +75,7 @@ async def test_wrong_model_name_reports_the_model_that_workers_serve():
     site = await a_site()
     status = await carry_out(site, Order("info", "info", "typo"), 1.0)  # type: ignore[arg-type]
     assert (status.called, status.other_models, exit_code(status)) == ({}, {NAME}, 3)
-    assert status.silence == f"every worker serves the model {NAME}, not typo: correct --name"
+    assert status.silence == f"every worker serves the model {NAME}, not typo: give the right model with --name"
 
 
 async def test_validation_failure_on_one_worker_blocks_the_promotion():
@@ -215,7 +215,9 @@ async def test_error_names_the_version_to_restore_if_a_promotion_cannot_be_rever
     site = await a_site()
     site.workers.pop()
     site.dies_at = "reload"
-    with pytest.raises(Unavailable, match=f"Check the alias `{PRODUCTION}`; before this command, its version was 1"):
+    with pytest.raises(
+        Unavailable, match=f"Check the alias `{PRODUCTION}`; before this command, it pointed to version 1"
+    ):
         await promoted(site, site.register(bad=False), undo=goes_away)
 
 

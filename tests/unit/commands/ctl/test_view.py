@@ -37,31 +37,31 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
     ("status", "message"),
     [
         (AGREED, ["registry: production is version 2, was 1", "production 2", "promote 2: 2 of 2 workers agree"]),
-        (replace(AGREED, replies={"a": reply("a")}), ["b missing", "no answer", "workers disagree; see b"]),
+        (replace(AGREED, replies={"a": reply("a")}), ["b missing", "no answer", "workers disagree; see the rows of b"]),
         (
             replace(AGREED, replies={"a": reply("a"), "b": reply("b", "1")}),
-            ["serves production 1, not production 2", "workers disagree; see b"],
+            ["serves production 1, not production 2", "workers disagree; see the rows of b"],
         ),
         (
             OrderStatus(ORDER, BOTH, proofs={"a": reply("a", "1"), "b": reply("b", "1", ok=False, detail="no memory")}),
-            ["b no", "no memory", "promote 2: not proven, nothing was changed; see b"],
+            ["b no", "no memory", "promote 2: not validated, nothing was changed; see the rows of b"],
         ),
         (
             OrderStatus(
                 replace(ORDER, change=lambda: CHANGED),
                 {"a": reply("a", ok=False, detail="user 'x' may not command this worker")},
             ),
-            ["may not command this worker", "promote 2: refused, nothing was changed; see a"],
+            ["may not command this worker", "promote 2: refused, nothing was changed; see the rows of a"],
         ),
         (
             replace(AGREED, reverted=Change(("production is version 1 again",), {"production": "1"})),
             ["production is version 1 again", "the registry was restored"],
         ),
-        (OrderStatus(ORDER, change=CHANGED), ["no worker answers; workers that start follow the registry"]),
+        (OrderStatus(ORDER, change=CHANGED), ["no worker answers; workers will apply the change when they start"]),
         (OrderStatus(replace(ORDER, instance="a")), ["worker a does not answer"]),
         (
             OrderStatus(replace(ORDER, model="heimdal"), other_models=frozenset({"heimdall"})),
-            ["every worker serves the model heimdall, not heimdal: correct --name"],
+            ["every worker serves the model heimdall, not heimdal: give the right model with --name"],
         ),
     ],
 )

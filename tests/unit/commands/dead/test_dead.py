@@ -50,7 +50,7 @@ def test_dead_letter_without_headers_is_readable() -> None:
     """Any message in the queue can be listed, shown and dropped."""
     read = letter(headers={})
     assert (read.job_id, read.code, read.failed_at) == (None, "broker:unknown", None)
-    assert json.loads(json.dumps(read.document()))["reason"] == "not recorded"
+    assert json.loads(json.dumps(read.document()))["reason"] == "the letter does not say why"
 
 
 def test_broker_dead_letter_is_described_by_its_x_death_header() -> None:

@@ -134,7 +134,7 @@ def test_model_that_supports_only_small_batches_fails(tmp_path):
     report = report_on(tmp_path, Shape(fails_from_batch=8), max_batch=32)
     finding = next(f for f in report.findings if f.what == "answers")
     assert finding.state is State.WRONG
-    assert "each item runs alone" in finding.cure
+    assert "each item works when it is run alone" in finding.cure
 
 
 def test_model_must_run_at_the_maximum_batch_size(tmp_path):

@@ -240,9 +240,9 @@ def test_leftover_draft_questions_in_a_complete_contract_give_a_warning(tmp_path
         (
             LINEAR,
             {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}},
-            "2 numbers per item, but 3 are expected",
+            "2 numbers per item, but must have 3",
         ),
-        (LINEAR, {"confidence": {"output": "uncertainty"}}, "2 numbers per item, but 1 are expected"),
+        (LINEAR, {"confidence": {"output": "uncertainty"}}, "2 numbers per item, but must have 1"),
         (Shape(position_columns=4), {}, "the output for the position has 4 numbers"),
     ],
 )

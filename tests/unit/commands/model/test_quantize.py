@@ -101,7 +101,7 @@ def test_only_the_trunk_is_quantised(lines, constants, expected):
     ("speed_up", "shift", "words"),
     [
         ({1: 0.9, 32: 1.4}, {}, []),
-        ({1: 1.5, 32: 1.01}, {}, ["not faster"]),
+        ({1: 1.5, 32: 1.01}, {}, ["too little speed"]),
         ({1: 1.5}, {"median_sigmas": 0.21}, ["median shift is 0.21"]),
         ({1: 1.5}, {"lost_fixes": 2}, ["no valid fix for 2"]),
     ],
@@ -162,7 +162,7 @@ def test_result_is_a_complete_model_that_follows_the_recipe(folder, opset):
     """It passes `model check`, and has 7-bit weights per channel, unsigned activations, and its head in float32."""
     write_network("net.onnx", opset=opset)
     ran = heimdall("model quantize net.onnx drives -o fast.onnx")
-    assert "calibrated on 8 items, and compared with the original on 16 other items" in ran.stdout
+    assert "calibrated on 8 items, and compared with the original on 16 items from other recordings" in ran.stdout
     assert "there are few recordings" in ran.stderr
     heimdall("model check fast.onnx --max-batch 4")
     model = onnx.load("fast.onnx")
@@ -217,7 +217,7 @@ def test_reported_figures_are_those_of_evaluate_on_the_held_out_recordings(folde
 
 @pytest.mark.parametrize(
     ("sigma_km", "speed_up", "words"),
-    [(1.0, 0.6, "the quantised model is not faster"), (1e-3, 1.5, "the median shift is")],
+    [(1.0, 0.6, "the quantised model gains too little speed"), (1e-3, 1.5, "the median shift is")],
 )
 def test_nothing_is_written_without_force_if_it_is_slower_or_shifts(folder, monkeypatch, sigma_km, speed_up, words):
     """The report appears either way. With `--force`, the objection becomes a warning."""

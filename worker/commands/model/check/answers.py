@@ -107,7 +107,10 @@ def _one_by_one(model: Model, batch: Batch) -> str:
         except (RuntimeError, ValueError):
             failing.append(label)
     if not failing:
-        return "each item runs alone: the graph takes one item at a time; export it with a dynamic batch axis"
+        return (
+            "each item works when it is run alone, so the graph seems to take only one at a time: export the model "
+            "with a dynamic batch axis"
+        )
     return f"these also fail alone: {_list(failing)}"
 
 
@@ -177,8 +180,8 @@ def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Repor
             PLAUSIBLE,
             f"{(outside & tones).sum()} of {tones.sum()} synthetic tones are located outside the area, for example at "
             f"{fixes.latitude_deg[row]:.4f}, {fixes.longitude_deg[row]:.4f}",
-            "if golden vectors of real recordings lie inside, this may be fine; otherwise compare position/frame, axes "
-            "(order), scale and offset with training",
+            "this may be harmless if the golden vectors of real recordings are located inside the area; otherwise, "
+            "compare the contract's position/frame, axes (order), scale and offset with training",
             outside=int((outside & tones).sum()),
         )
     else:
@@ -326,7 +329,8 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
     if differences.fix_or_none:
         report.fail(
             BATCH,
-            f"these recordings give a fix either alone or in a batch, but not both: {_list(differences.fix_or_none)}",
+            "whether these recordings give a fix depends on whether they run alone or in a batch: "
+            f"{_list(differences.fix_or_none)}",
             remedy,
             **figures,
         )

@@ -69,7 +69,7 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
     if ended.death is not None:
         report.fail(
             "process",
-            f"the model {ended.death} during {begun}: a worker would refuse it",
+            f"a worker would reject the model, because in the step `{begun}` it {ended.death}",
             "lower --max-batch (HEIMDALL_MAX_BATCH_SIZE), or raise --time-limit and --memory-mib. If that does not "
             "help, run the model in plain onnxruntime, and look for a custom operator or an endless loop",
         )

@@ -187,7 +187,10 @@ def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], N
             runs[size] = _median_ms(model, part)
         except (RuntimeError, ValueError) as error:
             report.fail(
-                "timing", f"a batch of {size} fails: {error}", "lower HEIMDALL_MAX_BATCH_SIZE, or export it again"
+                "timing",
+                f"a batch of {size} fails: {error}",
+                "lower both --max-batch and the workers' HEIMDALL_MAX_BATCH_SIZE, or export the model again with a "
+                "dynamic batch axis",
             )
             return
     shown = ", ".join(f"{size}: {ms:.3g} ms" for size, ms in runs.items())

@@ -92,11 +92,11 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
     if share <= 1.0:
         report.ok(CHECK, found, **figures)
         return
-    source = "the inputs of a graph" if golden.tensors is not None else "a recording" if golden.body else "arrivals"
+    source = "a set of input tensors" if golden.tensors is not None else "a recording" if golden.body else "arrivals"
     tolerance = golden.tolerance(worst)
     report.fail(
         CHECK,
-        f"{found}, which is rtol {tolerance.rtol:g}, atol {tolerance.atol:g}",
+        f"{found}; the tolerance is rtol {tolerance.rtol:g}, atol {tolerance.atol:g}",
         f"the vector's input is {source}: check that the contract's preprocessing matches training, and that the "
         "expected outputs come from this model",
         **figures,
@@ -144,7 +144,8 @@ def _check_place(model: Model, recording: Batch, where: str, report: Report) -> 
         report.warn(
             CHECK,
             f"{where} is located at {fixes.latitude_deg[0]:.4f}, {fixes.longitude_deg[0]:.4f}, outside the area",
-            "compare position/frame, axes (order), scale and offset with training; longitude comes first in area",
+            "compare the contract's position/frame, axes (order), scale and offset with training; in `area`, "
+            "longitude comes before latitude",
         )
 
 

@@ -115,7 +115,7 @@ def _receivers(rows: list[Size]) -> Guess:
     questions = {
         "set": (
             "was the model trained on a fixed network, with one row per receiver? If so, replace `set` with `slots`, "
-            "which --recording can draft"
+            "or give --recording to have the slots drafted"
         )
     }
     if limit is None:
@@ -186,7 +186,9 @@ def show_questions(model: str, output: Path | None, file: OnnxFile, drafted: Dra
             result = (
                 "jobs will run one by one (max_batch)" if tensor.shape[0] == 1 else "workers cannot serve the model"
             )
-            console.print(f"The batch axis of {tensor} is fixed, so {result}. Export it with a dynamic one.")
+            console.print(
+                f"The batch axis of {tensor} is fixed, so {result}. Export the model with a dynamic batch axis."
+            )
     missing, unsure = drafted.missing, drafted.unsure
     for mel in [place.removesuffix("mel_scale") for place in missing if place.endswith("/mel_scale")]:
         missing = {mel.removesuffix("/"): _WHICH_LIBRARY} | _outside(mel, missing)

@@ -79,7 +79,9 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
         case "receiver_features" | "receiver_positions":
             return _columns(tensor, common)
         case _:
-            question = "which feature is it? log_mel, iq, receiver_features, receiver_positions, _ids or _mask"
+            question = (
+                "which feature is it? log_mel, iq, receiver_features, receiver_positions, receiver_ids or receiver_mask"
+            )
             return Guess(common | {"axes": None}, {"feature": question})
 
 
@@ -187,7 +189,8 @@ def _iq(tensor: Tensor, common: Document) -> Guess:
             "place": "where to crop and pad: start or centre",
             "pad": "how to pad: zeros, reflect or edge",
             "scale": (
-                "factor by which training multiplied the samples, whose full scale is 1; use 1 if it did not scale them"
+                "the factor by which the samples (full scale = 1) were multiplied in training; use 1 if they were not "
+                "scaled"
             ),
         },
     )
@@ -200,8 +203,10 @@ def _columns(tensor: Tensor, common: Document) -> Guess:
         "the columns in order: lat, lon, alt (degrees, metres), or delta_lat, delta_lon or north_m, east_m (from "
         "the origin)"
         if common["feature"] == "receiver_positions"
-        else f"the columns in order: {', '.join(get_args(ColumnName))} (arrival_* and time_sigma_ns need `timing`); "
-        "offset and scale as in training, (value - offset)/scale"
+        else (
+            f"the columns in order: {', '.join(get_args(ColumnName))} (arrival_* and time_sigma_ns need `timing`); "
+            "set offset and scale as in training: the model gets (value - offset)/scale"
+        )
     )
     return Guess(common | {"axes": axes, "columns": [{"name": None}] * (count or 1)}, {"columns": question})
 
@@ -247,7 +252,10 @@ def guess_position(outputs: list[Tensor]) -> Guess:
             "enu_m (metres from position/origin). If targets were standardised in training, also set position/scale "
             "and offset"
         ),
-        "axes": "the order of the two outputs, such as [latitude, longitude] or, for enu_m, [east, north]",
+        "axes": (
+            "the order of the two numbers in the position output, such as [latitude, longitude] or, for enu_m, [east, "
+            "north]"
+        ),
     }
     return Guess(document, questions if chosen else questions | {"output": "which output is the position?"})
 

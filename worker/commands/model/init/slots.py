@@ -29,10 +29,10 @@ def draft_slots(document: Document, questions: Questions, receivers: Sequence[Re
     rows = document["receivers"]["set"]["max"] or len(receivers)
     if not receivers or len(receivers) != rows:
         questions["receivers/set"] = (
-            f"the recording has {len(receivers)} receivers, which does not match the model's rows, so no slots were "
-            "drafted. If each row stood for a fixed receiver in training, give a recording with all of them in that "
-            "order, or replace `set` with `slots` yourself. Otherwise a missing receiver would shift the rows, and "
-            "give wrong positions"
+            f"the recording's metadata names {len(receivers)} receivers, which does not match the model's rows, so no "
+            "slots were drafted. If each row stood for a fixed receiver in training, give a recording with all of "
+            "them in that order, or replace `set` with `slots` yourself. Otherwise a missing receiver would shift the "
+            "rows, and give wrong positions"
         )
         return
     slots = [receiver.model_dump(mode="json", include={"id", "geolocation"}) for receiver in receivers]

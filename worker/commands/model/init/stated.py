@@ -181,5 +181,5 @@ def _put(document: Document, place: str, value: Any) -> None:
         _put(document, parent, {})
     holder = value_at(document, parent)
     if not isinstance(holder, dict):
-        raise NoSuchModel(f"--set {place}: {parent} is not an object, so set its whole value at once")
+        raise NoSuchModel(f"--set {place}: {parent} has no fields that can be set separately: set it as a whole")
     holder[key] = value

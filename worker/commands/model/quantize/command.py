@@ -62,7 +62,8 @@ def quantise_model(wanted: Quantisation) -> bool:
         stdout(soft_wrap=True).print("\n".join(comparison.lines()))
     if comparison.calibrated_on < _ENOUGH:
         messages.print(
-            "warning: there are few recordings, so real jobs may shift more than measured here; give a few hundred"
+            "warning: there are few recordings, so the fixes of real jobs may shift more than measured here; give a "
+            "few hundred recordings"
         )
     for objection in objections:
         messages.print(f"{'warning' if is_written else 'heimdall'}: {objection}", style="yellow")

@@ -57,8 +57,8 @@ class Comparison(BaseModel):
         size = max(self.speed_up)
         if self.speed_up[size] < MIN_SPEED_UP:
             yield (
-                f"the quantised model is not faster on this processor: the speed-up is {self.speed_up[size]:.2f} in "
-                f"batches of {size}, and at least {MIN_SPEED_UP:g} is required"
+                "the quantised model gains too little speed on this processor: the speed-up is "
+                f"{self.speed_up[size]:.2f} in batches of {size}, but at least {MIN_SPEED_UP:g} is required"
             )
         if self.shift.median_sigmas > MAX_SHIFT_SIGMAS:
             yield (
@@ -66,12 +66,15 @@ class Comparison(BaseModel):
                 f"most {MAX_SHIFT_SIGMAS:g} sigma"
             )
         if self.shift.lost_fixes:
-            yield f"it gives no valid fix for {self.shift.lost_fixes} items that the original locates"
+            yield f"the quantised model gives no valid fix for {self.shift.lost_fixes} items that the original locates"
 
     def lines(self) -> Iterator[str]:
         """Yield the report for the terminal."""
         shift = self.shift
-        yield f"calibrated on {self.calibrated_on} items, and compared with the original on {self.held_out} other items"
+        yield (
+            f"calibrated on {self.calibrated_on} items, and compared with the original on {self.held_out} items from "
+            "other recordings"
+        )
         speeds = ", ".join(f"{ratio:.2f} in batches of {size}" for size, ratio in self.speed_up.items())
         yield f"speed-up:     {speeds} (the network alone, one thread)"
         yield (

@@ -37,8 +37,8 @@ _HELD_OUT_ITEMS: Final = 500
 _SEED: Final = 1
 _WORKER_BATCH: Final = 32
 _NO_TRUNK: Final = (
-    "it has no hidden float32 convolutional or dense layers to quantise. Either it is already quantised, or it is not "
-    "a neural network, like the built-in model"
+    "it has no hidden float32 convolutional or dense layers to quantise. It may already be quantised or use float16, "
+    "or, like the built-in model, it may not be a neural network"
 )
 
 

@@ -395,7 +395,6 @@ def test_setting_max_wait_disables_eager_batching(monkeypatch, line, eager):
             "HEIMDALL_CLAIM_SOURCES=file:///iq HEIMDALL_MAX_BATCH_SIZE=8",
         ),
         ("HEIMDALL_QUEUE_MAX_BYTES=9999999", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
-        ("HEIMDALL_ROUTING_KEY=localize.vhf", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
         ("HEIMDALL_PROVIDER_FALLBACK=true", "", "HEIMDALL_PROVIDERS=CUDAExecutionProvider"),
         ('HEIMDALL_PROVIDER_OPTIONS={"CUDA":{}}', "", "HEIMDALL_PROVIDERS=CUDA"),
         ("REDIS_PASSWORD=secret", "", "REDIS_HOST=redis"),
@@ -444,4 +443,11 @@ def test_providers_of_the_alternative_variable_may_be_missing(monkeypatch, line,
     """`ONNXRUNTIME_PROVIDERS` chooses the providers, but cannot stop a worker that used to ignore it."""
     settings = read_from(monkeypatch, line)
     assert (settings.providers, settings.provider_fallback) == (providers, fallback)
+    assert ignored_variables(settings, os.environ) == {}
+
+
+def test_routing_key_has_an_effect_without_declaring_the_topology(monkeypatch):
+    """It also names the model's pages in Redis, so doctor must not advise removing it."""
+    settings = read_from(monkeypatch, "HEIMDALL_DECLARE_TOPOLOGY=false HEIMDALL_ROUTING_KEY=localize.vhf")
+    assert settings.routing_key == "localize.vhf"
     assert ignored_variables(settings, os.environ) == {}

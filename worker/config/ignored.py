@@ -16,7 +16,7 @@ _RULES: Final[tuple[tuple[tuple[str, ...], Callable[[Settings], bool], str], ...
         "HEIMDALL_CLAIM_SOURCES is empty",
     ),
     (
-        ("routing_key", "queue_max_bytes", "dead_max_bytes", "events_durable"),
+        ("queue_max_bytes", "dead_max_bytes", "events_durable"),
         lambda s: not s.declare_topology,
         "HEIMDALL_DECLARE_TOPOLOGY is false, so the broker's own definitions apply",
     ),

@@ -111,7 +111,11 @@ def _report_kernels() -> None:
 def _read_options() -> None:
     """Parse the command line and copy its options to the environment, overriding the variables already set."""
     parser = ArgumentParser("heimdall-worker", description="Serve jobs. Settings come from HEIMDALL_* variables.")
-    parser.add_argument("--processes", metavar="N", help="number of worker processes, or `auto` for one per core")
+    parser.add_argument(
+        "--processes",
+        metavar="N",
+        help="number of worker processes, or `auto` for one per core, as far as memory allows",
+    )
     if (processes := parser.parse_args().processes) is not None:
         os.environ[f"{ENV_PREFIX}PROCESSES"] = processes
 

@@ -39,7 +39,7 @@ old leader returns.
 REFUSES_ALL: Final = "the broker refuses every job"
 """The reason recorded when a channel is abandoned because the broker rejects every job on it."""
 
-BLOCKED: Final = "it is blocking all publishers, because it is short of memory or disk space"
+BLOCKED: Final = "RabbitMQ is short of memory or disk space, and is blocking all publishers"
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
 _ASKING_S: Final = 1.0
 """Seconds that a job may be held up by a question about a queue."""

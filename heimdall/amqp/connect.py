@@ -193,8 +193,8 @@ def warn_if_unverified(url: URL) -> None:
 @cache
 def _warn_once(parameter: str, server: str) -> None:
     logger.warning(
-        "%s turns off certificate verification, so any server can pose as %s: remove it, and give the server's CA "
-        "certificate instead",
+        "%s turns off certificate verification, so any server can pose as %s: remove that parameter from the URL, and "
+        "give the server's CA certificate instead",
         parameter,
         server,
     )

@@ -26,7 +26,7 @@ class Emission(BaseModel):
         description="Edges of the emission's band as [low, high], in hertz from the recording's centre frequency."
     )
     start_s: float = Field(description="Start of the emission, in seconds from the recording's first sample.")
-    duration_s: float = Field(description="Its length, seconds.")
+    duration_s: float = Field(description="Duration of the emission, in seconds.")
     snr_db: float = Field(description="Signal-to-noise ratio within the band at the third best receiver, in decibels.")
 
     @property

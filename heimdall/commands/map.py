@@ -75,7 +75,7 @@ def map_command(  # noqa: PLR0913 - a command's options
 
         def ready(page: str) -> None:
             typer.echo(f"map: {page}")
-            messages.print(f"showing results at {feeds.broker}; press Ctrl-C to stop", style="dim", soft_wrap=True)
+            messages.print(f"showing results from {feeds.broker}; press Ctrl-C to stop", style="dim", soft_wrap=True)
 
         run_server(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)

@@ -338,8 +338,8 @@ def _largest_group(
     if len(best) < UNAMBIGUOUS_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
         if overlaps:
             raise CaptureError(
-                f"{title}: the streams are tuned to different frequencies (core:frequency), and their bands do not "
-                f"overlap: {_frequencies(overlaps[0])}"
+                f"{title}: the streams are tuned to different frequencies, and their bands do not overlap: "
+                f"{_frequencies(overlaps[0])}"
             )
         raise no_common_time(title, streams)
     others = [stream for index, stream in enumerate(streams) if index not in best]
@@ -373,7 +373,7 @@ def _untimed_notes(streams: Sequence[Stream]) -> Iterator[LeftOut]:
             if capture.clock_fault and has_good_clock:
                 yield LeftOut(f"{which} is left out: {capture.clock_fault}", "captures")
             elif capture.start_ns is None:
-                yield LeftOut(f"{which} has no core:datetime: ignored", "captures")
+                yield LeftOut(f"{which} is left out, because it has no start time (core:datetime in SigMF)", "captures")
 
 
 def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span]) -> Iterator[LeftOut]:

@@ -226,7 +226,7 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     if _lacks_only_receivers(named, options.receivers):
         first, *others = _aligned(list(compress(files, named)), matched, options, "")
         notes = [
-            LeftOut(f"{title}: left out, because its name contains no receiver from the table", "files")
+            LeftOut(f"{title}: left out, because its name matches none of the given receivers", "files")
             for title in unnamed
         ]
         return [replace(first, notes=(*first.notes, *notes)), *others]

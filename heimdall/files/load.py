@@ -222,9 +222,9 @@ def _load(
     if len(sources) > 1:
         others_s = sum(other.duration_s for other in sources) - source.duration_s
         choice = Message(
-            f"{source.title}: the recording has several captures ({_numbers(sources)}), because it was retuned or "
-            f"interrupted. Using capture {source.index} ({source.duration_s:.3g} s); the other {others_s:.3g} s are "
-            "left out. Choose another with ",
+            f"{source.title}: the recording has several captures ({_numbers(sources)}), for example because it was "
+            f"retuned or interrupted. Using capture {source.index} ({source.duration_s:.3g} s); the other "
+            f"{others_s:.3g} s are left out. Choose another with ",
             option.CAPTURE,
         )
         if options.capture is None:

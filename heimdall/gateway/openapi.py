@@ -45,7 +45,11 @@ _FORM: Final = {
             "required": ["metadata", "dataset"],
             "properties": {
                 "metadata": {"type": "string", "description": "The recording's SigMF metadata, as JSON."},
-                "dataset": {"type": "string", "format": "binary", "description": "Its dataset."},
+                "dataset": {
+                    "type": "string",
+                    "format": "binary",
+                    "description": "The recording's SigMF dataset (the samples).",
+                },
             },
             "additionalProperties": False,
         },

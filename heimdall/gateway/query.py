@@ -61,7 +61,10 @@ class JobQuery(BaseModel):
     )
     within: Annotated[str, Field(max_length=128)] | None = Field(
         None,
-        description="Search area: RADIUS or LAT,LON,RADIUS. Use X,Y,RADIUS if the receivers have local coordinates.",
+        description=(
+            "Search area: RADIUS or LAT,LON,RADIUS, with a radius such as 500m or 5km. Use X,Y,RADIUS if the "
+            "receivers have local coordinates."
+        ),
     )
     band_hz: Annotated[str, Field(max_length=64)] | None = Field(
         None, description="The signal's band as LOW:HIGH, in hertz from the centre frequency, such as -2k:2k."

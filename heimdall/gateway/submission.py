@@ -155,7 +155,7 @@ class Submission:
             raise GatewayProblem("too_large", f"the metadata exceeds the limit of {MAX_SIGMF_HEADER_BYTES} bytes")
         if self.batch and b'"heimdall:samples"' not in metadata:
             raise GatewayProblem(
-                "malformed_request", "the metadata of a batch must list its samples in heimdall:samples"
+                "malformed_request", "the metadata of a batch must list its windows in heimdall:samples"
             )
         if transmitter := self.query.transmitter:
             document = _json_object(metadata, "the metadata")
@@ -173,7 +173,7 @@ class Submission:
         capture = with_time_sigma(loaded.capture, self.query.time_sigma_ns)
         if self.batch and not capture.windows:
             raise GatewayProblem(
-                "malformed_request", "the recording of a batch must list its samples in heimdall:samples"
+                "malformed_request", "the recording of a batch must list its windows in heimdall:samples"
             )
         capture = replace(capture, transmitter=self.query.transmitter or capture.transmitter)
         (self.upload,) = pipeline.before_transport([replace(loaded, capture=capture)], {})

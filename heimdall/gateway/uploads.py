@@ -138,6 +138,7 @@ def _name(file: FormPart) -> str:
     ):
         raise GatewayProblem(
             "malformed_request",
-            f"each `file` must have a filename of at most {_LONGEST_NAME} bytes, without folders",
+            f"each `file` must have a filename of at most {_LONGEST_NAME} bytes, without folders, that does not start "
+            "with a dot or a hyphen",
         )
     return name

@@ -65,7 +65,7 @@ class WorkerPages:
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise GatewayProblem("unavailable", f"no worker answers: {reason_of(error)}") from error
         if answer.status_code != _OK:
-            raise GatewayProblem("unavailable", f"the worker answers {path} with {answer.status_code}")
+            raise GatewayProblem("unavailable", f"the worker answers {path} with HTTP status {answer.status_code}")
         return answer.content
 
     async def sample_rate(self) -> float | None:

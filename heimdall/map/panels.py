@@ -73,7 +73,7 @@ def gap_note(feeds: Feeds, now_s: float) -> str:
 def worker_note(workers: Workers) -> str:
     """Return a note that explains why no workers are listed, or an empty string if some are."""
     if workers.refusal is not None:
-        return f"Only workers that have sent results are listed, because {workers.refusal}"
+        return f"Workers cannot be listed, because {workers.refusal}"
     return "" if workers.seen else "No worker has responded yet"
 
 

@@ -117,7 +117,8 @@ class Admission:
             wanted = self._required(rate, recording.receivers, recording.center_frequency_hz, transmitter)
         for index, (_, count) in enumerate(recording.ranges):
             if count < wanted:
-                detail = f"window {index} has {count} samples per receiver; the model needs at least {wanted}"
+                which = f"window {index}" if recording.batch else "the recording"
+                detail = f"{which} has {count} samples per receiver; the model needs at least {wanted}"
                 raise TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
 
     def _check_frequency(self, recording: JobDataset) -> None:
@@ -134,11 +135,14 @@ class Admission:
             )
         if not recording.receivers:
             if self._needs_positions:
-                raise ReceiverMismatch("the model needs the receivers' positions: list them in heimdall:receivers")
+                raise ReceiverMismatch(
+                    "the model needs the receivers' positions: list them in heimdall:receivers (in a JSON job, "
+                    "`receivers`)"
+                )
             if self._contract.level == "dbm":
                 raise ReceiverMismatch(
-                    "the model uses absolute power levels: list the receivers in heimdall:receivers, each with "
-                    "full_scale_dbm"
+                    "the model uses absolute power levels: list the receivers in heimdall:receivers (in a JSON job, "
+                    "`receivers`), each with full_scale_dbm"
                 )
         self._check_named(recording.receivers, with_iq=recording.arrivals is None)
 
@@ -200,8 +204,8 @@ class Admission:
         off = distance_m(slot.latitude, slot.longitude, place.latitude, place.longitude)
         if off > SLOT_TOLERANCE_M:
             raise ReceiverMismatch(
-                f"is {off:.0f} m from its position in the training data ({slot.longitude:g}, {slot.latitude:g}); the "
-                f"tolerance is {SLOT_TOLERANCE_M:.0f} m"
+                f"is {off:.0f} m from its position in the training data (longitude {slot.longitude:g}, latitude "
+                f"{slot.latitude:g}); the tolerance is {SLOT_TOLERANCE_M:.0f} m"
             )
 
 
@@ -265,4 +269,4 @@ def _polygon(area: dict[str, Any]) -> BaseGeometry:
     try:
         return shape(area)
     except (TypeError, LookupError, AttributeError) as error:
-        raise ValueError(f"its coordinates are not rings of [longitude, latitude]: {error}") from error
+        raise ValueError(f"the coordinates of `area` are not rings of [longitude, latitude]: {error}") from error

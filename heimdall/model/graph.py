@@ -129,8 +129,11 @@ def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence
     what, components = wanted
     tensor = next((tensor for tensor in outputs if tensor.name == name), None)
     if tensor is None:
-        found = f"the {what} is read from {name!r}, but the graph has no such output; its outputs are {names(outputs)}"
-        yield Difference(found, f"name the right output in {what.split()[0]}/output")
+        found = (
+            f"the contract reads the {what} from {name!r}, but the graph has no such output; its outputs are "
+            f"{names(outputs)}"
+        )
+        yield Difference(found, f"name the right output in the contract's section `{what.split()[0]}`")
         return
     if tensor.dtype not in _REAL:
         yield Difference(f"the output for the {what} does not contain real numbers ({tensor})", "export it as float32")

@@ -100,12 +100,12 @@ class Clock:
         if (beyond_ns := max(self.from_ns - true_ns, true_ns - self.until_ns)) > 0:
             first, last = (format_datetime_ns(time_ns)[:19] for time_ns in (self.from_ns, self.until_ns))
             raise CaptureError(
-                f"{whose} is valid from {first} to {last}, and this signal is {beyond_ns / NANOSECONDS:,.1f} s "
+                f"{whose} is valid from {first} to {last} UTC, and this signal is {beyond_ns / NANOSECONDS:,.1f} s "
                 f"outside that period: {_ADVICE}"
             )
         if not math.isfinite(sigma_ns):
             when = format_datetime_ns(true_ns)[:19]
-            raise CaptureError(f"{whose} has a long gap between references at {when}: {_ADVICE}")
+            raise CaptureError(f"{whose} has a long gap between references at {when} UTC: {_ADVICE}")
         stated = {"time_error_ns": (receiver.time_error_ns or 0.0) + error_ns}
         if self.curve:
             arrival_sigma_ns = self.scatter_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns

@@ -136,7 +136,7 @@ class Columns:
         if self._height != "altitude_m":
             return
         if self._with_height.get("height_m") is not None:
-            why = "a height is stated"
+            why = "the transmitter's height was given as an option"
         elif any(map(self._is_no_height, transmissions)):
             why = "it does not give exactly one transmitter height per transmission"
         else:
@@ -227,8 +227,8 @@ class Columns:
         if time_ns is None and self._reads_times:
             self._reads_times = False
             logger.warning(
-                "%s: time: %r is neither a number of seconds nor a plausible date such as 2026-03-04T12:00:00Z; such "
-                "times are ignored",
+                "%s: the time %r is neither a number of seconds nor a plausible date such as 2026-03-04T12:00:00Z; "
+                "such times are ignored",
                 self.where(line),
                 printable(cell[:40]),
             )

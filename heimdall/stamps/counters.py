@@ -94,7 +94,8 @@ def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool 
             return Decimal(f"{digits}.{grouped['decimals'] or ''}")
         if mark != ("," if delimiter == ";" else "."):
             raise ValueError(
-                f"{column}: {text!r}: it is unclear whether the separator marks thousands or decimals: write {digits}"
+                f"{column}: the separator in {text!r} could mark thousands or decimals; if it marks thousands, write "
+                f"{digits}"
             )
     if _STAMP.fullmatch(number) is None:
         raise ValueError(f"{column}: {printable(text[:32])!r} is not {STAMP_COLUMNS[column]}")
@@ -136,7 +137,7 @@ class Counter:
             raise CaptureError(
                 Message(
                     option.COUNTER_PERIOD,
-                    f" applies only to timestamps, but the table has the differences {column}: omit it",
+                    f" applies only to timestamps, but the table has time differences ({column}): omit the option",
                 )
             )
         if unit != "ticks":
@@ -145,7 +146,7 @@ class Counter:
                     Message(
                         option.TICK_RATE,
                         " applies only to the columns arrival_ticks and difference_ticks, but the table has "
-                        f"{column}: omit it",
+                        f"{column}: omit the option",
                     )
                 )
             unit_ns: Exact = _METRE_NS / per_metre if unit == "m" else _UNITS_NS[unit]

@@ -79,8 +79,8 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
     crossing_ns = crossing_time_ns(listed, by_receiver) or math.inf
     if step_ns > crossing_ns:
         raise CaptureError(
-            f"{where}: {counter.column} is too coarse for locating: its resolution is {duration(step_ns)} (for "
-            f"example {max(pooled)}), but a signal crosses the whole network in {duration(crossing_ns)}{cause}"
+            f"{where}: {counter.column} is too coarse for locating: its resolution is {duration(step_ns)} (as in the "
+            f"value {max(pooled)}), but a signal crosses the whole network in {duration(crossing_ns)}{cause}"
         )
     steps_ns = dict.fromkeys(listed, step_ns)
     for name, receiver_stamps in by_receiver.items():

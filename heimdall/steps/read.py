@@ -211,7 +211,7 @@ class Stamps:
         self.count = None if isinstance(self._source, ArrivalsStream) else len(self._source)
         if job_id is not None and self.count != 1:
             has = "is a stream" if self.count is None else f"has {self.count} transmissions"
-            raise CaptureError(f"--job-id names a single job, but {path} {has}: omit --job-id")
+            raise CaptureError(f"--job-id names a single job, but --arrivals {path} {has}: omit --job-id")
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
         self.sources: set[str] = set()
 

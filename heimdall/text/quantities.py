@@ -129,7 +129,12 @@ def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, f
     """
     name, _, place = text.rpartition("=")
     if not name.strip():
-        raise CaptureError(Message(option.MARK, f" {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108"))
+        raise CaptureError(
+            Message(
+                option.MARK,
+                f" {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108 (with local coordinates, NAME=X,Y)",
+            )
+        )
     point = parse_place(place, option.MARK, frame)
     return name.strip(), (point.latitude, point.longitude)
 

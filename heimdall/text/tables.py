@@ -112,8 +112,8 @@ class TableRow:
         if marked and marked.keys().isdisjoint(_DEGREES) and all(map(_THOUSANDS.fullmatch, marked.values())):
             field, cell = next(iter(marked.items()))
             raise CaptureError(
-                f"{self.where}: {field}: it is unclear whether the {name} in {cell} marks thousands or decimals: "
-                "remove it if it marks thousands, and append a 0 to the number if it marks decimals"
+                f"{self.where}: {field}: it is unclear whether the {name} in {cell} marks thousands or decimals. For "
+                "thousands, remove the mark; for decimals, append a 0 to the number"
             )
         return {field: _number(cell, field, self.units.get(field), self.where) for field, cell in cells.items()}
 

@@ -40,7 +40,7 @@ class Pace:
                 self._warned_delay_s = waited_s
                 logger.warning(
                     "warning: falling behind: %s has waited %.0f s to be processed. Nothing is skipped; a narrower "
-                    "--band or more workers would help",
+                    "--band would help, or more workers (unless you use --local)",
                     files[0].name,
                     waited_s,
                 )

@@ -75,7 +75,11 @@ class JobHeaders(BaseModel):
 
     session_id: SessionId | None = Field(None, description="A label that groups the fixes of one transmitter.")
     capture_time: DateTime | None = Field(
-        None, description="When the signal was recorded. Used only if the SigMF metadata has no core:datetime."
+        None,
+        description=(
+            "When the signal was recorded. Used only if the job has no core:datetime in its SigMF metadata, and no "
+            "`capture_time` in its body."
+        ),
     )
     deadline_ms: Annotated[int, Field(ge=0)] | None = Field(
         None, description="The job expires at this Unix time, in milliseconds."
@@ -176,7 +180,7 @@ class Arrival(Receiver):
     ) = Field(
         description=(
             "Time of arrival, in nanoseconds from any origin that all receivers of the job share. Write Unix time as "
-            "an integer, because a float would round it to 256 ns."
+            "an integer, because a float would round it to a multiple of 256 ns."
         )
     )
     arrival_sigma_ns: Annotated[float, Field(ge=0, le=MAX_SIGMA_NS)] | None = Field(

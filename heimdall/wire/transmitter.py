@@ -60,7 +60,8 @@ class Transmitter(BaseModel):
         lowest_km, highest_km = REFLECTION_RANGE_M[0] // 1000, MAX_HEIGHT_M // 1000
         if self.propagation == "sky" and self.height_m < REFLECTION_RANGE_M[0]:
             raise ValueError(
-                f"with the propagation `sky`, height_m is the reflection height, which must be at least {lowest_km} km"
+                "with the propagation `sky`, height_m is the reflection height in metres, and must be at least "
+                f"{lowest_km} km"
             )
         if self.propagation != "sky" and self.height_m > MAX_HEIGHT_M:
             raise ValueError(

@@ -303,9 +303,7 @@ def test_map_works_with_custom_tiles_and_a_read_only_broker_user(
         login = _login_of_a_client(broker, shared_station.amqp_url)
         with running_map(login, tmp_path / "map.log", *options) as live_map:
             page = loaded(driver, live_map)
-            page.until_contains(
-                ".map-workers .map-note", "workers that have sent results are listed", "publish to heimdall.control"
-            )
+            page.until_contains(".map-workers .map-note", "Workers cannot be listed", "publish to heimdall.control")
             page.until_contains(".leaflet-control-attribution", "Tiles by somebody")
             assert until(lambda: "/2/2/1.png" in asked, PATIENCE_S), asked
             assert set(asked.values()) == {live_map.url}  # OpenStreetMap refuses requests without it.

@@ -129,7 +129,7 @@ def test_registered_version_can_be_loaded_by_a_worker(run: Run, model: Path, tra
     ran = run("register", model, "--alias", "production", "--metric", "accuracy_m=2536.5", "--metric", "loss=1e-3")
     assert ran.exit_code == 0, ran.output
     assert f"{name} version 1 is registered, {file_digest(model)}" in ran.stdout
-    assert "load it now, run `heimdall ctl reload`" in ran.stdout
+    assert f"load it now, run `heimdall ctl reload --name {name}`" in ran.stdout
     registry = Registry(tracking_uri, name)
     record = registry.find(alias="production")
     assert (record.version, record.digest) == ("1", file_digest(model))

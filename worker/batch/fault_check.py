@@ -58,7 +58,7 @@ class FaultCheck:
             try:
                 await stage.run(partial(check_golden, production.model))
             except ModelRejected as error:
-                return True, f"its golden vectors now fail too: {error.reason}"
+                return True, f"the model's golden vectors now fail too: {error.reason}"
             previous = await asyncio.shield(self._load_previous())  # A slow load is then ready for the next check.
             if previous is None:
                 return False, "its golden vectors pass, and no previous version can take over"

@@ -123,7 +123,7 @@ def _checked(model: str | None) -> Path | None:
         remedy = "start without --model, and use `heimdall model register`"
         raise error_exit(
             "up",
-            f"--model {model}: the model's weights are in separate files, which --model does not support: {remedy}",
+            f"--model {model}: the model's weights are in separate files, which --model does not support; {remedy}",
             ExitCode.USAGE,
         )
     return Path(model)

@@ -97,8 +97,10 @@ class Settings(BaseSettings):
     )
     processes: Annotated[int, Field(ge=1, le=MAX_PROCESSES)] | Literal["auto"] = Field(
         1,
-        description="Number of worker processes, or `auto` for one per core. Each process has its own prefetch count "
-        "and memory budget.",
+        description=(
+            "Number of worker processes, or `auto` for one per core, as far as memory allows. Each process has its "
+            "own prefetch count and memory budget."
+        ),
     )
 
     routing_key: str = Field(
@@ -220,7 +222,10 @@ class Settings(BaseSettings):
     canary_timeout_s: float = Field(
         3.0,
         gt=0,
-        description="Timeout for canary inference, in seconds. Jobs that time out are retried on production.",
+        description=(
+            "Timeout for canary inference, in seconds. It is extended if the production model is slow too. Jobs that "
+            "time out are retried on production."
+        ),
     )
     reload_jitter_s: float = Field(
         2.0,

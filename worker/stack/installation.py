@@ -128,8 +128,8 @@ def running(
         password = open_folder(data)
         if password is None:
             say(
-                "note: this folder is from Heimdall 0.3.0, so its servers have no password, and other users of this "
-                f"machine can use them. To start afresh with a password, rename the folder {data}."
+                "note: the data folder is from Heimdall 0.3.0, so its servers have no password, and other users of "
+                f"this machine can use them. To start afresh with a password, rename the folder {data}."
             )
 
         def home(name: str) -> Home | None:
@@ -139,7 +139,7 @@ def running(
         store = exits.enter_context(redis(home=home("redis"), source=source, password=password))
         broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source, password=password))
         if note := asyncio.run(priority_note(broker.url)):
-            say(f"note: {note}; `--servers conda-forge` downloads that version")
+            say(f"note: {note}; `--servers conda-forge` downloads RabbitMQ 4")
         stack = Stack(broker, store, data)
         say("opening the model registry …")
         with _opened_registry(stack, say) as registry:

@@ -137,7 +137,7 @@ class StoreConnection:
         try:
             return await retrying(_awaited, call)
         except RetryError as error:
-            raise Unavailable(f"Redis did not answer for {self._hold:g} s") from error
+            raise Unavailable(f"Redis did not answer, or refused the call, for {self._hold:g} s") from error
 
     async def attempt(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
         """Make an optional call, such as a cache access, without retrying. Return None if Redis is down or fails."""
@@ -180,7 +180,8 @@ class StoreConnection:
         policy = (await self._read_memory()).get("maxmemory_policy", _NO_EVICTION)
         if policy != _NO_EVICTION:
             raise RedisError(
-                f"its maxmemory-policy is {policy}, so it may evict outcomes before they expire: set {_NO_EVICTION}"
+                f"Redis's maxmemory-policy is {policy}, so Redis may evict outcomes before they expire: set the "
+                f"policy to {_NO_EVICTION}"
             )
 
     def explain(self, error: BaseException) -> str:

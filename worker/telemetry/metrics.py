@@ -168,7 +168,11 @@ class Metrics:
     )
     result_ttl = gauge("heimdall_result_ttl_seconds", "Configured TTL of outcomes (HEIMDALL_RESULT_TTL_S).")
     commands = counter("heimdall_commands", "Control commands by result.", "result")
-    swaps = counter("heimdall_model_swaps", "Model loads by result.", "result")
+    swaps = counter(
+        "heimdall_model_swaps",
+        "Changes of the serving model versions, by result. `failed` also counts failed reads of the registry.",
+        "result",
+    )
     registry_differs = gauge("heimdall_registry_differs", "1 while the serving versions differ from the registry.")
     rollbacks = counter("heimdall_model_rollbacks", "Model versions rolled back automatically, by role.", "alias")
     failures = counter("heimdall_model_failures", "Samples on which the model failed, by version.", "version")

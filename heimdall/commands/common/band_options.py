@@ -21,5 +21,8 @@ class BandOptions:
     ] = False
     min_snr_db: Annotated[
         float | None,
-        _option("--min-snr DB", "With --all: ignore emissions whose signal-to-noise ratio is below this, in dB."),
+        _option(
+            "--min-snr DB",
+            "With --all: ignore emissions whose signal-to-noise ratio is below this, in dB. Default: -5.",
+        ),
     ] = None

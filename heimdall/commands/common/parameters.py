@@ -47,7 +47,7 @@ Files = Annotated[
         metavar="FILE",
         help=(
             "Recordings: WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ, or any format that `heimdall formats` lists. "
-            "Use - for standard input."
+            "Use - for raw IQ from standard input."
         ),
     ),
 ]
@@ -103,7 +103,7 @@ WindowMs = Annotated[
     windows(
         "--window-ms MS",
         "Split the recording into windows of this length, and send each window as a separate job. Default: one job "
-        "per file.",
+        "per recording.",
     ),
 ]
 

@@ -167,7 +167,7 @@ def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
     # The user's time replaces that of the first block.
     given_ns = given_start_ns(options)
     shift_ns = 0 if given_ns is None else given_ns - (_start_ns(blocks[0]) or 0)
-    captures, notes = [], [f"{error}: skipped" for error in errors]
+    captures, notes = [], [f"{error}; the file is left out" for error in errors]
     for index, (run, frequencies_hz) in enumerate(runs):
         own_rate = None if run[0].rate is None else float(run[0].rate)
         rate = file_or_option(str(path), "its sample rate", own_rate, option.RATE, options.sample_rate)

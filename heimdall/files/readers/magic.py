@@ -70,7 +70,10 @@ def refuse_container(data: Bytes, name: str) -> None:
     elif _is_vita49(data, ">") or _is_vita49(data, "<"):
         what = OTHERS[b"VRLP"]
     if what is not None:
-        raise CaptureError(f"{name}: it is {what}, not raw IQ: extract the samples first")
+        raise CaptureError(
+            f"{name}: it is {what}, not raw IQ: extract the samples first or, if `heimdall formats` lists the format, "
+            "give it as a file with its usual ending"
+        )
     if _is_text(data.read(0, min(_TEXT_BYTES, data.size))):
         raise CaptureError(
             Message(

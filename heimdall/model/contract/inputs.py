@@ -286,7 +286,7 @@ class Measurement(Document):
         description="Small constant ε that is added to powers to avoid dividing by zero, in units of |x|².",
     )
     snr_epsilon: Literal["both", "noise"] = Field(
-        "both", description="Formula of the SNR: (S + ε)/(N + ε), or S/(N + ε)."
+        "both", description="Formula of the SNR: (S + ε)/(N + ε) with `both`, or S/(N + ε) with `noise`."
     )
     chunk_s: float | None = Field(
         None,

@@ -49,7 +49,9 @@ _HEAD: Final = """<!doctype html>
 """
 _RELOAD: Final = '<noscript><meta http-equiv="refresh" content="10"></noscript>'
 _LIVE: Final = '<p class="note live">Results are still arriving. This page reloads itself.</p>'
-_CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to about 3 km. Places: GeoNames (CC BY 4.0)."
+_CREDIT: Final = (
+    "Made by Heimdall. Land and borders: Natural Earth, accurate to about 3 km. Places: GeoNames (CC BY 4.0)."
+)
 _INDOORS_NS: Final = 1000.0
 _OSM_ZOOMS: Final = (3, 18)
 _OSM_WIDTH_M: Final = 1e7

@@ -114,7 +114,9 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
         _draw_sites(drawing, symbols, receivers, marks)
     curves = " Each line joins the positions that match the delay between two receivers." if pairs else ""
     levels = " and ".join(map(format_level, sorted(fix.ellipses, key=lambda ellipse: ellipse.confidence)))
-    inside = f"If the model is right, the transmitter lies within the ellipse with a probability of {levels}."
+    inside = (
+        f"If the model is right, each ellipse contains the transmitter with the probability of its level ({levels})."
+    )
     if regions:
         curves += " The light shading is the 95 % confidence region, and the dark shading the 68 % region."
         inside = "The ellipse is only an approximation here. Use the shaded regions instead."
@@ -188,7 +190,7 @@ class Overview:
             legend += ". Fixes that failed a quality check are pale"
         figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' if self._is_monitor else ''}")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
-            figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "Only the fixes are shown."))
+            figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "Zoomed in on the fixes."))
         for drawing, _, _ in figures:
             self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [], circles)
         return _figures(figures) + self._track_list()
@@ -300,7 +302,7 @@ def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Ma
         "\u00d7 known site": bool(marks),
         "◌ search area (within)": any(symbol.fix.within for symbol in symbols),
         "▲ receiver": True in receivers.values(),
-        "△ receiver that did not detect it": False in receivers.values(),
+        "△ receiver that did not detect the signal": False in receivers.values(),
     }
     return ", ".join(sign.replace(" ", "&nbsp;", 1) for sign, used in signs.items() if used)
 

@@ -213,7 +213,7 @@ def test_skipped_spans_of_a_collection_are_reported(streams: Path) -> None:
     write(streams, "c", core__geolocation=PLACE, captures=[*halves, {"core:sample_start": 4000, "core:frequency": 2e6}])
     (source,) = open_sources(collection(streams, ["a", "c"]), ReadOptions())
     assert any("different frequencies, and are ignored: a None, c 1000000.0" in note for note in source.notes)
-    assert any("c: capture 2 has no core:datetime: ignored" in note for note in source.notes)
+    assert any("c: capture 2 is left out, because it has no start time" in note for note in source.notes)
 
 
 @pytest.mark.parametrize("form", [lambda name, sha: [name, sha], lambda name, sha: {"name": name, "hash": sha}])

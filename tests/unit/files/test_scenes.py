@@ -281,7 +281,10 @@ def test_transmitter_options_override_the_file_annotation(tmp_path, given, state
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
         ({"height": "1km", "propagation": "ground"}, "--height applies only if the propagation is"),
-        ({"height": "1km", "propagation": "sky"}, "--height is the reflection height, which must be at least 50 km"),
+        (
+            {"height": "1km", "propagation": "sky"},
+            "--height is the reflection height in metres, and must be at least 50 km",
+        ),
         ({"height": "300km"}, "--height may be at most 100 km; .* set the propagation to `sky`"),
     ],
 )

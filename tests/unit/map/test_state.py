@@ -377,7 +377,7 @@ def test_denied_info_command_is_explained_in_the_worker_panel() -> None:
     workers = Workers()
     workers.add(reply("one", ok=False), now_s=0.0)
     assert worker_rows(workers, 0.0) == []
-    expected = "Only workers that have sent results are listed, because user 'me' may not command this worker"
+    expected = "Workers cannot be listed, because user 'me' may not command this worker"
     assert worker_note(workers) == expected
 
 

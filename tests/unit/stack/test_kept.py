@@ -88,7 +88,7 @@ def test_incompatible_rabbitmq_version_leaves_the_queues_recoverable(tmp_path, v
     for _ in range(2):
         letter, said = started(tmp_path, version, opens=False)
         assert letter is None
-        assert f"{folder} holds" in said
+        assert f"{folder} may hold" in said
         assert "the --servers value that provides RabbitMQ 4.2.5" in said
     assert started(tmp_path, "4.2.5")[0] == HASH
 

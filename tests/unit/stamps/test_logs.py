@@ -261,7 +261,7 @@ def test_time_column_is_ignored_if_timestamps_are_absolute_or_its_date_is_ambigu
         read(f"transmission,time,receiver,arrival_ns\nt,2020-01-01T00:00:00Z,a,{NOON_NS}\n")[0].job.capture_time is None
     )
     assert read("transmission,time,receiver,arrival_ns\nt,01/02/2026 12:00,a,5\n")[0].job.capture_time is None
-    assert "line 2: time: '01/02/2026 12:00' is neither a number of seconds nor a plausible date" in caplog.text
+    assert "line 2: the time '01/02/2026 12:00' is neither a number of seconds nor a plausible date" in caplog.text
 
 
 PAIRS = {

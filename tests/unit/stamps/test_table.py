@@ -74,7 +74,7 @@ def test_transmissions_keep_their_order_and_optional_columns(read, tmp_path):
         ("t,a,2,", "receiver 'a' has more than one time of arrival"),
         ("t,b,,", "line 3: no arrival_ns"),
         ("t,b,12:00,", "is not a whole number of nanoseconds"),
-        ('t,b,"1,234",', "marks thousands or decimals"),
+        ('t,b,"1,234",', "could mark thousands or decimals"),
         ("t,b,2,200", "height_m is 200, but 100 in an earlier row"),
     ],
 )

@@ -51,7 +51,7 @@ def test_zero_time_beside_a_counter_is_ignored_with_a_warning():
     ran = locate("time", [ZERO_TIME] * 6, "wrapping", "--csv")
     times_s = [float(row["time_s"]) for row in csv.DictReader(ran.stdout.splitlines())]
     assert times_s == pytest.approx(range(6), abs=1e-3)
-    assert f"time: '{ZERO_TIME}'" in ran.stderr
+    assert f"the time '{ZERO_TIME}'" in ran.stderr
 
 
 @pytest.mark.parametrize("placeholder", [ZERO_TIME, "9999-12-31T23:59:59.9999999Z"])

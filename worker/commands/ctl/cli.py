@@ -33,8 +33,9 @@ app = command_app(
     help="Choose which model versions the workers serve, and send commands to them.",
     no_args_is_help=True,
     epilog=(
-        "Exit codes: 0 all workers are in the requested state; 1 the registry or a worker refuses, or a worker is in "
-        "another state; 2 wrong argument, nothing was sent; 3 the broker, the registry or a worker does not answer."
+        "Exit codes: 0 all workers are in the requested state; 1 the registry or a worker refuses, or some workers "
+        "are in another state or do not answer; 2 wrong argument, nothing was sent; 3 the broker or the registry does "
+        "not answer, or no worker does."
     ),
 )
 

@@ -36,7 +36,7 @@ def warnings_about(registry: Registry, version: str) -> list[str]:
     """
     record = registry.find(version=version)
     rollback = rollback_of(version, record.tags)
-    overridden = [] if rollback is None else [f"this overrides an earlier rollback: {rollback}"]
+    overridden = [] if rollback is None else [f"this command overrides an earlier rollback; {rollback}"]
     production = _production_besides(registry, version)
     return overridden + (list(map(printable, _differences(registry, production, record))) if production else [])
 

@@ -62,8 +62,10 @@ class Explanation:
         step = self.steps[-1]["step"] if self.steps else "start"
         if self.undecided:
             return "undecided: the job passes all steps that need no model"
+        if step == "metadata" and "claim" in self.letter.headers:
+            return "undecided: the job's dataset is stored elsewhere, and this command does not fetch it"
         if self.died is not None:
-            finding = f"fails in the step `{step}`, where the model {self.died}"
+            finding = f"fails in the step `{step}`, which {self.died}"
         elif self.code is not None:
             finding = f"fails in the step `{step}` with {self.code}"
         else:
@@ -142,8 +144,8 @@ def _notes(letter: Letter, record: VersionRecord | None) -> list[str]:
     notes = []
     if record is not None and letter.model_version is None:
         notes.append(
-            f"the dead letter names no model version, so the job was run with version {record.version}, which is now "
-            "in production"
+            f"the dead letter names no model version, so the job was run with version {record.version} (the "
+            "production version, unless you gave --version)"
         )
     elif record is not None and record.version != letter.model_version:
         notes.append(f"the job originally failed on version {letter.model_version}")

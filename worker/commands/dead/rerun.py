@@ -110,9 +110,9 @@ class Rerun:
     def _check_envelope(self) -> JobHeaders:
         job_id, content_type = self.order["job_id"], media_type(self.order["content_type"])
         if not job_id or not JOB_ID.fullmatch(job_id):
-            raise MalformedEnvelope(f"the job id is {job_id!r:.140}")
+            raise MalformedEnvelope(f"the job id {job_id!r:.140} is not valid")
         if content_type not in TYPES:
-            raise MalformedEnvelope(f"content_type is {content_type!r:.140}")
+            raise MalformedEnvelope(f"content_type {content_type!r:.140} is not supported")
         if (encoding := encoding_of(self.order["content_encoding"])) is not None:
             self.body = decode_body(self.body, encoding, self.order["max_decoded_bytes"])
         try:

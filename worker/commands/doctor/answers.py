@@ -55,7 +55,8 @@ async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
         has_shrunk |= 0 < (state.message_count or 0) < (before.message_count or 0)
     if has_shrunk:
         found = (
-            f"workers are processing jobs, but the test job is still waiting behind a backlog of {state.message_count}"
+            "workers are processing jobs, but the test job is still waiting behind a backlog of "
+            f"{state.message_count} jobs"
         )
         return WORKERS.note(_WHAT, found, "add workers if the queue does not drain")
     return WORKERS.wrong(_WHAT, f"workers consume {queue}, but none answered a test job within {ANSWER_S:g} s", _CURE)

@@ -141,7 +141,7 @@ def _memory(settings: Settings, limit: int) -> Finding:
 
 def _folder_remedy(error: OSError) -> str:
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-        return "free disk space"
+        return "free up disk space"
     if error.errno == errno.ENOTDIR:
         return "choose a path that is a folder, not a file"
     return "give the worker's user write access, or choose another folder"
@@ -164,7 +164,7 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             yield HOST.note(
                 what,
                 f"{folder}: {free} bytes are free",
-                "free disk space, because whole model versions are written to this folder",
+                "free up disk space, because whole model versions are written to this folder",
             )
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
@@ -230,7 +230,7 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
             "traces", found, f"set {' or '.join(ENDPOINTS)} to the URL of a running collector, or unset it"
         )
         return
-    yield HOST.well("traces", f"the collector answers ({status})")
+    yield HOST.well("traces", f"the collector answers (HTTP {status})")
 
 
 async def examine_claims(settings: Settings) -> Findings:

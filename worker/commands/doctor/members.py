@@ -73,8 +73,8 @@ def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
         return _BROKER.wrong(
             what,
             found,
-            "use a cluster of three nodes, and run `rabbitmq-queues grow NODE all` for each node that is not yet a "
-            "member",
+            "use a cluster of at least three nodes, and run `rabbitmq-queues grow NODE all` for each node that is not "
+            "yet a member",
         )
     offline = sorted(set(members) - set(queue.get("online", members)))
     if offline:

@@ -120,7 +120,10 @@ def _files_remedy(error: HeimdallError) -> str:
     if cure:
         return cure
     if isinstance(error, ModelRejected):
-        return "register the version again with `heimdall model register`, which stores it as a single ONNX file"
+        return (
+            "register the version again with `heimdall model register`, which stores it in the registry as a single "
+            "ONNX file"
+        )
     return (
         "check that the worker has credentials for the artifact store, and can download from it within "
         "HEIMDALL_DOWNLOAD_TIMEOUT_S"

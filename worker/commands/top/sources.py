@@ -158,7 +158,10 @@ class Sources:
         hidden = [queue.name for queue in queues if queue.present and queue.ready is None]
         if hidden:
             who = self._user or "this login"
-            problems.append(f"{who} may not see {', '.join(hidden)}, according to the management API")
+            problems.append(
+                f"{who} may not see {', '.join(hidden)} over AMQP: give a working --management-url to get the figures "
+                "from the management API"
+            )
         return queues
 
     async def _lacks_exchange(self) -> bool:

@@ -240,7 +240,7 @@ class Registry:
         if not database.is_database(self._uri):
             raise ModelRejected(
                 "only a database can be migrated, and the tracking URI is not one. To migrate an MLflow server, run "
-                "`mlflow db upgrade` on it"
+                "`mlflow db upgrade` on the server's database"
             )
         return self._ask(lambda: database.migrate(self._uri), "the migration failed")
 

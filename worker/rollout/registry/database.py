@@ -35,8 +35,8 @@ def check_schema(uri: str, *, may_be_empty: bool) -> None:
         file = sqlite_file(uri)
         option = "" if file is None else f" --tracking-uri sqlite:///{file}"
         raise Unavailable(
-            "the registry's database was written by an older MLflow, and was not changed - upgrade all workers that "
-            f"use it, and run `heimdall model migrate{option}`"
+            "the registry's database was written by an older MLflow, and Heimdall does not migrate it automatically - "
+            f"upgrade all workers that use it, and run `heimdall model migrate{option}`"
         )
 
 

@@ -159,6 +159,6 @@ def _left_behind(other: Queues, used: Path, version: str) -> str:
         named = "the RabbitMQ that wrote them" if other.version == _UNKNOWN else f"RabbitMQ {other.version}"
         remedy = f"choose the --servers value that provides {named}"
     return (
-        f"{other.folder} holds waiting jobs and dead letters that this RabbitMQ {version} does not use. To get them "
-        f"back, {remedy}. If you do not need them, delete the folder that holds them."
+        f"{other.folder} may hold waiting jobs and dead letters that this RabbitMQ {version} does not use. To get "
+        f"them back, {remedy}. If you do not need them, delete the folder that holds them."
     )

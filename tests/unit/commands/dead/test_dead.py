@@ -18,6 +18,7 @@ from heimdall.commands.common.exits import ExitCode
 from heimdall.jobs.digests import input_digest
 from tests.support.services import NOBODY
 from worker.commands.dead.cli import app
+from worker.commands.dead.explain import Explanation
 from worker.commands.dead.letter import CODES, Selection, is_job_id, read_letter, since
 from worker.commands.dead.replay import ReplayOptions, StoredState, judge
 from worker.commands.dead.view import show_letter, show_list
@@ -44,6 +45,13 @@ def test_byte_headers_are_decoded_to_text() -> None:
     """Headers that a client sent as byte arrays are decoded to text."""
     read = letter(headers={name: value.encode() for name, value in HEADERS.items()})
     assert (read.job_id, read.code, read.publisher) == ("a", "internal", "alice")
+
+
+def test_rerun_of_a_claim_check_job_is_undecided() -> None:
+    """The rerun stops because it does not fetch the dataset, which says nothing about the job."""
+    steps = [{"step": "envelope", "ok": True}, {"step": "metadata", "ok": False, "code": "broken"}]
+    explanation = Explanation(letter(headers=HEADERS | {"claim": "{}"}), "1", None, [], steps, None)
+    assert explanation.verdict.startswith("undecided: the job's dataset is stored elsewhere")
 
 
 def test_dead_letter_without_headers_is_readable() -> None:

@@ -137,7 +137,7 @@ def test_whatever_is_left_out_or_resampled_is_counted_with_its_reason():
         "unreadable recordings left out: 1; the first was drives/no data",
         "recordings without ground truth left out: 1; the first was drives/no truth",
         "recordings with invalid metadata left out: 1; the first was drives/off the earth",
-        "recordings that the model refuses left out: 2; the first was drives/short: window 0 has 100 samples",
+        "recordings that the model refuses left out: 2; the first was drives/short: the recording has 100 samples",
         "the first was drives/fast: resampled from 96000 to 48000 S/s",
     ):
         assert words in messages

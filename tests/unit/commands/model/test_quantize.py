@@ -102,7 +102,7 @@ def test_only_the_trunk_is_quantised(lines, constants, expected):
     [
         ({1: 0.9, 32: 1.4}, {}, []),
         ({1: 1.5, 32: 1.01}, {}, ["too little speed"]),
-        ({1: 1.5}, {"median_sigmas": 0.21}, ["median shift is 0.21"]),
+        ({1: 1.5}, {"median_sigmas": 0.21}, ["by a median of 0.21"]),
         ({1: 1.5}, {"lost_fixes": 2}, ["no valid fix for 2"]),
     ],
 )
@@ -217,7 +217,10 @@ def test_reported_figures_are_those_of_evaluate_on_the_held_out_recordings(folde
 
 @pytest.mark.parametrize(
     ("sigma_km", "speed_up", "words"),
-    [(1.0, 0.6, "the quantised model gains too little speed"), (1e-3, 1.5, "the median shift is")],
+    [
+        (1.0, 0.6, "the quantised model gains too little speed"),
+        (1e-3, 1.5, "quantising shifts the fixes by a median of"),
+    ],
 )
 def test_nothing_is_written_without_force_if_it_is_slower_or_shifts(folder, monkeypatch, sigma_km, speed_up, words):
     """The report appears either way. With `--force`, the objection becomes a warning."""

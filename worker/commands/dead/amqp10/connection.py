@@ -223,4 +223,4 @@ def _condition(fields: Any) -> str:
     """Return the peer's error message from the fields of a close, detach or end frame."""
     error = next((value.value for value in fields if isinstance(value, Described)), None)
     description = " ".join(str(word) for word in error[:2] if word) if isinstance(error, list) else ""
-    return description or "the broker closed it"
+    return description or "the broker closed the link or the connection"

@@ -60,7 +60,7 @@ def _parse(text: bytes, where: str, report: Report) -> dict[str, Any] | None:
         )
         return None
     if not isinstance(document, dict):
-        report.fail(CHECK, f"{where} is not a JSON object", f"its fields are described in {_PAGE}")
+        report.fail(CHECK, f"{where} is not a JSON object", f"a contract's fields are described in {_PAGE}")
         return None
     return document
 

@@ -228,7 +228,7 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
         except ModelRejected as error:
             report.fail("worker", f"a worker would reject the model: {error}", "see the checks above")
         else:
-            report.ok("worker", f"a worker would accept the model, with batches of up to {max_batch}")
+            report.ok("worker", f"a worker would accept the model, with HEIMDALL_MAX_BATCH_SIZE={max_batch}")
 
 
 def work(order: Line, tell: Tell) -> None:

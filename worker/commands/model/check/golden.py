@@ -38,7 +38,7 @@ def check_golden(model: Model, report: Report) -> None:
         report.warn(
             CHECK,
             "no golden vector has a recording, so preprocessing is not tested",
-            "add a golden vector with the fields sigmf and body",
+            "add one from a recording with `heimdall model golden --add`",
         )
 
 
@@ -97,8 +97,8 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
     report.fail(
         CHECK,
         f"{found}; the tolerance is rtol {tolerance.rtol:g}, atol {tolerance.atol:g}",
-        f"the vector's input is {source}: check that the contract's preprocessing matches training, and that the "
-        "expected outputs come from this model",
+        f"the vector's input is {source}: check that the expected outputs come from this model and, unless the input "
+        "is tensors, that the contract's preprocessing matches training",
         **figures,
     )
 

@@ -62,8 +62,8 @@ class Comparison(BaseModel):
             )
         if self.shift.median_sigmas > MAX_SHIFT_SIGMAS:
             yield (
-                f"the median shift is {self.shift.median_sigmas:.2f} sigma, but quantising may move the fixes by at "
-                f"most {MAX_SHIFT_SIGMAS:g} sigma"
+                f"quantising shifts the fixes by a median of {self.shift.median_sigmas:.2f} sigma, but at most "
+                f"{MAX_SHIFT_SIGMAS:g} sigma is allowed"
             )
         if self.shift.lost_fixes:
             yield f"the quantised model gives no valid fix for {self.shift.lost_fixes} items that the original locates"
@@ -89,4 +89,7 @@ class Comparison(BaseModel):
             f"error:        median {before.median_m:,.1f} → {after.median_m:,.1f} m, "
             f"90th percentile {before.p90_m:,.1f} → {after.p90_m:,.1f} m ({after.n} items with ground truth)"
         )
-        yield f"coverage:     {before.coverage90:.1%} → {after.coverage90:.1%} of the 90 % ellipses"
+        yield (
+            f"coverage:     {before.coverage90:.1%} → {after.coverage90:.1%} of the 90 % ellipses contain the ground "
+            "truth"
+        )

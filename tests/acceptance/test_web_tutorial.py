@@ -16,7 +16,7 @@ BLOCKS = blocks("docs/tutorial-web.md")
 EXPECTED = {
     "predict": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
     "look up": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
-    "fetch": r"latitude: 4[45]\..* within \d+ m\nmalformed_iq: .*need a multiple of",
+    "fetch": r"latitude: 4[45]\..* within \d+ m\nmalformed_iq: .*need a non-zero multiple of",
     "events": r"event: localization\.complete\n(.*\n)?data: .*latitude",
 }
 """The regular expression that each code block's output must match."""

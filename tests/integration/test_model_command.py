@@ -266,7 +266,7 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("check models:/nobody@production", "the registry refuses"),
         ("check models:/nobody/7", "the registry refuses"),
         ("check models:/x/1 --tracking-uri http://NOBODY", "the registry does not answer"),
-        ("register runs:/", "use models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/"),
+        ("register runs:/", "use models:/NAME@ALIAS or models:/NAME/VERSION, or, for a logged model, runs:/"),
         ("register runs:/abc/model", "runs:/abc/model: the registry refuses"),
         ("register models:/m-abc", "models:/m-abc: the registry refuses"),
         ("register none.onnx", "none.onnx: no such file"),

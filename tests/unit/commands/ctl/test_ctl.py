@@ -188,7 +188,7 @@ def test_rollback_restores_the_previous_version(rollouts: Rollouts) -> None:
     change = rollouts.rollback("alice", choice)
     assert change.parts == {"production": "1"}
     assert tags(rollouts, "2")[FAILED_TAG] == "rolled back by alice"
-    with pytest.raises(ModelRejected, match="only version 1 has served"):
+    with pytest.raises(ModelRejected, match="no version other than 1 is known to have served"):
         rollouts.rollback_choice("1")
 
 
@@ -202,7 +202,7 @@ def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollo
         rollouts.note_served(version)
     assert rollouts.rollback_choice("1").version == "3"
     rollouts.mark_failed("3", "bad")
-    with pytest.raises(ModelRejected, match="only version 1 has served"):
+    with pytest.raises(ModelRejected, match="no version other than 1 is known to have served"):
         rollouts.rollback_choice("1")
     promote(rollouts, "2", "1")
     assert rollouts.rollback_choice("1").version == "1", "the registry names 2, which no worker took"

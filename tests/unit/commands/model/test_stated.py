@@ -124,7 +124,7 @@ def test_draft_explains_why_a_recording_of_other_receivers_gives_no_slots():
     """If the recording does not have one receiver per row, the draft says so, and what can go wrong without slots."""
     found = draft(graph(shape=("batch", 16, 128, 9)), None, Stated(recording=RECORDING))
     assert "slots" not in found.document["receivers"]
-    assert found.unsure["receivers/set"].startswith("the recording has 14 receivers")
+    assert found.unsure["receivers/set"].startswith("the recording's metadata names 14 receivers")
 
 
 def test_draft_asks_for_padding_if_receivers_may_be_missing():

@@ -77,6 +77,12 @@ def message_and_advice(error: BaseException, *, encrypted: bool) -> tuple[str, s
     return message, advice if message != str(error) else ""
 
 
+def split_advice(text: str) -> tuple[str, str]:
+    """Split a message at its first " - " into what happened and what to do. The latter may be empty."""
+    message, _, advice = text.partition(_SEPARATOR)
+    return message, advice
+
+
 def _causes(error: BaseException) -> Iterator[BaseException]:
     """Return an exception and its chain of causes, root cause first."""
     chain = [error]

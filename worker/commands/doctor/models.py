@@ -7,6 +7,7 @@ from typing import Final
 
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.support.connection_advice import split_advice
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import build_registry, load_options
@@ -29,7 +30,8 @@ async def examine_models(settings: Settings) -> Findings:
         try:
             view = await asyncio.to_thread(registry.view)
         except HeimdallError as error:
-            yield REGISTRY.wrong("answer", str(error).partition(" - ")[0], _registry_remedy(error, settings.model_name))
+            found, advice = split_advice(str(error))
+            yield REGISTRY.wrong("answer", found, _registry_remedy(error, advice, settings.model_name))
             yield MODEL.skipped("load", "the model's versions could not be read from the registry")
             return
         yield REGISTRY.well("answer", f"the registry has the model {settings.model_name}")
@@ -86,7 +88,8 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
         try:
             directory = await asyncio.to_thread(kept.enter_context, registry.download(record))
         except HeimdallError as error:
-            yield MODEL.wrong(files, str(error).partition(" - ")[0], _files_remedy(error))
+            found, advice = split_advice(str(error))
+            yield MODEL.wrong(files, found, advice or _files_remedy(error))
             yield MODEL.skipped(load, "its files are not available")
             return
         yield MODEL.well(files, f"{_size(directory)} bytes from {_scheme(record.source)}")
@@ -101,9 +104,9 @@ async def _loaded(directory: Path, record: VersionRecord, what: str, settings: S
     return MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
 
 
-def _registry_remedy(error: HeimdallError, name: str) -> str:
-    if isinstance(error, Unavailable) and (cure := str(error).partition(" - ")[2]):
-        return cure
+def _registry_remedy(error: HeimdallError, advice: str, name: str) -> str:
+    if isinstance(error, Unavailable) and advice:
+        return advice
     if isinstance(error, ModelRejected):
         return (
             f"the registry has no model {name!r}: correct HEIMDALL_MODEL_NAME, or register one with `heimdall model "
@@ -116,9 +119,6 @@ def _registry_remedy(error: HeimdallError, name: str) -> str:
 
 
 def _files_remedy(error: HeimdallError) -> str:
-    _, _, cure = str(error).partition(" - ")
-    if cure:
-        return cure
     if isinstance(error, ModelRejected):
         return (
             "register the version again with `heimdall model register`, which stores it in the registry as a single "

@@ -11,6 +11,7 @@ from redis.exceptions import NoPermissionError, RedisError, ResponseError
 from heimdall.doctor import passwords
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.store.client import FAILURES
+from heimdall.support.connection_advice import split_advice
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, parse_url, redis_address
@@ -153,7 +154,7 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
 
 async def _unreachable(explained: str, settings: Settings) -> Finding:
     """Return the finding for a failed connection. A slow name server looks like a silent Redis, so test it first."""
-    found, _, advice = explained.partition(" - ")
+    found, advice = split_advice(explained)
     if "the URL" in advice:
         advice += " (see HEIMDALL_REDIS_URL)"
     return STORE.wrong("connection", found, await _slow_lookup(settings) or advice or _CHECK_URL)
@@ -183,7 +184,7 @@ def _refused(what: str, explained: str, otherwise: str) -> Finding:
     `explained` is the error message, optionally followed by " - " and advice for the user. `otherwise` is the advice to
     show if the message includes none.
     """
-    message, _, remedy = explained.partition(" - ")
+    message, remedy = split_advice(explained)
     return STORE.wrong(what, message, remedy or otherwise)
 
 

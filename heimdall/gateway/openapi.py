@@ -97,7 +97,7 @@ _TEXTS: Final = {
     429: "Too many requests, or the queue is full",
     500: "The worker failed on this job",
     502: "The worker's reply is not valid",
-    503: "The gateway is busy, or the broker, Redis or a worker is unavailable",
+    503: TABLE["unavailable"].title,
     504: "No reply in time",
 }
 _PAGE: Final = """<!doctype html>

@@ -29,7 +29,7 @@ _SITE_SIGMAS: Final = 1 / 3
 
 The signal's travel time between them must be below this fraction of their clock uncertainty (one sigma).
 """
-_LARGEST_SITE_M: Final = 30.0
+LARGEST_SITE_M: Final = 30.0
 """Distance beyond which imprecise clocks are no reason to treat two receivers as one site.
 
 The limit is about the size of a roof. For receivers further apart, clock errors simply enlarge the error ellipse.
@@ -59,14 +59,14 @@ def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
     """Return the groups of two or more co-located receivers, as lists of indices."""
     apart_m = separations_m(receivers)
     near_m = _SITE_SHARE * max(apart_m, default=0.0)
-    if min(apart_m, default=math.inf) > max(near_m, _LARGEST_SITE_M):
+    if min(apart_m, default=math.inf) > max(near_m, LARGEST_SITE_M):
         return []
     site = list(range(len(receivers)))
     for (a, b), gap_m in zip(combinations(range(len(receivers)), 2), apart_m, strict=True):
         sigma_ns = math.hypot(receivers[a].time_sigma_ns or 0.0, receivers[b].time_sigma_ns or 0.0)
         # Each joins the first receiver of a site only, so that a long row of close receivers is not one site.
         is_free = site[a] == a and site[b] == b
-        if is_free and gap_m <= max(near_m, min(_SITE_SIGMAS * sigma_ns * _M_PER_NS, _LARGEST_SITE_M)):
+        if is_free and gap_m <= max(near_m, min(_SITE_SIGMAS * sigma_ns * _M_PER_NS, LARGEST_SITE_M)):
             site[b] = a
     members = ([index for index, own in enumerate(site) if own == first] for first in dict.fromkeys(site))
     return [indices for indices in members if len(indices) > 1]

@@ -16,7 +16,14 @@ import numpy as np
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, second_position, unit_vectors
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, coordinates_of, count_sites, describe_sites, shared_sites
+from heimdall.geo.sites import (
+    LARGEST_SITE_M,
+    UNAMBIGUOUS_RECEIVERS,
+    coordinates_of,
+    count_sites,
+    describe_sites,
+    shared_sites,
+)
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
 from heimdall.locating.members import Members
@@ -207,9 +214,9 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"but the job has {sites}. Check the receivers' positions. Receivers within 30 m of each other also "
-                "count as one site if their time_sigma_ns is far above the signal's travel time between them: check "
-                "that value too"
+                f"but the job has {sites}. Check the receivers' positions. Receivers within {LARGEST_SITE_M:g} m of "
+                "each other also count as one site if their time_sigma_ns is far above the signal's travel time "
+                "between them: check that value too"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:

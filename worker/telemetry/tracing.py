@@ -23,6 +23,8 @@ from heimdall.wire.urls import parse_url
 log = structlog.get_logger(__name__)
 
 ENDPOINTS: Final = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
+INSTALL_ADVICE: Final = 'in Heimdall\'s folder, run pip install ".[tracing]"'
+VARIABLE_ADVICE: Final = "correct or unset that variable"
 _PROTOCOLS: Final = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
 _PROTOCOL: Final = "http/protobuf"
 _SERVICE: Final = "heimdall-worker"
@@ -182,11 +184,7 @@ def configure(instance: str, queue: str) -> None:
             _spans = _Spans(_provider(instance), queue)
             log.info("tracing.enabled", endpoint=str(parse_url(url).with_user(None)))
     except (ImportError, ValueError) as error:
-        remedy = (
-            'in Heimdall\'s folder, run pip install ".[tracing]"'
-            if isinstance(error, ImportError)
-            else "correct or unset that variable"
-        )
+        remedy = INSTALL_ADVICE if isinstance(error, ImportError) else VARIABLE_ADVICE
         log.warning("tracing.unavailable", error=str(error), remedy=remedy)
 
 

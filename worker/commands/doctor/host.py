@@ -30,7 +30,7 @@ from worker.factory import load_options
 from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes
-from worker.telemetry.tracing import ENDPOINTS, traces_url
+from worker.telemetry.tracing import ENDPOINTS, INSTALL_ADVICE, VARIABLE_ADVICE, traces_url
 
 HOST: Final = Part("machine")
 _DESCRIPTORS: Final = 1024
@@ -209,14 +209,12 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
     try:
         url = traces_url(environment)
     except ValueError as error:
-        yield HOST.wrong("traces", str(error), "correct or unset that variable")
+        yield HOST.wrong("traces", str(error), VARIABLE_ADVICE)
         return
     if url is None:
         return
     if not _installed("opentelemetry-exporter-otlp-proto-http"):
-        yield HOST.wrong(
-            "traces", "OpenTelemetry is not installed", 'in Heimdall\'s folder, run pip install ".[tracing]"'
-        )
+        yield HOST.wrong("traces", "OpenTelemetry is not installed", INSTALL_ADVICE)
         return
     try:
         async with (

@@ -20,6 +20,6 @@ def test_port_in_use_raises_port_unavailable() -> None:
     """The error for a port that is in use suggests `--port 0`."""
     with (
         listening("127.0.0.1", 0) as first,
-        pytest.raises(PortUnavailable, match="check --host, or choose another port"),
+        pytest.raises(PortUnavailable, match=r"check --host, or choose another port \(--port 0 takes any free one\)"),
     ):
         listening(*first.getsockname()).__enter__()

@@ -9,7 +9,7 @@ from worker.commands.doctor.members import judge_members
     [
         ("quorum", "a", "a", 1, State.WELL, "only node"),
         ("quorum", "a", "a", 3, State.WRONG, "rabbitmq-queues grow"),
-        ("quorum", "ab", "ab", 2, State.WRONG, "only 2 member(s)"),
+        ("quorum", "ab", "ab", 2, State.WRONG, "only 2 member(s) (a, b) in a cluster of 2 nodes"),
         ("quorum", "abc", "abc", 5, State.WELL, "3, all online"),
         ("quorum", "abc", "ab", 3, State.NOTE, "offline: c"),
         ("quorum", "abc", "a", 3, State.WRONG, "offline: b, c"),

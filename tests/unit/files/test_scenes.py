@@ -280,7 +280,7 @@ def test_transmitter_options_override_the_file_annotation(tmp_path, given, state
         ({"band": "145M:146M"}, "was not recorded: the recording covers ±6000 Hz around 77500 Hz"),
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
-        ({"height": "1km", "propagation": "ground"}, "--height applies only if the propagation is"),
+        ({"height": "1km", "propagation": "ground"}, "--height applies only if the propagation is `line_of_sight`"),
         (
             {"height": "1km", "propagation": "sky"},
             "--height is the reflection height in metres, and must be at least 50 km",

@@ -7,7 +7,8 @@ import numpy as np
 import pytest
 
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
-from heimdall.locating.quality import NOTHING_TO_CHECK
+from heimdall.locating.quality import NOTHING_TO_CHECK, _reason
+from heimdall.model.contract.checks import Check
 from heimdall.model.measures import HEARD, OUTLIER, UNFAMILIARITY
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
@@ -146,3 +147,13 @@ def test_quality_note_names_the_metric_that_failed(tmp_path: Path, check: dict[s
     quality = result(tmp_path, check, consistency=0.0).quality
     assert quality is not None
     assert quality.notes[0].startswith(start)
+
+
+def test_only_the_solvers_consistency_is_called_a_p_value() -> None:
+    """Another model's output need not be a probability, even if it sets the same flag."""
+    solvers = Check.model_validate(CONSISTENT | {"output": "consistency"})
+    assert (
+        _reason(solvers, 0.001)
+        == "the receivers disagree: the consistency test's p-value is 0.001, which is below 0.01"
+    )
+    assert "p-value" not in _reason(Check.model_validate(CONSISTENT), 0.001)

@@ -52,7 +52,7 @@ def test_port_in_use_is_reported() -> None:
         ran = run("--port", port)
     assert ran.exit_code == 2
     assert f"--host 127.0.0.1 --port {port}: " in ran.stderr
-    assert "check --host, or choose another port" in ran.stderr
+    assert "check --host, or choose another port (--port 0 takes any free one)" in ran.stderr
 
 
 @pytest.mark.parametrize("options", [("--keep", 0), ("--keep", 10**9), ("--forget", 0), ("--port", 70000)])

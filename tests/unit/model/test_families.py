@@ -372,5 +372,5 @@ def test_clip_bounds_in_descending_order_are_rejected():
     """
     document = copy.deepcopy(family("triangulation_model").contract)
     document["inputs"]["receiver_features"]["columns"][0]["clip"] = [1, 0]
-    with pytest.raises(ValidationError, match="must be in the order"):
+    with pytest.raises(ValidationError, match=r"must be in the order \[low, high\]"):
         ModelContract.model_validate(document)

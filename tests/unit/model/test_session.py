@@ -169,10 +169,10 @@ def test_graph_that_matches_the_contract_is_accepted(tmp_path, shape):
         (
             LINEAR,
             {"uncertainty": {"output": "sigma", "kind": "sigma"}},
-            "from 'sigma', but the graph has no such output",
+            r"reads the uncertainty \(sigma\) from 'sigma', but the graph has no such output",
         ),
-        (LINEAR, {"position": contract()["position"] | {"output": "p"}}, "from 'p', but"),
-        (LINEAR, {"confidence": {"output": "sure"}}, "from 'sure', but"),
+        (LINEAR, {"position": contract()["position"] | {"output": "p"}}, "reads the position from 'p', but"),
+        (LINEAR, {"confidence": {"output": "sure"}}, "reads the confidence from 'sure', but"),
         (
             LINEAR,
             {"uncertainty": {"output": "uncertainty", "kind": "cholesky"}},

@@ -409,7 +409,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "w:8080" }
             exp_annotations:
-              summary: "w:8080 could not load a model version. The log event model.swap_failed gives the reason."
+              summary: "w:8080 could not read the registry or load a model version. The log event model.swap_failed gives the reason."
               runbook: docs/runbook.md#heimdallmodelswapfails
   - name: HeimdallRollback
     interval: 1m

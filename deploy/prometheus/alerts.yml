@@ -155,7 +155,7 @@ groups:
         expr: sum by (instance) (increase(heimdall_model_swaps_total{result="failed"}[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} could not load a model version. The log event model.swap_failed gives the reason."
+          summary: "{{ $labels.instance }} could not read the registry or load a model version. The log event model.swap_failed gives the reason."
           runbook: docs/runbook.md#heimdallmodelswapfails
       - alert: HeimdallRegistryNotServed
         expr: max by (instance) (heimdall_registry_differs) > 0

@@ -90,7 +90,8 @@ async def test_disabled_tls_verification_logs_one_warning_per_server(caplog):
 
 async def test_lost_broker_gives_one_warning_and_no_library_log(amqp_url, caplog):
     """The client says once that it reconnects. The AMQP library still logs about the application's own connections."""
-    caplog.set_level(logging.WARNING, "aiormq")  # A worker in this process may have silenced it.
+    for name in ("aiormq", "aiormq.connection"):  # A worker in this process may have silenced them.
+        caplog.set_level(logging.WARNING, name)
     proxy = Proxy(amqp_url)
     async with fake_worker(amqp_url), AsyncExitStack() as contexts:
         url = await contexts.enter_async_context(proxy.running())

@@ -67,8 +67,9 @@ class AmqpSession:
         """Why the connection to the broker was lost."""
         self.housekeeper = housekeeper
         self.idle = asyncio.Event()
-        """Event that is set while the session is not consuming."""
+        """Event that is set while the session neither has a consumer nor is asking for one."""
         self.idle.set()
+        self._is_consumer_confirmed = False
         self._reply_nodes = reply_nodes
         self._confirm_timeout = confirm_timeout
         self._ledger = AckLedger()
@@ -131,11 +132,18 @@ class AmqpSession:
             await self._jobs.set_qos(prefetch_count=self._prefetch_count if full else 1, timeout=STEP_TIMEOUT_S)
             consumer = await self._inbox.basic_consume(self._topology.queue, _intercepted, timeout=STEP_TIMEOUT_S)
             assert consumer.consumer_tag is not None
+            self._is_consumer_confirmed = True
             log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
             await self._until_consumer_changes(flow)
             await self._inbox.basic_cancel(consumer.consumer_tag, timeout=STEP_TIMEOUT_S)
+            self._is_consumer_confirmed = False
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether the broker has confirmed the consumer, and it has not been cancelled or lost since."""
+        return self._is_consumer_confirmed and not self.lost.is_set()
 
     async def _until_consumer_changes(self, flow: Flow) -> None:
         """Wait until the consumer must either stop or switch to the full prefetch count."""

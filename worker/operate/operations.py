@@ -53,7 +53,8 @@ class Operations:
     @property
     def consuming(self) -> bool:
         """Whether the worker consumes from the job queue."""
-        return self._broker.session is not None and not self._broker.session.idle.is_set()
+        session = self._broker.session
+        return session is not None and session.is_consuming
 
     def obstacles(self) -> list[str]:
         """Return the reasons why the worker is not ready, or an empty list if it is."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 from uuid import uuid4
@@ -93,6 +94,35 @@ async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
     consuming = asyncio.ensure_future(starting.consume(Flow(), lambda _: None))
     await requested.wait()
     assert not starting.idle.is_set()
+    consuming.cancel()
+
+
+async def test_session_is_consuming_only_once_the_broker_has_confirmed_the_consumer():
+    """Otherwise a worker would report ready while the broker still shows a queue without consumers."""
+    requested, confirmed = asyncio.Event(), asyncio.Event()
+
+    async def basic_consume(*_, **__):
+        requested.set()
+        await confirmed.wait()
+        return SimpleNamespace(consumer_tag="tag")
+
+    flow = Flow()
+    it = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
+    it.consumer.reader = SimpleNamespace(intercept=lambda *_: None)
+    it._inbox = SimpleNamespace(number=1, basic_consume=basic_consume, basic_cancel=AsyncMock())
+    it._jobs, it._topology = SimpleNamespace(set_qos=AsyncMock()), SimpleNamespace(queue="jobs")
+    consuming = asyncio.ensure_future(it.consume(flow, lambda _: None))
+    for stop in (partial(flow.stop, "store"), partial(it.lose, "gone")):
+        requested.clear()
+        confirmed.clear()
+        flow.clear("store")
+        await requested.wait()
+        assert not it.is_consuming
+        confirmed.set()
+        await until(lambda: it.is_consuming)
+        stop()
+        await it.idle.wait()
+        assert not it.is_consuming
     consuming.cancel()
 
 

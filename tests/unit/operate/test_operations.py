@@ -18,6 +18,11 @@ class Session:
     def __init__(self):
         self.idle = asyncio.Event()
 
+    @property
+    def is_consuming(self):
+        """Whether the session has a consumer."""
+        return not self.idle.is_set()
+
 
 def ready():
     """Return the `Readiness` of a worker that has a model and a working Redis."""

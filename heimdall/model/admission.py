@@ -269,4 +269,4 @@ def _polygon(area: dict[str, Any]) -> BaseGeometry:
     try:
         return shape(area)
     except (TypeError, LookupError, AttributeError) as error:
-        raise ValueError(f"the coordinates of `area` are not rings of [longitude, latitude]: {error}") from error
+        raise ValueError(f"its coordinates are not rings of [longitude, latitude]: {error}") from error

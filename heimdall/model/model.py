@@ -146,11 +146,13 @@ def rules_of(contract: ModelContract) -> tuple[FeaturePlan, Admission]:
         ModelRejected: the contract's area or features are not valid.
     """
     try:
-        return FeaturePlan(contract), Admission(contract)
-    except ShapelyError as error:
-        raise ModelRejected(f"the contract's area is not a polygon: {error}") from error
+        plan = FeaturePlan(contract)
     except ValueError as error:
         raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
+    try:
+        return plan, Admission(contract)
+    except (ShapelyError, ValueError) as error:
+        raise ModelRejected(f"the contract's area is not a polygon: {error}") from error
 
 
 def _body(golden: Golden) -> bytes:

@@ -152,6 +152,13 @@ def test_an_impossible_spectrogram_is_rejected(tmp_path):
     assert "features cannot be computed" in refusal(tmp_path, LINEAR, contract(inputs=inputs))
 
 
+@pytest.mark.parametrize("coordinates", [[[[0, 0], [1, 1]]], [1, 2], [[[0], [1], [2], [0]]]])
+def test_an_invalid_area_is_blamed_on_the_area(tmp_path, coordinates):
+    """The error names the area, and not the features, however the polygon's coordinates are wrong."""
+    area = {"type": "Polygon", "coordinates": coordinates}
+    assert "the contract's area is not a polygon" in refusal(tmp_path, LINEAR, contract(area=area))
+
+
 def test_a_graph_that_differs_from_its_contract_is_rejected(tmp_path):
     """Loading compares the graph with the contract."""
     assert "axis `mel` has the size 16" in refusal(tmp_path, Shape(mel_shape=("batch", 3, 16, 4)), proven())

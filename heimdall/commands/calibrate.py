@@ -49,6 +49,7 @@ from heimdall.wire.text import printable
 logger = logging.getLogger(__name__)
 
 _PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)[:-](\d+\.?\d*|\.\d+)", re.ASCII)
+_NO_POSITION: Final = "the reference transmitter's position is missing: give --at LAT,LON[,ALT]"
 
 Files = Annotated[
     list[str] | None,
@@ -227,13 +228,13 @@ def _references_from_table(
             report.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
         if not isinstance(transmission.job, Arrivals):
             faults.append(transmission.job)
-        elif known := transmission.place or place:
+        elif known := transmission.place or (place and _with_height(place, transmission.job)):
             references.append(from_arrivals(transmission.job.receivers, known))
             places.append((known.longitude, known.latitude, known.altitude_m))
         else:
             unplaced += 1
     if not references:
-        advice = "the reference transmitter's position is missing: give --at, or add the columns latitude and longitude"
+        advice = f"{_NO_POSITION}, or add the columns latitude, longitude and height_m to the --arrivals table"
         raise CaptureError(advice if unplaced or not faults else str(faults[0]))
     if faults:
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
@@ -241,6 +242,14 @@ def _references_from_table(
         logger.info("%d transmissions are left out, because they have no position", unplaced)
     middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
     return _References(reading.receivers, references, middle, reading.center_frequency, overridden_m=overridden_m)
+
+
+def _with_height(place: Point, job: Arrivals) -> Point:
+    """Complete a position that has no altitude with the height that the table gives for this transmission."""
+    height_m = job.transmitter.height_m if job.transmitter else None
+    if height_m is None or len(place.coordinates) > 2:  # noqa: PLR2004 - the third coordinate
+        return place
+    return Point(coordinates=(place.longitude, place.latitude, height_m))
 
 
 def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Sequence[int] | None) -> list[ReadOptions]:
@@ -258,7 +267,7 @@ def _references_from_recordings(
     files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None, report: InputReport
 ) -> _References:
     if place is None:
-        raise CaptureError("the reference transmitter's position is missing: give --at LAT,LON[,ALT]")
+        raise CaptureError(_NO_POSITION)
     receivers: dict[str, Receiver] = {}
     references, faults, frequency_hz = [], [], None
     overridden_m: dict[str, float] = {}

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 from geographiclib.geodesic import Geodesic
+from pyproj import Transformer
 from typer.testing import CliRunner
 
 from heimdall.cli import app
 from tests.support import room
-from tests.support.stamps import DEVICE, NOON_NS, RECEIVERS, chirpstack, lines, stamps, table, uplinks
+from tests.support.stamps import DEVICE, HEADER, NOON_NS, PLACES, RECEIVERS, chirpstack, lines, stamps, table, uplinks
 
 
 @pytest.fixture
@@ -44,6 +45,21 @@ def test_indoor_network_is_calibrated_without_an_explicit_time_sigma(locate):
     results, _ = locate(text, "--height 1m", Path("clocks.csv").read_text())
     assert max(room.error_m(fix, (1, 3)) for fix in results) < 0.2
     assert max(fix["ellipses"][-1]["semi_major_m"] for fix in results) < 0.5
+
+
+@pytest.mark.parametrize(("column", "altitude"), [("3000", ""), ("500", ",3000"), ("", ",3000")])
+def test_calibration_takes_the_height_from_the_table_unless_the_position_has_one(locate, column, altitude):
+    """Perfect clocks that hear an aircraft get no offsets. Taken to be on the ground, it would give microseconds."""
+    to_earth_centred = Transformer.from_crs("EPSG:4979", "EPSG:4978").transform
+    aircraft = to_earth_centred(*DEVICE, 3000)
+    flights_ns = {name: math.dist(aircraft, to_earth_centred(*at, 0)) / 0.2997 for name, at in PLACES.items()}
+    arrivals = {name: NOON_NS + round(flight_ns) for name, flight_ns in flights_ns.items()}
+    Path("receivers.csv").write_text(RECEIVERS)
+    Path("references.csv").write_text(table([arrivals], lambda stamp: f"{stamp},{column}", f"{HEADER},height_m"))
+    line = "calibrate --receivers receivers.csv --arrivals references.csv --out clocks.csv --json"
+    ran = CliRunner().invoke(app, [*line.split(), "--at", f"{DEVICE[0]},{DEVICE[1]}{altitude}"])
+    offsets_ns = [json.loads(row)["offset_ns"] for row in ran.stdout.splitlines()]
+    assert offsets_ns == pytest.approx([0] * len(PLACES), abs=5)
 
 
 def test_source_column_becomes_the_session_id(locate):

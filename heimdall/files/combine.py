@@ -86,10 +86,13 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     """Open one file per receiver, like `open_as_scene`, but raise CaptureError if they cannot be combined."""
     if spans := open_as_scene(paths, options):
         return spans
-    raise CaptureError(
-        f"{', '.join(path.name for path in paths)}: these files cannot be combined: give one single-channel file for "
-        "each receiver"
-    )
+    advice = "give one single-channel file for each of at least two receivers"
+    if not options.receivers:
+        advice = (
+            f"without a receiver table, they must be single-channel files that state at least {UNAMBIGUOUS_RECEIVERS} "
+            'positions and overlap in time. Give a table with ReadOptions(receivers=read_receivers("receivers.csv"))'
+        )
+    raise CaptureError(f"{', '.join(path.name for path in paths)}: these files cannot be combined: {advice}")
 
 
 def as_one_channel(options: ReadOptions) -> ReadOptions:

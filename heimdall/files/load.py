@@ -14,7 +14,7 @@ from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
 from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced, count_notes, unreadable
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
-from heimdall.files.reading import Loaded, ReadOptions, Window
+from heimdall.files.reading import Loaded, ReadOptions, Window, options_or_default
 from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import implausible
 from heimdall.files.sessions import recordings_of
@@ -52,11 +52,14 @@ def load(
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
-        TypeError: several files are given; `load_together` reads those.
+        TypeError: several files are given, which `load_together` reads, or `options` is not a `ReadOptions`.
     """
     if _is_several(file):
-        raise TypeError("load reads one file; for one file per receiver, use heimdall.load_together(files, options)")
-    options = options or ReadOptions()
+        raise TypeError(
+            "load reads one file; for one file per receiver, use "
+            "heimdall.load_together(files, ReadOptions(receivers=...))"
+        )
+    options = options_or_default(options)
     first, *others = expanded([file])
     if others:
         raise CaptureError(f"{file} matches {1 + len(others)} files; for one file per receiver, use load_together")
@@ -80,13 +83,13 @@ def load_together(
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files do not form one scene.
-        TypeError: a single path is given; `load` reads that.
+        TypeError: a single path is given, which `load` reads, or `options` is not a `ReadOptions`.
     """
     if isinstance(files, str | PathLike) and is_pattern(files):
         files = [files]
     if not _is_several(files):
         raise TypeError("load_together reads a list of files; for one file, use heimdall.load(file, options)")
-    options, paths = options or ReadOptions(), [Path(file) for file in expanded(files)]
+    options, paths = options_or_default(options), [Path(file) for file in expanded(files)]
     if not paths:
         raise CaptureError("no files are given: load_together needs one for each receiver")
     return _load_for_a_job(open_together(paths, options), options, report, warn=warn)

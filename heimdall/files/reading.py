@@ -264,3 +264,18 @@ def retuned(transmitter: Transmitter | None, shift_hz: float) -> Transmitter | N
 
 def _shown(value: str | float) -> str:
     return value if isinstance(value, str) else f"{value:.12g}"
+
+
+def options_or_default(options: ReadOptions | None) -> ReadOptions:
+    """Return the read options that a caller gave, or the default ones.
+
+    Raises:
+        TypeError: the caller gave something else, such as a dictionary.
+    """
+    options = options or ReadOptions()
+    if not isinstance(options, ReadOptions):
+        raise TypeError(
+            f"the options for reading must be a heimdall.ReadOptions, not {type(options).__name__}; for example, "
+            'ReadOptions(receivers=heimdall.read_receivers("receivers.csv"))'
+        )
+    return options

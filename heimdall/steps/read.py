@@ -17,7 +17,7 @@ from heimdall.files.folders import POLL_S, identity, slug
 from heimdall.files.load import load_scenes, load_sources
 from heimdall.files.notes import LeftOut, NotChosen, Routine, count_notes, log_notes
 from heimdall.files.readers.raw_iq import STDIN
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import ReadOptions, options_or_default
 from heimdall.files.sidecars import expanded
 from heimdall.omissions import InputReport
 from heimdall.stamps.lines import pieces_of
@@ -172,7 +172,7 @@ def read_recording(
         raise CaptureError("no files are given")
     overrides: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
     options = replace(
-        reading or ReadOptions(), **{name: value for name, value in overrides.items() if value is not None}
+        options_or_default(reading), **{name: value for name, value in overrides.items() if value is not None}
     )
     scenes = load_scenes([Path(path) for path in paths], options, limit_bytes=None, as_one=True)
     loaded = next(scenes)

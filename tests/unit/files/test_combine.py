@@ -1,12 +1,13 @@
 """Tests for combining one file per receiver into a single multi-channel capture (a scene)."""
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from heimdall import CaptureError, ReadOptions, Window, load, load_together, read_receivers, receiver
+from heimdall import CaptureError, ReadOptions, Window, load, load_together, locate, read_receivers, receiver
 from heimdall.files.combine import is_one_scene, open_together
 from heimdall.files.sources import check
 from heimdall.wire.time import parse_datetime_ns
@@ -144,6 +145,24 @@ def test_paths_may_be_given_as_strings(files: list[Path], tmp_path: Path) -> Non
     (tmp_path / "rx.csv").write_text("id,lat,lon\nA1,45,7\nB2,46,7\nC3,47,7\n")
     options = ReadOptions(receivers=read_receivers(str(tmp_path / "rx.csv")))
     assert [rx.id for rx in load_together(map(str, files), options).capture.receivers] == ["C3", "A1", "B2"]
+
+
+def test_files_without_positions_ask_for_a_receiver_table(tmp_path: Path) -> None:
+    """The advice fits the cause: these are single-channel files, but nothing says where they were recorded."""
+    paths = [tmp_path / f"{station.id}.cf32" for station in STATIONS]
+    for path in paths:
+        np.exp(1j * np.arange(4096)).astype(np.complex64).tofile(path)
+    options = ReadOptions(sample_rate=48_000, capture_time="2025-06-01T12:00:00Z")
+    with pytest.raises(CaptureError, match=r"without a receiver table, .* ReadOptions\(receivers=read_receivers\("):
+        load_together(paths, options)
+    assert len(load_together(paths, replace(options, receivers=STATIONS)).capture.receivers) == 3
+
+
+def test_options_of_another_type_are_refused_by_name(files: list[Path]) -> None:
+    """A dictionary in place of `ReadOptions` gets an error that names the type to use."""
+    for read in (partial(load, files[0]), partial(load_together, files), lambda given: locate(files, reading=given)):
+        with pytest.raises(TypeError, match=r"must be a heimdall\.ReadOptions, not dict"):
+            read({"receivers": "receivers.csv"})
 
 
 def test_calling_the_wrong_load_function_suggests_the_right_one(files: list[Path]) -> None:

@@ -72,13 +72,23 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     with reporting_errors(messages):
         gates = [parse_gate(text, METRICS) for text in fail_if or []]
         _create_output_folder(out)
-        earlier = [scene for path in datasets if path.is_file() for scene in read_report(path)]
+        earlier = [scene for path in datasets if path.is_file() for scene in _earlier_scenes(path)]
         labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
         options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
         evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages)])
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
+
+
+def _earlier_scenes(path: Path) -> list[Scene]:
+    """Read the report of an earlier run. A recording given in its place gets advice of its own."""
+    try:
+        return read_report(path)
+    except CaptureError:
+        if not path.suffix.startswith(".sigmf"):
+            raise
+        raise CaptureError(f"{path}: a recording, but evaluate reads whole datasets: give its folder") from None
 
 
 def _create_output_folder(out: Path | None) -> None:

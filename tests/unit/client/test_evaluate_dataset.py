@@ -9,7 +9,9 @@ from typing import Any
 
 import numpy as np
 import pytest
+from typer.testing import CliRunner
 
+from heimdall.cli import app
 from heimdall.errors import CaptureError
 from heimdall.evaluation.intervals import wilson
 from heimdall.evaluation.labels import Labelled, find_labelled
@@ -213,6 +215,14 @@ def test_reading_a_file_that_is_not_a_report_raises_an_error(tmp_path: Path) -> 
     (tmp_path / "other.json").write_text("{}")
     with pytest.raises(CaptureError, match=r"other\.json: not a report of heimdall evaluate: scenes"):
         read_report(tmp_path / "other.json")
+
+
+def test_a_recording_in_place_of_a_dataset_asks_for_its_folder(tmp_path: Path) -> None:
+    """The command does not mistake a recording for a damaged report."""
+    (tmp_path / "scene.sigmf-meta").write_text('{"global": {}}')
+    result = CliRunner().invoke(app, ["evaluate", "--local", str(tmp_path / "scene.sigmf-meta")])
+    assert result.exit_code == 2
+    assert "give its folder" in result.stderr
 
 
 def test_plots_are_drawn(tmp_path: Path) -> None:

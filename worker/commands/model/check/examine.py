@@ -81,7 +81,7 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
     try:
         file = read_onnx(candidate.model)
     except ValueError as error:
-        report.fail("file", f"not an ONNX model: {error}", "the file may be incomplete: export it again")
+        report.fail("file", f"not an ONNX model: {error}", "it is incomplete or in another format: export it to ONNX")
         return None
     report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
     if file.external:

@@ -81,7 +81,11 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
     try:
         file = read_onnx(candidate.model)
     except ValueError as error:
-        report.fail("file", f"not an ONNX model: {error}", "it is incomplete or in another format: export it to ONNX")
+        report.fail(
+            "file",
+            f"not an ONNX model: {error}",
+            "it is incomplete or in another format: export it to ONNX, for example with torch.onnx.export",
+        )
         return None
     report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
     if file.external:

@@ -246,7 +246,8 @@ def middle_ns(capture: Capture) -> int:
     if capture.capture_time is None:
         raise CaptureError(
             Message(
-                "the clock calibration cannot be applied, because the recording has no start time: give ", option.TIME
+                "the clock calibration cannot be applied, because the recording has no start time: give ",
+                option.TIME_OF_CAPTURE,
             )
         )
     return parse_datetime_ns(capture.capture_time) + round(capture.duration_s * NANOSECONDS) // 2

@@ -107,7 +107,7 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
             Message(
                 "a reference recording needs at least two receivers and a start time: if the time is missing, give it "
                 "with ",
-                option.TIME,
+                option.TIME_OF_CAPTURE,
             )
         )
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):

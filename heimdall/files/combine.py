@@ -90,7 +90,7 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     if not options.receivers:
         advice = (
             f"without a receiver table, they must be single-channel files that state at least {UNAMBIGUOUS_RECEIVERS} "
-            'positions and overlap in time. Give a table with ReadOptions(receivers=read_receivers("receivers.csv"))'
+            'positions and overlap in time. Give a table with heimdall.ReadOptions(receivers="receivers.csv")'
         )
     raise CaptureError(f"{', '.join(path.name for path in paths)}: these files cannot be combined: {advice}")
 

@@ -57,7 +57,7 @@ def load(
     if _is_several(file):
         raise TypeError(
             "load reads one file; for one file per receiver, use "
-            "heimdall.load_together(files, ReadOptions(receivers=...))"
+            'heimdall.load_together(files, heimdall.ReadOptions(receivers="receivers.csv"))'
         )
     options = options_or_default(options)
     first, *others = expanded([file])

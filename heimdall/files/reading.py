@@ -276,6 +276,6 @@ def options_or_default(options: ReadOptions | None) -> ReadOptions:
     if not isinstance(options, ReadOptions):
         raise TypeError(
             f"the options for reading must be a heimdall.ReadOptions, not {type(options).__name__}; for example, "
-            'ReadOptions(receivers=heimdall.read_receivers("receivers.csv"))'
+            'heimdall.ReadOptions(receivers="receivers.csv")'
         )
     return options

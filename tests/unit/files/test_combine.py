@@ -153,7 +153,7 @@ def test_files_without_positions_ask_for_a_receiver_table(tmp_path: Path) -> Non
     for path in paths:
         np.exp(1j * np.arange(4096)).astype(np.complex64).tofile(path)
     options = ReadOptions(sample_rate=48_000, capture_time="2025-06-01T12:00:00Z")
-    with pytest.raises(CaptureError, match=r"without a receiver table, .* ReadOptions\(receivers=read_receivers\("):
+    with pytest.raises(CaptureError, match=r"without a receiver table, .* heimdall\.ReadOptions\(receivers="):
         load_together(paths, options)
     assert len(load_together(paths, replace(options, receivers=STATIONS)).capture.receivers) == 3
 
@@ -186,7 +186,9 @@ def bare(tmp_path: Path) -> list[Path]:
 
 def test_missing_start_time_error_includes_an_example(bare: list[Path]) -> None:
     """The error shows how to pass the start time with `--time`."""
-    with pytest.raises(CaptureError, match=r"start time is unknown .*capture_time, such as 2026-01-01T12:00:00Z"):
+    with pytest.raises(
+        CaptureError, match=r"start time is unknown .*ReadOptions.capture_time, such as 2026-01-01T12:00:00Z"
+    ):
         load_together(bare, ReadOptions(sample_rate=1e6, receivers=STATIONS))
 
 

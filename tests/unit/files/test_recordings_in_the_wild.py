@@ -163,7 +163,7 @@ def test_options_that_contradict_the_metadata_are_rejected(tmp_path: Path) -> No
     meta = write(tmp_path)
     with pytest.raises(CaptureError, match=r"core:datatype is cf32_le, but ReadOptions\.datatype says ci16_le: omit"):
         load(meta, ReadOptions(datatype="ci16_le"))
-    with pytest.raises(CaptureError, match=r"core:datetime is 2024.*omit capture_time"):
+    with pytest.raises(CaptureError, match=r"core:datetime is 2024.*omit ReadOptions.capture_time"):
         load(meta, ReadOptions(capture_time="2025-01-01T00:00:00Z"))
     assert load(meta, ReadOptions(datatype="CF32", capture_time="2024-01-01 00:00:00")).capture.length == LENGTH
 

@@ -7,6 +7,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from statistics import fmean, median
 from typing import Final
 
@@ -77,9 +78,11 @@ class _Receiver:
     recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
     faults: dict[str, str] = field(default_factory=dict)
 
-    def note(self, kind: str, place: Hashable, value: float | None, least: float) -> None:
-        if value is not None:
-            self.recent[kind].append(value)
+    def note(self, kind: str, value: float | None, least: float, *, place: Hashable, is_judged: bool = True) -> None:
+        if value is None:
+            return
+        self.recent[kind].append(value)
+        if is_judged:
             self.histories[kind].add(place, value, least)
 
     def average(self, kind: str) -> float | None:
@@ -165,7 +168,7 @@ class ReceiverHealth:
         for receiver in self._receivers.values():
             takes_part = receiver.last_job == self._jobs
             if takes_part or math.dist(receiver.position_m, scene.position_m) <= reach_m:
-                receiver.note("absent", place, takes_part, _SHARE)
+                receiver.note("absent", takes_part, _SHARE, place=place)
         if self._jobs % BLOCK_JOBS == 0:
             self._judge(now)
 
@@ -236,9 +239,10 @@ class ReceiverHealth:
 
 
 def _note(receiver: _Receiver, reading: Reading, scene: Scene) -> None:
-    place = scene.place
     receiver.recent["dead"].append(reading.is_dead)
-    receiver.note("deaf", place, reading.detects, _SHARE)
-    receiver.note("excluded", place, reading.is_excluded, _SHARE)
-    receiver.note("level", place, reading.level_db, _LEVEL_DB)
-    receiver.note("timing", place, reading.residual_ns, scene.sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS)
+    # Constant samples explain all other figures, which must not be reported as faults of their own.
+    note = partial(receiver.note, place=scene.place, is_judged=not reading.is_dead)
+    note("deaf", reading.detects, _SHARE)
+    note("excluded", reading.is_excluded, _SHARE)
+    note("level", reading.level_db, _LEVEL_DB)
+    note("timing", reading.residual_ns, scene.sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS)

@@ -123,6 +123,28 @@ def test_a_lasting_change_is_reported_for_hours_and_then_becomes_normal():
     assert desk.faults() == {}
 
 
+@pytest.mark.parametrize("jobs_into_block", range(0, BLOCK_JOBS, 3))
+def test_a_receiver_that_dies_and_comes_back_is_only_ever_called_dead(jobs_into_block):
+    """A dead channel also detects nothing and is excluded. Those faults would send its owner to the antenna."""
+    desk, rng = Desk(), np.random.default_rng(0)
+
+    def dead(alive):
+        silent = alive.readings[0]._replace(is_dead=True, detects=False, is_excluded=True, level_db=None)
+        return alive._replace(readings=[silent, *alive.readings[1:]])
+
+    def some(count):
+        """Make scenes, of which every third lacks the first receiver."""
+        return [scene("abcd" if number % 3 else "bcd", rng) for number in range(count)]
+
+    assert desk.watch(some(4 * BLOCK_JOBS + jobs_into_block)) == set()
+    outage = [dead(made) if made.readings[0].name == "a" else made for made in some(4 * BLOCK_JOBS)]
+    assert desk.watch(outage) == {("a", "dead")}
+    figures = desk.health.figures()["a"]
+    assert (figures.detects, figures.excluded) == (0, 1)
+    assert desk.watch(some(3 * BLOCK_JOBS)) == set()
+    assert desk.faults() == {}
+
+
 def test_number_of_receivers_is_bounded_and_passing_names_make_room():
     """A publisher that invents names fills neither the memory nor Prometheus, and keeps no real receiver out."""
     desk, rng = Desk(), np.random.default_rng(0)

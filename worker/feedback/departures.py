@@ -30,8 +30,12 @@ _MIN_PAST_PLACES: Final = 16
 """Number of places from which the scatter between places can be estimated."""
 _MIN_PLACES: Final = 8
 """Number of places that a block needs for a comparison across places. A single place can be far from all others."""
-_STANDARD_ERRORS: Final = 4.5
-"""A change across places must exceed this many standard errors: with Gaussian scatter, once in 150,000 blocks."""
+_FALSE_ALARMS: Final = 1 / 150_000
+"""Share of the blocks in which Gaussian scatter alone passes for a change across places. It is 4.5 standard errors."""
+_MEDIAN_EFFICIENCY: Final = 2 / math.pi
+_MAD_EFFICIENCY: Final = 0.37
+"""A median, and a median absolute deviation, are as precise as a mean and a standard deviation of this share of the
+Gaussian values."""
 _SAME_PLACES: Final = 0.8
 """Share of a block's places that must be in `_MIN_PAST_BLOCKS` past blocks for a comparison place by place."""
 _STANDS_OUT: Final = 5.0
@@ -111,13 +115,12 @@ class History:
         if len(self._blocks) < _MIN_PAST_BLOCKS:
             return None
         block, past = self._block, self._past
-        chance = _STANDARD_ERRORS * self._scatter * math.sqrt(1 / len(block) + 1 / len(past))
         changes = [value - past[place] for place, value in block.items() if place in self._familiar]
         is_spread = len(past) >= _MIN_PAST_PLACES and len(block) >= _MIN_PLACES
         return Change(
             least=least,
             overall=self._average(list(block.values())) - self._centre,
-            chance=chance if is_spread else math.inf,
+            chance=self._chance() if is_spread else math.inf,
             in_place=self._average(changes) if len(changes) >= _SAME_PLACES * len(block) else None,
         )
 
@@ -133,6 +136,14 @@ class History:
         self._familiar = {place for place, count in visits.items() if count >= _MIN_PAST_BLOCKS}
         values = list(self._past.values())
         self._centre, self._scatter = self._average(values), _scatter(values, robust=self.figure.has_outliers)
+
+    def _chance(self) -> float:
+        """Return the limit of Student's t-test between the block and the past, whose scatter is only an estimate."""
+        of_centre, of_scatter = (_MEDIAN_EFFICIENCY, _MAD_EFFICIENCY) if self.figure.has_outliers else (1.0, 1.0)
+        # A place's past averages the noise of many visits, so a block can scatter more than the past does.
+        block_scatter = max(self._scatter, _scatter(list(self._block.values()), robust=self.figure.has_outliers))
+        variance = (block_scatter**2 / len(self._block) + self._scatter**2 / len(self._past)) / of_centre
+        return math.sqrt(variance) * float(stdtrit(of_scatter * (len(self._past) - 1), 1 - _FALSE_ALARMS / 2))
 
     def _per_place(self, readings: Iterable[tuple[Hashable, float]]) -> dict[Hashable, float]:
         by_place = defaultdict(list)

@@ -48,14 +48,16 @@ async def test_alerts_name_faulty_receivers_and_stay_quiet_while_transmitters_mo
     def top(*options):
         return CliRunner().invoke(app, ["top", "--once", "--amqp-url", own_station.amqp_url, *options]).stdout
 
-    async def send(made, sampled):
-        """Send the jobs again and again, until the worker has sampled some receiver this often in all."""
-        while True:
+    async def sampled():
+        receivers = json.loads(await asyncio.to_thread(top, "--json"))["receivers"]
+        return max((entry["jobs"] for entry in receivers), default=0)
+
+    async def send(made, samples):
+        """Send the jobs again and again, until the worker has taken this many more samples of some receiver."""
+        goal = await sampled() + samples
+        while await sampled() < goal:
             for metadata, body in made:
                 await sender.locate(body, sigmf=metadata)
-            receivers = json.loads(await asyncio.to_thread(top, "--json"))["receivers"]
-            if any(entry["jobs"] > sampled for entry in receivers):
-                return
 
     def alerts():
         """Return the receivers' alerts that have been pending or firing at any time, once the rules have run again."""
@@ -67,9 +69,9 @@ async def test_alerts_name_faulty_receivers_and_stay_quiet_while_transmitters_mo
     with prometheus(config) as server:
         async with publisher(own_station.amqp_url) as sender:
             await send(jobs(150, 1, where=lambda east, _: east < 0), 120)
-            await send(jobs(100, 2, where=lambda east, _: east > 0), 190)
+            await send(jobs(100, 2, where=lambda east, _: east > 0), 70)
             assert await asyncio.to_thread(alerts) == set()
-            await send(list(map(broken, jobs(130, 3))), 290)
+            await send(list(map(broken, jobs(130, 3))), 100)
         assert await asyncio.to_thread(alerts) == ALERTS
         shown = {title: read_panel(server, title, 0, time.time()) for title in RECEIVER_PANELS}
     assert shown["Receiver faults"].keys() >= {"Venaria: level", "Superga: dead", "Settimo: absent"}

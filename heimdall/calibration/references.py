@@ -202,7 +202,7 @@ def _delays_ns(place: Point, receivers: Sequence[Receiver]) -> tuple[dict[str, f
             f"{absurd[0].id}: time_error_ns is {absurd[0].time_error_ns:g}, which is implausibly large: check its unit"
         )
     latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
-    has_height = len(place.coordinates) > 2  # noqa: PLR2004 - the third coordinate
+    has_height = place.is_3d
     transmitter = place.latitude, place.longitude, place.altitude_m if has_height else heights_m
     flights_s = travel_time_s(
         transmitter, (latitudes, longitudes, heights_m), "line_of_sight" if has_height else "ground"

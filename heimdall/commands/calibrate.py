@@ -247,7 +247,7 @@ def _references_from_table(
 def _with_height(place: Point, job: Arrivals) -> Point:
     """Complete a position that has no altitude with the height that the table gives for this transmission."""
     height_m = job.transmitter.height_m if job.transmitter else None
-    if height_m is None or len(place.coordinates) > 2:  # noqa: PLR2004 - the third coordinate
+    if height_m is None or place.is_3d:
         return place
     return Point(coordinates=(place.longitude, place.latitude, height_m))
 

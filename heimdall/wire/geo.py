@@ -32,9 +32,14 @@ class Point(BaseModel):
         return self.coordinates[1]
 
     @property
+    def is_3d(self) -> bool:
+        """Whether the optional third coordinate, the altitude, is given."""
+        return bool(self.coordinates[2:])
+
+    @property
     def altitude_m(self) -> float:
         """Metres above the ellipsoid; 0 if not given."""
-        return self.coordinates[2] if len(self.coordinates) == 3 else 0.0  # noqa: PLR2004 - RFC 7946's optional third
+        return self.coordinates[-1] if self.is_3d else 0.0
 
 
 ReceiverId = Annotated[ShownText, Field(min_length=1, max_length=64)]

@@ -60,7 +60,9 @@ Files = Annotated[
 At = Annotated[
     str | None,
     option(
-        "--at LAT,LON[,ALT]", "Position of the reference transmitter. Not needed if the --arrivals table has positions."
+        "--at LAT,LON[,ALT]",
+        "Position of the reference transmitter, in degrees and metres above the ellipsoid. Not needed if the "
+        "--arrivals table has positions.",
     ),
 ]
 Parts = Annotated[

@@ -79,12 +79,28 @@ class LazyCommands(typer.core.TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Import the command that is called."""
         if args[0] not in self._sources:
+            self._refuse_misplaced(ctx, args[0])
             if close := get_close_matches(args[0], self._sources, 1):
                 ctx.fail(f"No such command {args[0]!r}: did you mean {close[0]}?")
             return super().resolve_command(ctx, args)
         ctx.meta[ARGUMENTS] = list(args)
         warn_of_old(args[1:])
-        return args[0], self.load(args[0]), args[1:]
+        command = self.load(args[0])
+        if isinstance(command, typer.core.TyperGroup) and args[1:] and args[1] not in command.commands:
+            self._refuse_misplaced(ctx, args[1])
+        return args[0], command, args[1:]
+
+    def _refuse_misplaced(self, ctx: Any, name: str) -> None:
+        """Fail with a command's full name if it was looked for in the wrong group, as in `heimdall model promote`."""
+        if name.startswith("-") or ctx.resilient_parsing:
+            return
+        plugins = [plugin for plugin in self._sources if plugin not in _OWN]  # Only these have commands of their own.
+        found = [f"`heimdall {name}`"] if name in self._sources else []
+        found += [
+            f"`heimdall {group} {name}`" for group in plugins if name in getattr(self.load(group), "commands", ())
+        ]
+        if found:
+            ctx.fail(f"No such command {name!r} here: did you mean {' or '.join(found)}?")
 
     def load(self, name: str) -> Any:
         """Import a command. If this fails, return one that says what to do."""

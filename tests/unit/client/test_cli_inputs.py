@@ -70,6 +70,22 @@ def test_misspelt_command_suggests_the_closest_match() -> None:
     assert "did you mean locate?" in ran.stderr
 
 
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("model promote 7", "`heimdall ctl promote`?"),
+        ("promote 7", "`heimdall ctl promote`?"),
+        ("model evaluate", "`heimdall evaluate`?"),
+        ("ctl list", "`heimdall dead list` or `heimdall model list`?"),
+    ],
+)
+def test_command_in_the_wrong_group_is_shown_in_full(typed: str, meant: str) -> None:
+    """Every group that has the command is named."""
+    ran = CliRunner().invoke(app, typed.split())
+    assert ran.exit_code == 2
+    assert meant in " ".join(ran.stderr.replace("│", "").split())
+
+
 def test_help_lists_the_exit_codes() -> None:
     """`--help` documents the exit codes for authors of scripts."""
     ran = CliRunner().invoke(app, ["locate", "--help"])

@@ -111,6 +111,9 @@ def _written(path: Path, content: bytes) -> Path:
 
 def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
     """Load files as one recording: a SigMF recording or collection, a single file, or one file per receiver."""
+    if len(paths) == 1 and paths[0].name.endswith((COLLECTION_SUFFIX, META_SUFFIX)):
+        needed = f"its {DATA_SUFFIX} file" if paths[0].name.endswith(META_SUFFIX) else "the files of its recordings"
+        raise CaptureError(f"{paths[0].name} holds no samples: upload {needed} too, with one field `file` per file")
     for suffix in (COLLECTION_SUFFIX, META_SUFFIX):
         found = [path for path in paths if path.name.endswith(suffix)]
         if len(found) == 1:

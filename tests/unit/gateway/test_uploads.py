@@ -30,6 +30,16 @@ def test_unpacked_size_limit_is_shared_by_all_files_of_a_request() -> None:
         read_files({"file": files}, JobQuery.of(b"sample_rate=1M&rx=a=45,7&rx=b=45,8"))
 
 
+@pytest.mark.parametrize(
+    ("name", "needed"),
+    [("a.sigmf-meta", "its .sigmf-data file"), ("a.sigmf-collection", "the files of its recordings")],
+)
+def test_metadata_alone_asks_for_the_other_files(name: str, needed: str) -> None:
+    """The files lie beside it on the client's disk, so "no such file" would mislead."""
+    with pytest.raises(CaptureError, match=f"{name} holds no samples: upload {needed} too"):
+        read_files({"file": [FormPart(b"{}", name)]}, QUERY)
+
+
 def test_overlong_file_name_is_rejected() -> None:
     """The length of a file name is measured in bytes, as file systems do, not in characters."""
     with pytest.raises(GatewayProblem, match="a filename of at most"):

@@ -82,13 +82,15 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
 
 
 def _earlier_scenes(path: Path) -> list[Scene]:
-    """Read the report of an earlier run. A recording given in its place gets advice of its own."""
+    """Read the report of an earlier run. A recording or a model given in its place gets advice of its own."""
     try:
         return read_report(path)
     except CaptureError:
-        if not path.suffix.startswith(".sigmf"):
-            raise
-        raise CaptureError(f"{path}: a recording, but evaluate reads whole datasets: give its folder") from None
+        if path.suffix == ".onnx":
+            raise CaptureError(f"{path}: a model, not a dataset: give it as --model {path}") from None
+        if path.suffix.startswith(".sigmf"):
+            raise CaptureError(f"{path}: a recording, but evaluate reads whole datasets: give its folder") from None
+        raise
 
 
 def _create_output_folder(out: Path | None) -> None:

@@ -217,12 +217,13 @@ def test_reading_a_file_that_is_not_a_report_raises_an_error(tmp_path: Path) -> 
         read_report(tmp_path / "other.json")
 
 
-def test_a_recording_in_place_of_a_dataset_asks_for_its_folder(tmp_path: Path) -> None:
-    """The command does not mistake a recording for a damaged report."""
-    (tmp_path / "scene.sigmf-meta").write_text('{"global": {}}')
-    result = CliRunner().invoke(app, ["evaluate", "--local", str(tmp_path / "scene.sigmf-meta")])
+@pytest.mark.parametrize(("name", "advice"), [("scene.sigmf-meta", "give its folder"), ("net.onnx", "as --model ")])
+def test_another_file_in_place_of_a_dataset_gets_its_own_advice(tmp_path: Path, name: str, advice: str) -> None:
+    """The command does not mistake a recording or a model for a damaged report."""
+    (tmp_path / name).write_text('{"global": {}}')
+    result = CliRunner().invoke(app, ["evaluate", "--local", str(tmp_path / name)])
     assert result.exit_code == 2
-    assert "give its folder" in result.stderr
+    assert advice in result.stderr
 
 
 def test_plots_are_drawn(tmp_path: Path) -> None:

@@ -282,7 +282,10 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
     if faulty and len(streams) - len(faulty) < UNAMBIGUOUS_RECEIVERS:
         first, fault = faulty[0]
-        raise CaptureError(Message(f"{first.title}: ", fault, ". Without this recording, too few receivers remain"))
+        rest = "Without this recording, too few receivers remain"
+        if len(faulty) > 1:
+            rest = f"In all, {len(faulty)} of the {len(streams)} recordings have no usable start time"
+        raise CaptureError(Message(f"{first.title}: ", fault, f". {rest}"))
     kept: list[Stream] = [
         [capture for capture in stream if capture.clock_fault is None] or stream
         for stream, fault in zip(streams, faults, strict=True)

@@ -185,10 +185,9 @@ def bare(tmp_path: Path) -> list[Path]:
 
 
 def test_missing_start_time_error_includes_an_example(bare: list[Path]) -> None:
-    """The error shows how to pass the start time with `--time`."""
-    with pytest.raises(
-        CaptureError, match=r"start time is unknown .*ReadOptions.capture_time, such as 2026-01-01T12:00:00Z"
-    ):
+    """The error shows how to pass the start time with `--time`, and that the other files lack it too."""
+    expected = r"start time is unknown .*ReadOptions.capture_time, such as 2026-01-01T12:00:00Z.*3 of the 3 recordings"
+    with pytest.raises(CaptureError, match=expected):
         load_together(bare, ReadOptions(sample_rate=1e6, receivers=STATIONS))
 
 

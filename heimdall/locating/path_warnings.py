@@ -94,7 +94,7 @@ def _missing_altitudes(prior: PathPrior, fix: Estimate, used: Sequence[Receiver]
             (
                 f"no altitude is given for {names}, so 0 m was assumed, while the transmitter is at "
                 f"{prior.height_m:,.0f} m. The ellipse does not include the resulting error: give every receiver's "
-                "altitude"
+                "altitude (in a table, as the column altitude_m)"
             ),
         )
 

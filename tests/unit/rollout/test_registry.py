@@ -153,6 +153,13 @@ def test_model_without_a_production_version_is_rejected(registry, model):
         production(registry)
 
 
+def test_an_unknown_version_points_to_the_list(registry, model):
+    """The error says how to find the versions that exist."""
+    registry.register(model)
+    with pytest.raises(ModelRejected, match=r"version=7.* `heimdall model list` shows the versions"):
+        registry.find(version="7")
+
+
 def test_an_unknown_model_is_rejected(registry, uri, model):
     """A model name that does not exist in a reachable registry is rejected."""
     registry.register(model)
@@ -277,12 +284,13 @@ def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry
 
 
 def test_unreachable_server_fails_quickly():
-    """The error comes after a few attempts, not after MLflow's default of minutes."""
+    """The error comes after a few attempts, not after minutes. It names the address, but not the password."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
-    with pytest.raises(Unavailable, match=r"^the registry does not answer"):
-        Registry(f"http://127.0.0.1:{port}", "m").view()
+    with pytest.raises(Unavailable, match=rf"^the registry does not answer.*runs at 127.0.0.1:{port}, or") as raised:
+        Registry(f"http://me:s3cret@127.0.0.1:{port}", "m").view()
+    assert "s3cret" not in str(raised.value)
 
 
 def test_a_database_that_cannot_be_read_is_unavailable(tmp_path):

@@ -254,7 +254,7 @@ class Registry:
         except HeimdallError:
             raise
         except Exception as error:
-            raise translated(error, failing) from error
+            raise translated(error, failing, self._uri) from error
 
     def _refuse_absent(self) -> None:
         if (file := self.absent_file()) is not None:

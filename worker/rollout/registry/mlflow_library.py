@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from heimdall.errors import ModelRejected
 from worker.errors import Unavailable
@@ -99,17 +100,29 @@ def sqlite_file(uri: str) -> Path | None:
     return Path(name).absolute()
 
 
-def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
+def translated(error: Exception, failing: str, uri: str) -> ModelRejected | Unavailable:
     """Convert an exception from MLflow or a storage library into `ModelRejected` or `Unavailable`.
 
     Args:
         failing: text with which the message of an `Unavailable` error begins.
+        uri: the registry's tracking URI.
     """
     if not isinstance(error, load_mlflow().exceptions.MlflowException):
         return Unavailable(f"{failing}: {_brief(error)}{_remedy(error)}")
     if error.error_code in NOT_THERE:
-        return ModelRejected(f"the registry refuses: {_quoted(error.message)}")
-    return Unavailable(f"{failing}: {_brief(error)}{_ALLOW_HOST if 'Invalid Host header' in error.message else ''}")
+        advice = " - `heimdall model list` shows the versions" if error.message.startswith("Model Version") else ""
+        return ModelRejected(f"the registry refuses: {_quoted(error.message)}{advice}")
+    return Unavailable(f"{failing}: {_brief(error)}{_server_remedy(error.message, uri)}")
+
+
+def _server_remedy(message: str, uri: str) -> str:
+    """Return a hint to append to an error of a request to MLflow's server, or else an empty string."""
+    if "Invalid Host header" in message:
+        return _ALLOW_HOST
+    if not message.startswith("API request to http"):
+        return ""
+    address = urlsplit(uri).netloc.rpartition("@")[2]  # Without the password.
+    return f" - check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"
 
 
 def _remedy(error: Exception) -> str:

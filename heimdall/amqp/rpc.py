@@ -12,7 +12,7 @@ from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import BrokerUnreachable, LocalizationTimeout, PublishRefused
-from heimdall.wire.job import ROUTING_KEY
+from heimdall.wire.job import ROUTING_KEY, UNROUTED
 
 logger = logging.getLogger(__name__)
 
@@ -114,7 +114,10 @@ class RpcClient:
             how_often = "once" if call.publishes == 1 else f"{call.publishes} times"
             story = f"waited {timeout:.3g} s, published {how_often}; {call.trouble}"
             if call.confirmed and connection.routing_key != ROUTING_KEY:
-                story += f" (if no queue is bound to {connection.routing_key}, the job is in heimdall.unrouted)"
+                story += (
+                    f". Also check the routing key: unless workers run with HEIMDALL_ROUTING_KEY="
+                    f"{connection.routing_key}, no worker gets the job, and it is in {UNROUTED}"
+                )
             raise LocalizationTimeout(
                 job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
             ) from None

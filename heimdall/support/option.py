@@ -29,7 +29,7 @@ class Option(NamedTuple):
 
 
 ALL: Final = Option("--all", "heimdall.locate_all")
-ARRIVALS: Final = Option("--arrivals", "heimdall.read_arrivals")
+ARRIVALS: Final = Option("--arrivals", "heimdall.read_arrivals", "a JSON body with the schema Arrivals (see /docs)")
 BAND: Final = Option("--band", "ReadOptions.band_hz", "band_hz")
 BITS: Final = Option("--bits", "ReadOptions.bits", "bits")
 CAPTURE: Final = Option("--capture", "ReadOptions.capture", "capture")

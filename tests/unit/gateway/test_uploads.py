@@ -40,6 +40,13 @@ def test_metadata_alone_asks_for_the_other_files(name: str, needed: str) -> None
         read_files({"file": [FormPart(b"{}", name)]}, QUERY)
 
 
+def test_table_of_arrivals_is_told_the_gateways_own_way() -> None:
+    """The gateway has no flag --arrivals."""
+    table = b"id,receiver,arrival_ns\n" + b"a,Torino,1000\n" * 20
+    with pytest.raises(CaptureError, match="times of arrival, use a JSON body with the schema Arrivals"):
+        read_files({"file": [FormPart(table, "arrivals.csv")]}, QUERY)
+
+
 def test_overlong_file_name_is_rejected() -> None:
     """The length of a file name is measured in bytes, as file systems do, not in characters."""
     with pytest.raises(GatewayProblem, match="a filename of at most"):

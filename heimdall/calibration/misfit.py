@@ -154,8 +154,8 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
     for name, estimate in fitted.items():
         if estimate.jump_ns or estimate.wander_ppb >= MOST_WANDER_PPB:
             yield (
-                f"the clock of {name} does not run evenly: check for a restart, lost samples, or wrong positions of "
-                "the references"
+                f"the clock of {name} does not run evenly: check for a restart or lost samples, and that every "
+                "reference was sent from the position that is given for it"
             )
         elif estimate.outliers > _DOUBTFUL_OUTLIERS * estimate.references:
             yield f"{estimate.outliers} of the {estimate.references} references of {name} do not fit, and were ignored"

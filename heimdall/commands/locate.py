@@ -48,7 +48,7 @@ from heimdall.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
 
 _NO_RECEIVERS: Final = (
-    "heimdall: each file was located separately. To combine the files of several receivers into one fix, give "
+    "heimdall: each file was taken as a job of its own. To combine the files of several receivers into one fix, give "
     "--receivers with a CSV table that has the columns name, latitude and longitude"
 )
 _ONE_SESSION: Final = (

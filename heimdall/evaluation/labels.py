@@ -200,7 +200,8 @@ def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | 
 def _unlabelled(where: str) -> NoLabel:
     return NoLabel(
         f"{where}: no annotation with {TRUTH}; give it one such as "
-        f'{{"core:sample_start": 0, "{TRUTH}": {{"type": "Point", "coordinates": [7.672, 45.044]}}}}'
+        f'{{"core:sample_start": 0, "{TRUTH}": {{"type": "Point", "coordinates": [7.672, 45.044]}}}}, '
+        "with the longitude first"
     )
 
 

@@ -119,7 +119,7 @@ def _server_remedy(message: str, uri: str) -> str:
     """Return a hint to append to an error of a request to MLflow's server, or else an empty string."""
     if "Invalid Host header" in message:
         return _ALLOW_HOST
-    if not message.startswith("API request to http"):
+    if not (message.startswith("API request to ") and uri.startswith("http")):
         return ""
     address = urlsplit(uri).netloc.rpartition("@")[2]  # Without the password.
     return f" - check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"

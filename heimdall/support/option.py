@@ -9,7 +9,8 @@ class Option(NamedTuple):
     Attributes:
         flag: its name on the command line.
         parameter: its name in Python.
-        query: its name in the gateway's URLs. If it is empty, the gateway lacks the option, and the flag is shown.
+        query: its name in the gateway's URLs, or its place in the request's body. If it is empty, the gateway lacks
+            the option, and the flag is shown.
     """
 
     flag: str

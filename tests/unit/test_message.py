@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 import heimdall
 from heimdall.cli import app
 from heimdall.files.notes import LeftOut, merged_notes
+from heimdall.gateway import openapi
 from heimdall.gateway.query import JobQuery
 from heimdall.support import option
 from heimdall.support.message import Message, for_command, for_gateway
@@ -119,15 +120,16 @@ def test_library_spells_out_no_flag():
 
 
 def test_every_option_exists_under_each_of_its_names():
-    """Each option is a flag of its command, a field, function or parameter in Python, and a query parameter."""
+    """Each option is a flag of its command, a field, function or parameter in Python, and an input of the gateway."""
     functions = (heimdall.read_arrivals, heimdall.Capture, heimdall.LocalizationResult.write_map)
     parameters = {name for function in functions for name in inspect.signature(function).parameters}
     parameters |= heimdall.JobOptions.__annotations__.keys()
     parameters |= {f"PublishOptions.{name}" for name in heimdall.PublishOptions.__annotations__}
     helps = {name: CliRunner().invoke(app, [name, "--help"]).stdout for name in ("locate", "publish")}
+    bodies = {f"a JSON body with the schema {model.__name__} (see /docs)" for model in openapi._WIRE}
     for flag, parameter, query in OPTIONS:
         assert flag.split()[-1] in helps["publish" if "publish" in flag else "locate"]
-        assert query in {"", "`receivers`", *JobQuery.model_fields}
+        assert query in {"", "`receivers`", *JobQuery.model_fields, *bodies}
         if parameter.strip("`") not in parameters:
             owner, attribute = parameter.split(".")
             assert hasattr(getattr(heimdall, owner, heimdall), attribute), parameter

@@ -77,7 +77,7 @@ def test_locate_and_doctor_use_the_routing_key_option(station, recording):
     for options, model in [((), "heimdall"), (("--routing-key", KEY), "vhf")]:
         assert json.loads(run(station, "locate", recording, "--json", *options).stdout)["model"]["name"] == model
     unbound = run(station, "doctor", "--client", "--routing-key", "localize.uhf", "--timeout", 2)
-    assert (unbound.exit_code, "bound to localize.uhf" in unbound.output) == (1, True)
+    assert (unbound.exit_code, "HEIMDALL_ROUTING_KEY=localize.uhf" in unbound.output) == (1, True)
     table = ("--arrivals", CORPUS / "sources.csv", "--receivers", CORPUS / "receivers.csv", "--time-sigma", "30ns")
     assert "localize.uhf" in run(station, "locate", *table, "--routing-key", "localize.uhf", "--timeout", 2).output
     local = run(station, "locate", recording, "--local", "--routing-key", KEY)

@@ -24,6 +24,8 @@ from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 from heimdall.support.shadowing import why_hidden
 
+_TYPO: Final = 0.8
+"""Similarity to a command's name from which a word is a typing error. No subcommand's name comes that close."""
 _OWN: Final = (
     "calibrate",
     "demo",
@@ -79,7 +81,8 @@ class LazyCommands(typer.core.TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Import the command that is called."""
         if args[0] not in self._sources:
-            self._refuse_misplaced(ctx, args[0])
+            if not get_close_matches(args[0], self._sources, 1, _TYPO):  # Looking in the groups takes seconds.
+                self._refuse_misplaced(ctx, args[0])
             if close := get_close_matches(args[0], self._sources, 1):
                 ctx.fail(f"No such command {args[0]!r}: did you mean {close[0]}?")
             return super().resolve_command(ctx, args)

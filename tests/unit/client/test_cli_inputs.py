@@ -6,6 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from heimdall.cli import app
+from heimdall.commands.common.loading import LazyCommands
 from tests.support.systems import not_found
 
 NOBODY = {"HEIMDALL_AMQP_URL": "amqp://localhost:1/"}
@@ -63,8 +64,9 @@ def test_invalid_input_prints_an_error_and_exits_with_code_2(folder: Path, line:
     assert "s3cret" not in ran.stderr
 
 
-def test_misspelt_command_suggests_the_closest_match() -> None:
-    """The error for `locat` suggests `locate`."""
+def test_misspelt_command_suggests_the_closest_match(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The error for `locat` suggests `locate`, without importing any command."""
+    monkeypatch.delattr(LazyCommands, "load")
     ran = CliRunner().invoke(app, ["locat", "iq.cu8"])
     assert ran.exit_code == 2
     assert "did you mean locate?" in ran.stderr

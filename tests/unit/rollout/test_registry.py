@@ -12,7 +12,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from mlflow.exceptions import MlflowException
+from mlflow.exceptions import MlflowException, RestException
 from mlflow.protos.databricks_pb2 import PERMISSION_DENIED, REQUEST_LIMIT_EXCEEDED
 
 from heimdall.errors import ModelRejected
@@ -21,6 +21,7 @@ from tests.support.graphs import contract, write
 from worker.errors import Unavailable
 from worker.rollout.plan import plan_rollout
 from worker.rollout.registry.client import Registry
+from worker.rollout.registry.mlflow_library import translated
 
 
 @pytest.fixture(scope="module")
@@ -158,6 +159,19 @@ def test_an_unknown_version_points_to_the_list(registry, model):
     registry.register(model)
     with pytest.raises(ModelRejected, match=r"version=7.* `heimdall model list` shows the versions"):
         registry.find(version="7")
+
+
+def test_a_server_that_lacks_a_version_points_to_the_list():
+    """A server's error begins with its code, unlike a database's."""
+    error = RestException({"error_code": "RESOURCE_DOES_NOT_EXIST", "message": "Model Version (name=m, version=7) x"})
+    assert "`heimdall model list` shows the versions" in str(translated(error, "", "http://127.0.0.1:1"))
+
+
+def test_advice_on_a_server_shows_no_part_of_a_password_that_is_not_encoded():
+    """A `/` ends the URL's authority early, so that the first half of the password passes for a port."""
+    advice = str(translated(MlflowException("API request to it failed"), "", "http://me:123/456@127.0.0.1:1"))
+    assert "percent-encoded" in advice
+    assert "123" not in advice
 
 
 def test_an_unknown_model_is_rejected(registry, uri, model):

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from heimdall.errors import ModelRejected
+from heimdall.wire.urls import parse_url
 from worker.errors import Unavailable
 
 NOT_THERE: Final = frozenset({"RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"})
@@ -110,7 +110,7 @@ def translated(error: Exception, failing: str, uri: str) -> ModelRejected | Unav
     if not isinstance(error, load_mlflow().exceptions.MlflowException):
         return Unavailable(f"{failing}: {_brief(error)}{_remedy(error)}")
     if error.error_code in NOT_THERE:
-        advice = " - `heimdall model list` shows the versions" if error.message.startswith("Model Version") else ""
+        advice = " - `heimdall model list` shows the versions" if "Model Version" in error.message else ""
         return ModelRejected(f"the registry refuses: {_quoted(error.message)}{advice}")
     return Unavailable(f"{failing}: {_brief(error)}{_server_remedy(error.message, uri)}")
 
@@ -121,7 +121,10 @@ def _server_remedy(message: str, uri: str) -> str:
         return _ALLOW_HOST
     if not (message.startswith("API request to ") and uri.startswith("http")):
         return ""
-    address = urlsplit(uri).netloc.rpartition("@")[2]  # Without the password.
+    try:
+        address = parse_url(uri).host_port_subcomponent
+    except ValueError as error:
+        return f" - the tracking URI {error}"
     return f" - check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"
 
 

@@ -151,13 +151,22 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
     """Yield warning messages about anything suspicious in an accepted calibration."""
     if any(fit.outliers for fit in fitted.values()) and (advice := _wrapping(references)):
         yield f"some references do not fit. {advice}"
+    uneven = [name for name, fit in fitted.items() if fit.jump_ns or fit.wander_ppb >= MOST_WANDER_PPB]
+    if 2 * len(uneven) > len(fitted):  # Clocks fail one at a time.
+        yield (
+            f"this calibration is probably wrong, because most clocks seem to run unevenly ({', '.join(uneven)}). "
+            "Usually, some references were not sent from the position that is given for them. --at applies to every "
+            "transmission without a position of its own: remove those of other transmitters from the input, or give "
+            "each its position in the columns latitude and longitude"
+        )
+    else:
+        yield from (
+            f"the clock of {name} does not run evenly: check for a restart or lost samples, and that every reference "
+            "was sent from the position that is given for it"
+            for name in uneven
+        )
     for name, estimate in fitted.items():
-        if estimate.jump_ns or estimate.wander_ppb >= MOST_WANDER_PPB:
-            yield (
-                f"the clock of {name} does not run evenly: check for a restart or lost samples, and that every "
-                "reference was sent from the position that is given for it"
-            )
-        elif estimate.outliers > _DOUBTFUL_OUTLIERS * estimate.references:
+        if name not in uneven and estimate.outliers > _DOUBTFUL_OUTLIERS * estimate.references:
             yield f"{estimate.outliers} of the {estimate.references} references of {name} do not fit, and were ignored"
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
     if sigma_ns and fitted[worst].residual_ns > _DOUBTFUL_SCATTER * sigma_ns:

@@ -4,6 +4,7 @@ import csv
 import json
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -183,6 +184,16 @@ def test_clock_jump_near_the_end_gives_a_warning_and_a_larger_sigma():
     fitted = fit_clocks(found)
     assert "the clock of A does not run evenly" in next(doubts(fitted, found, 100))
     assert (sigma_ns(fitted, 50) < 100, sigma_ns(fitted, 101) > 5e5) == (True, True)
+
+
+def test_references_from_other_positions_are_not_blamed_on_each_clock(tmp_path):
+    """The example's three transmissions come from three positions, so no calibration for one position is right."""
+    tables = Path(__file__).parents[3] / "examples" / "tables"
+    inputs = ["--arrivals", str(tables / "arrivals.csv"), "--receivers", str(tables / "receivers.csv")]
+    ran = CliRunner().invoke(app, ["calibrate", *inputs, "--at", "45.2,8.1", "--out", str(tmp_path / "clocks.csv")])
+    assert "this calibration is probably wrong" in ran.stderr
+    assert "the columns latitude and longitude" in ran.stderr
+    assert "does not run evenly" not in ran.stderr
 
 
 def test_error_for_wrapping_counters_suggests_the_counter_period_option():

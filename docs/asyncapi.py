@@ -7,8 +7,15 @@ from typing import Any, Final
 import yaml
 
 from heimdall.wire import control, events, job
-from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, MAX_CORRELATION_ID, PROBLEM_CONTENT_TYPE, SIGMF_CONTENT_TYPE
-from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, UNROUTED
+from heimdall.wire.job import (
+    JOB_ID,
+    JSON_CONTENT_TYPE,
+    MAX_CORRELATION_ID,
+    PROBLEM_CONTENT_TYPE,
+    SIGMF_CONTENT_TYPE,
+    UNROUTED,
+)
+from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
 from worker.config import Settings
 
 Document = dict[str, Any]

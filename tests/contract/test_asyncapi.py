@@ -6,8 +6,9 @@ from typing import Any
 import yaml
 
 from heimdall.wire import control, events, job
+from heimdall.wire.job import UNROUTED
 from tests.contract.examples import ROOT
-from worker.amqp.topology import DEAD, UNROUTED
+from worker.amqp.topology import DEAD
 
 DOCUMENT = yaml.safe_load((ROOT / "schemas/asyncapi.yaml").read_text(encoding="utf-8"))
 

@@ -26,7 +26,6 @@ OpenChannel = Callable[[], AbstractChannel]
 """Factory that returns a new, unopened channel."""
 Act = Callable[[AbstractChannel], Awaitable[object]]
 
-UNROUTED: Final = job.UNROUTED
 DEAD: Final = "heimdall.dead"
 DEAD_ROUTING_KEY: Final = "dead"
 DELIVERY_LIMIT: Final = 100
@@ -47,8 +46,8 @@ The limit is very high because each inspection of a message counts as a delivery
 """
 
 _EXCHANGES: Final[dict[str, tuple[ExchangeType, dict[str, Any]]]] = {
-    job.EXCHANGE: (ExchangeType.DIRECT, {"alternate-exchange": UNROUTED}),
-    UNROUTED: (ExchangeType.FANOUT, {}),
+    job.EXCHANGE: (ExchangeType.DIRECT, {"alternate-exchange": job.UNROUTED}),
+    job.UNROUTED: (ExchangeType.FANOUT, {}),
     DEAD: (ExchangeType.DIRECT, {}),
     events.EXCHANGE: (ExchangeType.TOPIC, {}),
     control.EXCHANGE: (ExchangeType.TOPIC, {}),
@@ -197,7 +196,7 @@ class Topology:
         return [
             *(self._exchange(name) for name in _EXCHANGES),
             *_bound_queue(DEAD, bounded, DEAD, DEAD_ROUTING_KEY),
-            *_bound_queue(UNROUTED, bounded, UNROUTED, ""),
+            *_bound_queue(job.UNROUTED, bounded, job.UNROUTED, ""),
             *_bound_queue(self.queue, self._job_arguments(), job.EXCHANGE, self.routing_key),
         ]
 

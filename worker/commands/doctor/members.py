@@ -8,9 +8,10 @@ import aiohttp
 from heimdall.amqp.channel import vhost_of
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.errors import reason_of
+from heimdall.wire.job import UNROUTED
 from heimdall.wire.urls import parse_url, split_urls
 from worker.amqp import management
-from worker.amqp.topology import DEAD, UNROUTED
+from worker.amqp.topology import DEAD
 
 _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"

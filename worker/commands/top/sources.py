@@ -17,9 +17,9 @@ from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import REQUEST_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback
-from heimdall.wire.job import EXCHANGE
+from heimdall.wire.job import EXCHANGE, UNROUTED
 from worker.amqp.management import get, queue_details
-from worker.amqp.topology import DEAD, UNROUTED
+from worker.amqp.topology import DEAD
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
 from worker.commands.top.receivers import merged

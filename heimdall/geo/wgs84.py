@@ -179,6 +179,13 @@ def degree_lengths_m(latitude_deg: float) -> tuple[float, float]:
     return math.radians(meridian_m), math.radians(prime_vertical_m * math.cos(latitude))
 
 
+def flat_distance_m(latitude1_deg: float, longitude1_deg: float, latitude2_deg: float, longitude2_deg: float) -> float:
+    """Return the distance between two nearby points in the plane of the first, in metres. It needs no pyproj."""
+    north_m, east_m = degree_lengths_m(latitude1_deg)
+    east_deg = wrap_longitude(longitude2_deg - longitude1_deg)
+    return math.hypot(east_deg * east_m, (latitude2_deg - latitude1_deg) * north_m)
+
+
 def plane_to_wgs84(
     latitude_deg: float,
     longitude_deg: float,

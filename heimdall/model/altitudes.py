@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Final
 
-from heimdall.geo.wgs84 import degree_lengths_m
+from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.model.propagation import has_altitude
 from heimdall.wire.geo import Receiver
 
@@ -32,12 +32,10 @@ def missing_altitude_error_m(receivers: Sequence[Receiver], transmitter: tuple[f
     are_all_stated = all(receiver.geolocation.coordinates[2:] for receiver in receivers)
     if known_m and are_all_stated and abs(likely_m) <= _ROOM_HEIGHT_M:
         return 0.0
-    north_m, east_m = degree_lengths_m(latitude)
     errors_m = []
     for receiver in receivers:
         place = receiver.geolocation
-        east_deg = (place.longitude - longitude + 180.0) % 360.0 - 180.0
-        level_m = math.hypot(east_deg * east_m, (place.latitude - latitude) * north_m)
+        level_m = flat_distance_m(latitude, longitude, place.latitude, place.longitude)
         error_m = math.hypot(level_m, height_m) - math.hypot(level_m, height_m - likely_m)
         errors_m.append(0.0 if has_altitude(receiver) else error_m)
     mean_m = sum(errors_m) / len(errors_m)

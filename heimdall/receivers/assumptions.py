@@ -3,7 +3,6 @@
 An assumption gives a warning only if it can move the fix beyond its ellipse. See "Assumptions" in docs/methods.md.
 """
 
-import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from statistics import median
@@ -11,7 +10,7 @@ from typing import Final
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
-from heimdall.geo.wgs84 import degree_lengths_m
+from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.receivers.listed import frame_of
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.time import NANOSECONDS
@@ -96,9 +95,7 @@ def overridden_m(pairs: Iterable[tuple[Receiver, Point]]) -> dict[str, float]:
     for listed, own in pairs:
         used = listed.geolocation
         if frame_of([listed]) is None:
-            north_m, east_m = degree_lengths_m(used.latitude)
-            east_deg = (own.longitude - used.longitude + 180.0) % 360.0 - 180.0
-            distances_m[listed.id] = math.hypot(east_deg * east_m, (own.latitude - used.latitude) * north_m)
+            distances_m[listed.id] = flat_distance_m(used.latitude, used.longitude, own.latitude, own.longitude)
     return {name: apart_m for name, apart_m in distances_m.items() if apart_m > _GNSS_ERROR_M}
 
 

@@ -23,9 +23,8 @@ def of_redis(part: Part, url: str) -> Iterator[Finding]:
     """Check the passwords in a Redis URL, including that of the Sentinels."""
     address = redis_address(url)
     first = parse_url(address.first_url)
-    hosts = [host for host, _ in address.nodes] or [first.host or ""]
     passwords = (first.password, first.query.get("password"), first.query.get("sentinel_password"))
-    return _findings(part, [(password, host) for password in passwords for host in hosts])
+    return _findings(part, [(password, host) for password in passwords for host in address.hosts])
 
 
 def _findings(part: Part, logins: Iterable[tuple[str | None, str | None]]) -> Iterator[Finding]:

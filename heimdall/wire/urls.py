@@ -47,6 +47,11 @@ class RedisAddress(NamedTuple):
     nodes: tuple[tuple[str, int], ...] = ()
     service: str = ""
 
+    @property
+    def hosts(self) -> list[str]:
+        """The host names and addresses in the URL. A Unix socket has none."""
+        return [host for host, _ in self.nodes] or list(filter(None, [parse_url(self.first_url).host]))
+
 
 def model_pages_key(routing_key: str) -> str:
     """Return the Redis key for the `/model/*` responses of the workers that serve a routing key.

@@ -14,7 +14,7 @@ from heimdall.store.client import FAILURES
 from heimdall.support.connection_advice import split_advice
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
-from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, parse_url, redis_address
+from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, redis_address
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
@@ -162,10 +162,8 @@ async def _unreachable(explained: str, settings: Settings) -> Finding:
 
 async def _slow_lookup(settings: Settings) -> str | None:
     """Return advice if looking up a host name of the URL takes up half the time that a call to Redis may take."""
-    address = redis_address(settings.redis_url.get_secret_value())
-    hosts = [host for host, _ in address.nodes] or [parse_url(address.first_url).host or ""]
     limit_s = settings.redis_timeout_s / 2
-    for host in filter(None, hosts):
+    for host in redis_address(settings.redis_url.get_secret_value()).hosts:
         try:
             await asyncio.wait_for(asyncio.get_running_loop().getaddrinfo(host, None), limit_s)
         except TimeoutError:

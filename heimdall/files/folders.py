@@ -28,7 +28,7 @@ from heimdall.files.sigmf.recording import dataset_path
 from heimdall.files.sources import Source, check, is_known, open_sources
 from heimdall.omissions import InputReport
 from heimdall.text.documents import read_as
-from heimdall.wire.text import printable
+from heimdall.wire.text import abridged, printable
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
@@ -62,11 +62,10 @@ class FolderListing:
         """Return a message that lists the ignored files, or None if there are none."""
         if not self.others:
             return None
-        names = ", ".join(file.name for file in self.others[:_NAMED])
-        more = len(self.others) - _NAMED
+        names = abridged((file.name for file in self.others), _NAMED)
         return (
             f"{folder}: {len(self.others)} file(s) ignored, because their names match no known recording format: "
-            f"{names}" + (f" and {more} more" if more > 0 else "")
+            f"{names}"
         )
 
     def report_others(self, folder: Path, report: InputReport) -> None:

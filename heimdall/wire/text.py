@@ -15,8 +15,6 @@ Such characters can move the cursor, forge a table row, or make one name look li
 _NEEDS_ESCAPING: Final = re.compile(f"[{_UNSHOWABLE}\ud800-\udfff\ufffe\uffff]")
 """Matches a character that must be escaped for display: an unsafe one, a surrogate, or one that XML forbids."""
 
-_LISTED: Final = 3
-
 SHOWN_PATTERN: Final = f"^[^{_UNSHOWABLE}]*$"
 ShownText = Annotated[str, Field(pattern=SHOWN_PATTERN)]
 """A string without control characters, line separators or bidirectional overrides."""
@@ -27,8 +25,8 @@ def printable(text: str) -> str:
     return _NEEDS_ESCAPING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
-def abridged(names: Iterable[str]) -> str:
-    """List the first few names, and count the others."""
+def abridged(names: Iterable[str], most: int = 3) -> str:
+    """List the first `most` names, and count the others."""
     shown = list(map(printable, names))
-    more = f" and {len(shown) - _LISTED} more" if len(shown) > _LISTED else ""
-    return ", ".join(shown[:_LISTED]) + more
+    more = f" and {len(shown) - most} more" if len(shown) > most else ""
+    return ", ".join(shown[:most]) + more

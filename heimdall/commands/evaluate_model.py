@@ -11,7 +11,7 @@ from heimdall.commands.common.backend import BackendOptions
 from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, option
 from heimdall.errors import CaptureError, ModelRejected
 from heimdall.local import load_here
-from heimdall.model.addresses import ADDRESS_HELP, MLFLOW_SCHEMES, names_builtin
+from heimdall.model.addresses import ADDRESS_HELP, CONTRACT_HELP, MLFLOW_SCHEMES, names_builtin
 from heimdall.options import Requester
 from heimdall.steps.locate import Here
 from heimdall.wire.job import ROUTING_KEY
@@ -29,14 +29,7 @@ class EvaluatedModel:
     routing_key: RoutingKey = ROUTING_KEY
     local: Annotated[bool, option("--local", "Run the built-in model here; needs the extra `local`.")] = False
     model: Annotated[str | None, option("--model MODEL", f"{ADDRESS_HELP} Implies --local.")] = None
-    contract: Annotated[
-        Path | None,
-        option(
-            "--contract FILE",
-            "The model's contract file. Default: the contract embedded in the model, or contract.json beside it. For "
-            "a file named model.onnx, contract.json takes precedence.",
-        ),
-    ] = None
+    contract: Annotated[Path | None, option("--contract FILE", CONTRACT_HELP)] = None
     tracking_uri: Annotated[
         str | None,
         option(

@@ -8,6 +8,10 @@ ADDRESS_HELP: Final = (
     "The model: an .onnx file, `builtin`, or an MLflow URI (models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH "
     "or models:/m-ID)."
 )
+CONTRACT_HELP: Final = (
+    "The model's contract file. Default: the contract embedded in the model, or else contract.json beside it. For a "
+    "file named model.onnx, contract.json takes precedence."
+)
 
 
 def names_builtin(address: str) -> bool:

@@ -10,7 +10,7 @@ import orjson
 import typer
 
 from heimdall.commands.common.parameters import option
-from heimdall.model.addresses import ADDRESS_HELP
+from heimdall.model.addresses import ADDRESS_HELP, CONTRACT_HELP
 from heimdall.support.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
@@ -28,14 +28,7 @@ class Alias(StrEnum):
 
 
 ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", help=ADDRESS_HELP)]
-Contract = Annotated[
-    Path | None,
-    option(
-        "--contract FILE",
-        "The model's contract file. Default: the contract embedded in the model, or else contract.json beside it. For "
-        "a file named model.onnx, contract.json takes precedence.",
-    ),
-]
+Contract = Annotated[Path | None, option("--contract FILE", CONTRACT_HELP)]
 Recordings = Annotated[
     list[Path],
     typer.Argument(

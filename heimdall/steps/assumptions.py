@@ -23,6 +23,9 @@ ASSUMPTION_CODES: Final = frozenset(
     {"altitudes_assumed", "position_overridden", "clock_drift", "outside_annotation", "start_rounded", "order_assumed"}
 )
 """The codes of the warnings that name an assumption about the input."""
+UNFLAGGED_CODES: Final = frozenset({"position_overridden", "outside_annotation"})
+"""The warnings that raise no flag. They also arise from correct input, such as a table that corrects a bad GNSS
+position, and programs drop flagged fixes."""
 
 _CHOOSE_PART: Final = (
     "locate only the marked part. In Python, use a Window; on the command line, give --start {start} --duration "

@@ -8,7 +8,7 @@ from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.locating.members import Members, encode_members, parse_members
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
-from heimdall.steps.assumptions import ASSUMPTION_CODES, assumption_warnings
+from heimdall.steps.assumptions import ASSUMPTION_CODES, UNFLAGGED_CODES, assumption_warnings
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -136,7 +136,8 @@ class Outcome:
 
 
 def _add_warnings(fix: Members, warnings: Mapping[str, str]) -> None:
-    fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
+    if warnings.keys() - UNFLAGGED_CODES:
+        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
     fix["warnings"] = [*fix.get("warnings", ()), *({"code": code, "detail": text} for code, text in warnings.items())]
 
 
@@ -145,7 +146,8 @@ def _explain(fix: Members, warnings: Mapping[str, str]) -> None:
     if warnings:
         _add_warnings(fix, warnings)
         if quality := fix.get("quality"):
-            fix["quality"] = {**quality, "notes": [*quality["notes"], *warnings.values()]}
+            reasons = [text for code, text in warnings.items() if code not in UNFLAGGED_CODES]
+            fix["quality"] = {**quality, "notes": [*quality["notes"], *reasons]}
 
 
 def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:

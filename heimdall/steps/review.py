@@ -7,7 +7,6 @@ from heimdall.errors import CaptureError, LocalizationError
 from heimdall.omissions import InputReport
 from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
-from heimdall.steps.assumptions import ASSUMPTION_CODES
 from heimdall.steps.complete import Outcome
 from heimdall.support.job_errors import FaultyRow
 from heimdall.transmission import Transmission
@@ -59,9 +58,9 @@ class Review:
         for outcome in fixes:
             job = outcome.transmission.job
             assert isinstance(job, Arrivals)
-            # Pooled stamps have another sigma, and the residuals of a wrong assumption say nothing about it.
+            # Pooled stamps have another sigma, and the residuals that missing altitudes cause say nothing about it.
             is_single = (outcome.transmission.pooled or 1) == 1
-            if is_single and ASSUMPTION_CODES.isdisjoint(outcome.warnings()) and self._scatter.wants(job):
+            if is_single and "altitudes_assumed" not in outcome.warnings() and self._scatter.wants(job):
                 assert isinstance(outcome.result, LocalizationResult)
                 self._scatter.add(job, outcome.result)
                 sampled = True

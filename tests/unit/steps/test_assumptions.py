@@ -121,6 +121,27 @@ def test_table_that_overrides_a_gateways_location_is_named():
     assert "g1 by 223 m" in warnings(fix)["position_overridden"]
 
 
+@pytest.mark.parametrize(("scatter_ns", "flags"), [(30, []), (300, ["inconsistent"])])
+def test_table_that_corrects_a_gateways_location_changes_no_flag(scatter_ns, flags):
+    """A correct table adds its warning only. The fixes stay trusted, and a wrong sigma is still found."""
+    events = [stamps.chirpstack(heard) | {"fCnt": n} for n, heard in enumerate(stamps.uplinks(30, scatter_ns))]
+    Path("up.json").write_text(stamps.lines(*events).replace("52.15", "52.152"))
+    fixes, _ = locate("--arrivals", "up.json", "--time-sigma", "30ns", table="gateways.csv")
+    assert {"position_overridden" in warnings(fix) for fix in fixes} == {True}
+    assert [flag for flag in fixes[-1]["flags"] if flag != "stale"] == flags
+    assert ("sigma_too_small" in warnings(fixes[-1])) == bool(flags)
+
+
+def test_annotation_of_a_part_of_the_signal_raises_no_flag():
+    """A label on the preamble of the only transmitter gives a warning, but does not discredit the fix."""
+    files = record(0)
+    for file in files:
+        box = {"core:sample_start": 100, "core:sample_count": 500, "core:label": "preamble"}
+        amend(file, lambda meta, box=box: meta.update(annotations=[box]))
+    (fix,), _ = locate(*files)
+    assert (list(warnings(fix)), "inconsistent" in fix["flags"]) == (["outside_annotation"], False)
+
+
 def annotated(count):
     """Write a weak burst that an annotation of `count` samples marks, followed by a strong one from elsewhere."""
     files = []

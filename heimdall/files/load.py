@@ -115,10 +115,10 @@ def load_scenes(
 
     Raises:
         CaptureError: the files of a scene do not fit together, or a file is needed that cannot be read as IQ. Other
-            unreadable files are left out with a note.
+            unreadable files are left out with a note. With `as_one`, every file is needed.
     """
     files = expanded(files)
-    spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options, may_skip=True)
+    spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options, may_skip=not as_one)
     if spans:
         is_divided = options.capture is None and not each_capture
         recordings: Iterable[Sequence[Source]] = (

@@ -127,3 +127,12 @@ def test_packet_with_too_many_receivers_is_located_from_a_good_choice(count):
     assert (len(ids(fix)), len(ids(fix, "receivers_ignored")), error_m(fix, PLACE_M) < 10) == (32, count - 32, True)
     assert ids(fix) >= {f"r{number}" for number in range(count - 4, count)}
     assert f"rejected receptions left out: {min(count, 64) - 32}" in ran.stderr
+
+
+@pytest.mark.parametrize("function", [heimdall.locate, heimdall.locate_all])
+def test_unreadable_file_is_an_error_for_python_callers(function):
+    """A function has no exit code, so its result would not show that a receiver is missing."""
+    files = record(0)
+    Path("at0-elm.sigmf-meta").write_text("{")
+    with pytest.raises(heimdall.CaptureError, match=r"at0-elm\.sigmf-meta: not valid JSON"):
+        function(files, receivers="rx.csv")

@@ -130,7 +130,9 @@ def check_readable(path: Path) -> None:
 def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:  # noqa: ARG001 - as the others
     path = BUILTIN if names_builtin(source) else Path(source)
     check_readable(path)
-    yield Candidate(source, path, _contract_of(path))
+    contract = _contract_of(path)
+    # In `heimdall model golden model.onnx … > contract.json`, the shell has just created an empty file.
+    yield Candidate(source, path, contract if contract and contract.stat().st_size else None)
 
 
 @contextmanager

@@ -20,3 +20,11 @@ def test_commands_and_library_choose_the_same_contract(tmp_path, name, is_embedd
     with candidate(str(model), None, "") as found:
         assert contract_document(found)["card"] == {"from": expected}
     assert load_model(model, SessionOptions())[0].contract.card == {"from": expected}
+
+
+def test_empty_contract_file_that_the_output_is_redirected_to_is_not_read(tmp_path):
+    """The shell creates the file before the command starts, which must then use the embedded contract."""
+    write(tmp_path, inside=contract(card={"from": "inside"}))
+    (tmp_path / "contract.json").write_bytes(b"")
+    with candidate(str(tmp_path / "model.onnx"), None, "") as found:
+        assert contract_document(found)["card"] == {"from": "inside"}

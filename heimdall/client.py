@@ -79,7 +79,9 @@ class HeimdallClient:
         self._transport = QueueTransport(self)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self._connection}, routing key {self._connection.routing_key}>"
+        if (connection := _connection_of(self)) is None:
+            return super().__repr__()
+        return f"<{type(self).__name__}: {connection}, routing key {connection.routing_key}>"
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -356,7 +358,9 @@ class PublishedJobs:
 
     async def submit(self, capture: Locatable) -> None:
         """Start publishing a capture, first waiting if too many earlier jobs are still unconfirmed."""
-        job = await self._client.prepared(self._distinct.assign(_identified(capture, None)), None, self._options)
+        if isinstance(capture, Transmission):  # Anything else has no id, and reaches a subclass's `prepared` as it is.
+            capture = self._distinct.assign(_identified(capture, None))
+        job = await self._client.prepared(capture, None, self._options)
         await self._sender.submit(job, partial(self._confirmed, job.job_id))
         self._job_ids.append(job.job_id)
 
@@ -372,7 +376,13 @@ class PublishedJobs:
 
 def set_connect_timeout(client: HeimdallClient, timeout: float | None) -> None:
     """Replace the `connect_timeout` that a client was made with."""
-    client._connection.timeout = time_limit_s("connect_timeout", timeout)  # noqa: SLF001 - not part of the API
+    if (connection := _connection_of(client)) is not None:
+        connection.timeout = time_limit_s("connect_timeout", timeout)
+
+
+def _connection_of(client: HeimdallClient) -> Connection | None:
+    """Return a client's connection, or None for a user's test double that did not run the constructor."""
+    return getattr(client, "_connection", None)
 
 
 def _patience_s(options: PublishOptions) -> float:

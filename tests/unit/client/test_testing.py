@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import numpy as np
 import pytest
@@ -98,3 +99,29 @@ async def test_time_limit_that_is_no_number_is_named():
     """The error names the option, instead of failing in arithmetic."""
     with pytest.raises(TypeError, match="timeout must be a number of seconds, or None for no limit, not '5'"):
         await LocalClient().locate(CAPTURE, timeout="5")
+
+
+def test_users_own_test_doubles_need_no_connection():
+    """A mock, or a subclass that skips the constructor, can be wrapped in a `BlockingClient` and printed."""
+    mock = create_autospec(heimdall.HeimdallClient, instance=True)
+    with heimdall.BlockingClient(mock, connect_timeout=3) as client:
+        assert client.locate(CAPTURE) is mock.locate.return_value
+
+    class Fake(heimdall.HeimdallClient):
+        def __init__(self):
+            pass
+
+    assert "Fake" in repr(heimdall.BlockingClient(Fake(), connect_timeout=3))
+
+
+async def test_publish_many_passes_a_capture_to_a_subclass_unchanged():
+    """An override of `prepared` gets the object that the caller gave."""
+    seen = []
+
+    class Recording(LocalClient):
+        async def prepared(self, capture, job_id, options):
+            seen.append(capture)
+            return await super().prepared(capture, job_id, options)
+
+    await Recording().publish_many([CAPTURE])
+    assert [capture is CAPTURE for capture in seen] == [True]

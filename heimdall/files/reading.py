@@ -1,7 +1,7 @@
 """The read options and result type shared by all file formats."""
 
 import math
-from dataclasses import dataclass, fields
+from dataclasses import KW_ONLY, dataclass, fields
 from typing import Final, TypeVar
 
 from heimdall.capture import Capture, normalise_receivers_and_time
@@ -187,6 +187,7 @@ class Loaded:
     notes: tuple[str, ...] = ()
     ignored: tuple[IgnoredReceiver, ...] = ()
     start_s: float = 0.0
+    _: KW_ONLY
     assumed: Assumptions | None = None
 
     def __repr__(self) -> str:

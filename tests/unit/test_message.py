@@ -5,7 +5,7 @@ import copy
 import inspect
 import pickle
 import re
-from dataclasses import replace
+from dataclasses import make_dataclass, replace
 from pathlib import Path
 
 import pytest
@@ -133,3 +133,17 @@ def test_every_option_exists_under_each_of_its_names():
         if parameter.strip("`") not in parameters:
             owner, attribute = parameter.split(".")
             assert hasattr(getattr(heimdall, owner, heimdall), attribute), parameter
+
+
+@pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
+def test_errors_and_notes_survive_every_pickle_protocol(protocol):
+    """They were plain text in earlier releases, which any protocol can store."""
+    message = Message("give ", option.RATE)
+    error, note = pickle.loads(pickle.dumps([heimdall.CaptureError(message), LeftOut(message, "files")], protocol))
+    assert (for_command(error), for_command(note), note.omission.kind) == ("give --rate", "give --rate", "files")
+
+
+def test_subclass_of_loaded_keeps_the_position_of_its_own_fields():
+    """Fields that were added to `Loaded` are keyword-only."""
+    mine = make_dataclass("Mine", [("operator", str, "")], bases=(heimdall.Loaded,), frozen=True)
+    assert mine("name", None, (), (), 0.0, "me").operator == "me"

@@ -22,6 +22,11 @@ These samples take 16 MiB, and a few copies of them exist at once.
 """
 _DC_SAMPLES: Final = 1 << 16
 """Number of samples from which a DC offset is measured. Its error is then 48 dB below the signal."""
+_DC_POWER_SHARE: Final = 0.005
+"""Power of a DC offset, relative to the rest of its recording, from which it may pass for a transmitter.
+
+An offset that all receivers share, as from biased rounding, does so from about 0.01.
+"""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -106,12 +111,12 @@ class AlignedRecordings:
         return samples if self.dc_offset is None else samples - self.dc_offset[row]
 
     def without_dc(self, span: Span) -> Self | None:
-        """Return the recordings less their DC offsets, as measured in `span`, or None if no offset is dominant."""
+        """Return the recordings less their DC offsets, as measured in `span`, or None if all offsets are weak."""
         middle = around(sum(span) // 2, _DC_SAMPLES, span)
         samples = replace(self, tuning_hz=None, stretch=None).cut(*middle)
         mean = samples.mean(axis=1, dtype=np.complex128).astype(np.complex64)
-        is_dominant = np.square(np.abs(mean)) > (samples - mean[:, None]).var(axis=1)
-        return replace(self, dc_offset=mean) if is_dominant.any() else None
+        is_strong = np.square(np.abs(mean)) > _DC_POWER_SHARE * (samples - mean[:, None]).var(axis=1)
+        return replace(self, dc_offset=mean) if is_strong.any() else None
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
         """Divide a range of samples into equal parts that fit into memory.

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import math
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -236,3 +237,11 @@ def test_dc_offset_is_not_taken_for_a_second_transmitter(offset_db, second):
     (fix,), _ = locate(*files)
     assert ("two_transmitters" in warnings(fix)) == bool(second)
     assert second or error_m(fix, PLACE_M) < 50
+
+
+@pytest.mark.parametrize("offset", [0.02, 0.05])
+def test_weak_dc_offset_that_all_receivers_share_is_not_taken_for_a_second_transmitter(offset):
+    """An offset 13 to 21 dB below the signal, with one phase everywhere, looks like a source without delays."""
+    capture = heimdall.load(Path(heimdall.__file__).parents[1] / "examples/scene.sigmf-meta").capture
+    shifted = replace(capture, samples=capture.array() + np.complex64(offset), datatype="cf32_le", channels=None)
+    assert heimdall.locate(shifted).warnings == []

@@ -1,7 +1,7 @@
 import pytest
 
 from heimdall.doctor.finding import State
-from worker.commands.doctor.members import judge_members
+from worker.commands.doctor.members import judge_members, judge_tick_time
 
 
 @pytest.mark.parametrize(
@@ -22,3 +22,12 @@ def test_a_queue_in_a_cluster_must_survive_the_loss_of_a_member(kind, members, o
     finding = judge_members({"name": "jobs", "type": kind, "members": list(members), "online": list(online)}, nodes)
     assert finding.state is state
     assert said in str(finding)
+
+
+@pytest.mark.parametrize(
+    ("ticks_s", "is_noted"), [([60, 60, 60], True), ([10, 60, 10], True), ([10, 10, None], False), ([60], False)]
+)
+def test_a_cluster_that_waits_long_for_a_silent_node_is_noted(ticks_s, is_noted):
+    """The value in effect counts. A stopped node reports none, and a single broker has no peer to wait for."""
+    finding = judge_tick_time([{} if tick_s is None else {"net_ticktime": tick_s} for tick_s in ticks_s])
+    assert (finding is not None and finding.state is State.NOTE and "60 s" in str(finding)) == is_noted

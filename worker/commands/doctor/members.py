@@ -1,6 +1,6 @@
-"""Check through the management API that the queues have enough replicas to survive a RabbitMQ node failure."""
+"""Check through the management API that a RabbitMQ cluster survives the loss of a node, and notices it soon."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import aiohttp
@@ -17,6 +17,8 @@ _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"
 _SURVIVING: Final = 3
 """Minimum number of members that a quorum queue needs to survive the loss of one node."""
+_TICK_S: Final = 10
+"""The `net_ticktime` of the shipped cluster.conf. With RabbitMQ's default of 60, calls time out if a host is lost."""
 _TIMEOUT_S: Final = 15.0
 _ADVICE: Final = "give --management-url http://operator:PASSWORD@HOST:15672, with a user that has the tag monitoring"
 
@@ -25,7 +27,8 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
     """Check the replication of each queue that jobs pass through.
 
     Yields:
-        One finding per queue. Without `management_url` nothing is checked, and a cluster gets a note saying so.
+        One finding per queue, and a note if the nodes are slow to notice a silent peer.
+        Without `management_url` nothing is checked, and a cluster gets a note saying so.
     """
     urls = split_urls(amqp_url)
     if management_url is None:
@@ -39,15 +42,29 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as http:
             async with management.get(http, management_url, "/api/nodes") as answer:
                 answer.raise_for_status()
-                nodes = len(await answer.json())
+                nodes = await answer.json()
             for name in (job_queue, DEAD, UNROUTED):
                 queue = await management.queue_details(http, management_url, vhost, name)
                 if queue is None:
                     yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
                 else:
-                    yield judge_members(queue, max(nodes, len(urls)))
+                    yield judge_members(queue, max(len(nodes), len(urls)))
+            if slow := judge_tick_time(nodes):
+                yield slow
     except (aiohttp.ClientError, TimeoutError) as error:
         yield _BROKER.wrong(_ALL, f"management API: {reason_of(error)}", _ADVICE)
+
+
+def judge_tick_time(nodes: Sequence[Mapping[str, Any]]) -> Finding | None:
+    """Return a note if a cluster's nodes, given by their management API records, wait long for a silent peer."""
+    longest_s = max((node.get("net_ticktime") or 0 for node in nodes), default=0)
+    if len(nodes) == 1 or longest_s <= _TICK_S:
+        return None
+    return _BROKER.note(
+        "net_ticktime",
+        f"{longest_s} s is in effect, so calls can stall for that long if a node falls silent",
+        f'set it to {_TICK_S}, also on the running nodes: see "Change the tick time" in docs/scaling.md',
+    )
 
 
 def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:

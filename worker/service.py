@@ -239,7 +239,8 @@ class Service:
             self._readiness.on_serving()
         labels = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]
         primary = rollout.primary
-        self._performance.serve(primary.label, [version.label for version in rollout.versions])
+        canary = rollout.canary.label if rollout.canary else None
+        self._performance.serve(primary.label, [version.label for version in rollout.versions], canary)
         self._metrics.running_on(primary.model.session.providers, len(primary.missing_providers))
         self._metrics.serving(labels, primary.model.contract.card.get("accuracy_m"))
 

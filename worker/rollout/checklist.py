@@ -27,7 +27,7 @@ _FEW: Final = 20
 """Number of fixes from which on a clearly bad figure already fails, although a good one does not pass yet."""
 PROMISED_P95_MS: Final = 500.0
 _SLOWER: Final = 1.5
-"""Factor by which a latency beyond the promise may exceed production's, whose figure covers other moments."""
+"""Factor by which a latency beyond the promise may exceed production's, whose figure covers other jobs."""
 _MORE_ERRORS: Final = 0.01
 _CHANCE_SIGMAS: Final = 3.0
 """An error rate may exceed production's by `_MORE_ERRORS`, plus this many standard errors."""

@@ -81,6 +81,7 @@ class Performance:
     def __init__(self) -> None:
         self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
         self._retired: dict[str, VersionFigures] = {}
+        self._canary: str | None = None
 
     def count_jobs(self, version: str, *, located: int = 0, errors: int = 0, rescued: int = 0) -> None:
         """Count the jobs assigned to a model version. `rescued` counts canary jobs retried on the production model."""
@@ -118,8 +119,14 @@ class Performance:
         if comparisons := self._versions[version].comparisons:
             comparisons.places = places
 
-    def serve(self, production: str, versions: Collection[str]) -> None:
-        """Note the serving versions. One that returns starts afresh, as do comparisons with a former production."""
+    def serve(self, production: str, versions: Collection[str], canary: str | None = None) -> None:
+        """Note the serving versions. One that returns starts afresh, as do comparisons with a former production.
+
+        Production's latencies start afresh with a new canary. Otherwise, a past backlog would excuse a slow canary.
+        """
+        if canary not in {None, self._canary} and production in self._versions:
+            self._versions[production].latencies_s.clear()
+        self._canary = canary
         for version in versions:
             self._retired.pop(version, None)
         for recorded in self._versions.values():

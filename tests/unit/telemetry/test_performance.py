@@ -97,3 +97,14 @@ def test_fleet_percentiles_are_computed_over_all_jobs():
     for percent in (50, 95, 99):
         assert summary[f"latency_p{percent}_ms"] == pytest.approx(np.percentile(all_ms, percent), rel=0.02)
     assert len(reports[0]["1"].model_dump_json()) < 6000
+
+
+def test_latencies_of_production_cover_the_same_time_as_those_of_a_canary():
+    """A backlog before the canary started is forgotten, but a change of its weight or of the shadow forgets nothing."""
+    performance = Performance()
+    performance.record("1", [3.0] * 100, 100)
+    performance.serve("1", ["1", "2"], canary="2")
+    performance.record("1", [0.04], 1)
+    performance.serve("1", ["1", "2", "3"], canary="2")
+    summary = summary_of(performance, "1")
+    assert (summary["latency_p95_ms"], summary["inference_count"]) == (40, 101)

@@ -97,5 +97,8 @@ def _verdict(status: OrderStatus) -> Text:
         return Text(f"{title}: {status.silence}{rest}", "red")
     if status.agreed:
         return Text(f"{title}: {number} of {number} workers agree", "green")
+    planned = status.change.parts.values() if status.change else ()
+    if failed := next((each for each in rollbacks_of(status.replies) if each.version in planned), None):
+        return Text(f"{title}: version {failed.version} has already been rolled back", "bold red")
     names = sorted({*status.complaints, *status.missing})
     return Text(f"{title}: workers disagree; see the rows of {', '.join(names)}", "bold red")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from heimdall.wire.control import CommandReply, ServedVersion
+from heimdall.wire.control import CommandReply, Rollback, ServedVersion
 from worker.commands.ctl.order import Change, Order
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import live, show
@@ -23,6 +23,7 @@ ORDER = Order("promote 2", "reload", "heimdall")
 CHANGED = Change(("production is version 2, was 1",), {"production": "2"})
 BOTH = {name: reply(name, "1") for name in ("a", "b")}
 AGREED = OrderStatus(ORDER, BOTH, replies={name: reply(name) for name in BOTH}, change=CHANGED)
+ROLLED_BACK = reply("b", "1").model_copy(update={"rollbacks": [Rollback(version="2", at=None, reason="NaN")]})
 
 
 def printed(status: OrderStatus, *, terminal: bool = False) -> str:
@@ -56,6 +57,10 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
         (
             replace(AGREED, reverted=Change(("production is version 1 again",), {"production": "1"})),
             ["production is version 1 again", "the registry was restored"],
+        ),
+        (
+            replace(AGREED, replies={"a": reply("a"), "b": ROLLED_BACK}),
+            ["rolled back: NaN", "promote 2: version 2 has already been rolled back"],
         ),
         (OrderStatus(ORDER, change=CHANGED), ["no worker answers; workers will apply the change when they start"]),
         (OrderStatus(replace(ORDER, instance="a")), ["worker a does not answer"]),

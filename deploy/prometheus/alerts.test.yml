@@ -26,6 +26,18 @@ tests:
             exp_annotations:
               summary: Jobs wait more than 5 s in the queue (95th percentile).
               runbook: docs/runbook.md#heimdalljobswait
+  - name: a backlog of 90 s does not fire HeimdallJobsWait afterwards
+    interval: 30s
+    input_series:
+      - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="5.0"}'
+        values: 0+30x20 600 600+30x40
+      - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="30.0"}'
+        values: 0+30x20 3600 6600 9630+30x39
+      - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="+Inf"}'
+        values: 0+30x20 3600 6600 9630+30x39
+    alert_rule_test:
+      - { eval_time: 15m, alertname: HeimdallJobsWait, exp_alerts: [] }
+      - { eval_time: 16m, alertname: HeimdallJobsWait, exp_alerts: [] }
   - name: HeimdallQueueGrows
     interval: 1m
     input_series:

@@ -2,7 +2,8 @@ groups:
   - name: heimdall
     rules:
       - alert: HeimdallJobsWait
-        expr: histogram_quantile(0.95, sum by (le) (rate(heimdall_queue_age_seconds_bucket[5m]))) > 5
+        # Here and in HeimdallSlow, the window is well below `for`. Otherwise, a burst would fire it after it has passed.
+        expr: histogram_quantile(0.95, sum by (le) (rate(heimdall_queue_age_seconds_bucket[2m]))) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -71,9 +72,9 @@ groups:
         # Urgent jobs are also late if they wait in the queue; its age is known only to the second. Normal jobs are slow
         # in any backlog, which HeimdallJobsWait reports.
         expr: >-
-          histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[5m]))) > 2
-          or histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_job_seconds_bucket[5m]))) > 0.5
-          unless histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket[5m]))) > 5
+          histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[2m]))) > 2
+          or histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_job_seconds_bucket[2m]))) > 0.5
+          unless histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket[2m]))) > 5
         for: 5m
         labels: { severity: warning }
         annotations:

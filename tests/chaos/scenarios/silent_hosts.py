@@ -15,6 +15,8 @@ from tests.chaos.world import World
 from tests.support.waiting import wait_until
 
 _MAX_PAUSE_S: Final = 20.0
+_SLOWEST_CALL_S: Final = 30.0
+"""A job that a silent worker holds must be redelivered by the broker, before its client sends it again after 36 s."""
 _BACK_S: Final = 300.0
 _RECENT_S: Final = 3.0
 _STORED: Final = """
@@ -118,7 +120,11 @@ def _check_majority(world: World, victim: int, majority: Sequence[Host], began: 
     caller, (pause_s, after_s) = max(pauses.items(), key=lambda entry: entry[1])
     shown = f"{pause_s:.1f} s ({caller}, from second {after_s:.0f})"
     world.check(f"without host {victim}: longest pause", pause_s <= _MAX_PAUSE_S, shown, f"≤ {_MAX_PAUSE_S:g} s")
-    errors = [call["error"] for call in _calls(majority) if call["error"] and began - _RECENT_S < call["began"] < back]
+    during = [call for call in _calls(majority) if began - _RECENT_S < call["began"] < back]
+    slowest_s = max(call["ended"] - call["began"] for call in during if call["kind"] in WAITING)
+    limit = f"≤ {_SLOWEST_CALL_S:g} s"
+    world.check(f"without host {victim}: slowest call", slowest_s <= _SLOWEST_CALL_S, f"{slowest_s:.1f} s", limit)
+    errors = [call["error"] for call in during if call["error"]]
     world.check(f"without host {victim}: failed calls", not errors, f"{len(errors)} {errors[:1] or ''}".strip(), 0)
 
 

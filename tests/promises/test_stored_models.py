@@ -4,16 +4,23 @@ import json
 import shutil
 from dataclasses import asdict
 from pathlib import Path
+from types import SimpleNamespace
 
+import numpy as np
+import orjson
 import pytest
+from typer.testing import CliRunner
 
+from heimdall.cli import app
 from heimdall.locating.loading import check_golden, load_model
 from heimdall.model.session import SessionOptions
-from tests.promises.test_stored import RELEASED, assert_holds
+from tests.promises.test_stored import RELEASED, assert_holds, every
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.errors import Unavailable
+from worker.rollout.comparison import Blunders, Comparison
+from worker.rollout.contradiction import Contradictions
 from worker.rollout.model_cache import ModelCache, kept_view
-from worker.rollout.plan import plan_rollout, rollback_of
+from worker.rollout.plan import is_change_expected, plan_rollout, rollback_of, weight_of
 from worker.rollout.registry import Registry
 from worker.rollout.registry.fingerprint import LastView
 
@@ -72,6 +79,38 @@ def test_rollback_recorded_by_an_old_release_keeps_its_time_and_reason():
     tags = json.loads((RELEASED / "1b8f063/rolled-back-tags.json").read_bytes())
     rollback = rollback_of("1", tags)
     assert (rollback.at, rollback.reason) == ("2026-12-29T03:53:25Z", tags["heimdall.failed"])
+
+
+@every("*/canary-tags.json")
+def test_canary_that_was_expected_to_differ_stays_excused(file):
+    """The registry tags that `ctl canary --expect-change --weight 12.5` wrote keep their meaning."""
+    canary = SimpleNamespace(tags=json.loads(file.read_bytes()))
+    assert (is_change_expected(canary), weight_of(canary)) == (True, 12.5)
+
+
+@pytest.mark.parametrize(
+    ("name", "evidence"), [("beacons", Comparison), ("blunders", Blunders), ("places", Contradictions)]
+)
+def test_evidence_against_a_canary_is_read_without_loss(name, evidence):
+    """A roll-out that is under way during an upgrade keeps the evidence that the old workers stored in Redis."""
+    files = list(RELEASED.glob(f"*/canary-{name}.json"))
+    assert files
+    for file in files:
+        stored = json.loads(file.read_bytes())
+        assert_holds(json.loads(orjson.dumps(evidence(**stored))), stored)
+
+
+@every("*/training-set.npz")
+def test_training_set_keeps_its_arrays(file, tmp_path, monkeypatch):
+    """`model features` still writes each array of a released training set, for the same model and recording."""
+    monkeypatch.chdir(file.parent)
+    inputs = ["quantised.onnx", "drive.sigmf-meta"]
+    ran = CliRunner().invoke(app, ["model", "features", *inputs, "-o", str(tmp_path / "again.npz")])
+    assert ran.exit_code == 0, ran.output
+    with np.load(file) as stored, np.load(tmp_path / "again.npz") as again:
+        for name in set(stored) - {"features_version"}:  # It also rises when features that this model lacks change.
+            assert (again[name].dtype, again[name].shape) == (stored[name].dtype, stored[name].shape), name
+            assert again[name].ravel().tolist() == pytest.approx(stored[name].ravel().tolist(), abs=1e-3), name
 
 
 @pytest.mark.parametrize("path", MODELS, ids=lambda path: path.name)

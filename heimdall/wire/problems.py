@@ -10,6 +10,7 @@ from typing import Annotated, Final, Self
 
 from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema
 
+from heimdall.wire.base import WireModel
 from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
 
 PROBLEM_TYPE_PREFIX: Final = "urn:heimdall:problem:"
@@ -232,10 +233,8 @@ class ProblemError(BaseModel):
     expected: float | int | str | None = Field(None, description="The expected value, in machine-readable form.")
 
 
-class Problem(BaseModel):
+class Problem(WireModel):
     """RFC 9457 problem details of a job, or of one sample of a batch job."""
-
-    model_config = ConfigDict(extra="ignore", frozen=True)
 
     type: Annotated[str, Field(pattern=rf"^{PROBLEM_TYPE_PREFIX}[a-z0-9_]+$")] = Field(
         description="A URN that ends with `code`."

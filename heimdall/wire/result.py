@@ -4,8 +4,9 @@ import os
 from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal, get_args
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
+from heimdall.wire.base import WireModel
 from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
 from heimdall.wire.geo import Latitude, Longitude, Point
 from heimdall.wire.job import MAX_CONFIDENCE
@@ -31,19 +32,14 @@ InputDigest = Annotated[
 ]
 
 
-class _Wire(BaseModel):
-    # Clients must accept fields that later releases add.
-    model_config = ConfigDict(extra="ignore", frozen=True)
-
-
-class Coordinates(_Wire):
+class Coordinates(WireModel):
     """A position on WGS84, degrees."""
 
     latitude: Latitude = Field(description="Degrees north, WGS84.")
     longitude: Longitude = Field(description="Degrees east, WGS84.")
 
 
-class LocalPosition(_Wire):
+class LocalPosition(WireModel):
     """A position in the frame in which the receivers were given, metres."""
 
     x_m: Finite = Field(description="Position along the x axis of the receivers' local coordinates, in metres.")
@@ -51,7 +47,7 @@ class LocalPosition(_Wire):
     z_m: Finite | None = Field(None, description="Height, in metres; null if it was not estimated.")
 
 
-class SigmaUncertainty(_Wire):
+class SigmaUncertainty(WireModel):
     """East and north standard deviations, kept for older clients. To draw the uncertainty, use `ellipses`."""
 
     sigma_x: NonNegative = Field(description="Standard deviation towards the east, in metres.")
@@ -64,7 +60,7 @@ class SigmaUncertainty(_Wire):
     )
 
 
-class Ellipse(_Wire):
+class Ellipse(WireModel):
     """An error ellipse for one confidence level."""
 
     semi_major_m: NonNegative = Field(description="Half the length of the longer axis, in metres.")
@@ -78,7 +74,7 @@ class Ellipse(_Wire):
     area_m2: NonNegative = Field(description="Area of the ellipse, in square metres.")
 
 
-class ModelReference(_Wire):
+class ModelReference(WireModel):
     """The model version that computed the fix, and its alias."""
 
     name: str = Field(description="The model's name in the registry, or its file name.")
@@ -87,21 +83,21 @@ class ModelReference(_Wire):
     alias: str = Field(description="The role in which the model answered: `production`, `canary` or `local`.")
 
 
-class UsedReceiver(_Wire):
+class UsedReceiver(WireModel):
     """A receiver that contributed to the fix."""
 
     id: str = Field(description="The receiver's id; `channel 0` and so on if the job names no receivers.")
     geolocation: Point | None = Field(description="The position of its antenna; null if the job names no receivers.")
 
 
-class IgnoredReceiver(_Wire):
+class IgnoredReceiver(WireModel):
     """A receiver that was not used, and the reason."""
 
     id: str = Field(description="The receiver's id, as the job gives it.")
     reason: str = Field(description="Why the receiver was not used, in words.")
 
 
-class Timings(_Wire):
+class Timings(WireModel):
     """Durations of the stages, milliseconds."""
 
     queue: NonNegative = Field(description="Time from delivery to the start of the micro-batch, in milliseconds.")
@@ -114,7 +110,7 @@ class Timings(_Wire):
     total: NonNegative = Field(description="Time from delivery to the encoded result, in milliseconds.")
 
 
-class Quality(_Wire):
+class Quality(WireModel):
     """Quality metrics of a fix, reported whether or not it is flagged. Unknown values are null."""
 
     dop: NonNegative | None = Field(
@@ -134,14 +130,14 @@ class Quality(_Wire):
     notes: list[str] = Field(description="Explanations of the flags, and notes on what could not be checked.")
 
 
-class FixWarning(_Wire):
+class FixWarning(WireModel):
     """A warning about a fix, or about an assumption behind it. The most closely related flag is also set."""
 
     code: str = Field(description="The warning's stable code, such as `sky_wave`. Later releases may add codes.")
     detail: str = Field(description="A readable explanation, with the relevant values.")
 
 
-class MeasuredArrival(_Wire):
+class MeasuredArrival(WireModel):
     """The measurements at one receiver. Values that were not measured are null."""
 
     id: str = Field(description="The receiver's id, as the job gives it.")
@@ -161,7 +157,7 @@ class MeasuredArrival(_Wire):
     )
 
 
-class Signal(_Wire):
+class Signal(WireModel):
     """The part of the recording that was located."""
 
     band_hz: tuple[Finite, Finite] = Field(
@@ -177,7 +173,7 @@ class Signal(_Wire):
     )
 
 
-class SignalPath(_Wire):
+class SignalPath(WireModel):
     """The propagation path that the fix assumes."""
 
     propagation: str = Field(description="`ground`, `sky` or `line_of_sight`.")
@@ -187,7 +183,7 @@ class SignalPath(_Wire):
     height_sigma_m: NonNegative | None = Field(None, description="Standard deviation of that height, in metres.")
 
 
-class SecondPosition(_Wire):
+class SecondPosition(WireModel):
     """Another position that fits the measurements."""
 
     position: Coordinates = Field(description="The second position that fits the measurements.")
@@ -197,7 +193,7 @@ class SecondPosition(_Wire):
     )
 
 
-class Fix(_Wire):
+class Fix(WireModel):
     """An estimated position, with its uncertainty, quality and measurements."""
 
     position: Coordinates = Field(description="The estimated position of the transmitter.")
@@ -284,7 +280,7 @@ class Fix(_Wire):
         return {}
 
 
-class JobFields(_Wire):
+class JobFields(WireModel):
     """The result fields that describe the job, rather than an individual fix."""
 
     job_id: str = Field(description="The job's id, under which its outcome is stored.")

@@ -21,6 +21,8 @@ def departure(figure, rng, shift=0.0):
     return history.departure
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 @pytest.mark.parametrize("has_outliers", [False, True])
 def test_scatter_between_places_is_no_departure_but_a_shift_is(has_outliers):
     """At one false alarm in 150,000 blocks, these 5,000 should have none. Medians scatter more than means."""

@@ -78,6 +78,8 @@ def outcome(body):
     return samples, job.describe(), job.ranges, job.batch, job.session_id
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 def test_samples_and_errors_equal_those_of_the_ordinary_way(monkeypatch):
     """Bit for bit and word for word, on seeded random jobs of which many take the short cut and many are refused."""
     bodies = [random_body(Random(seed)) for seed in range(1500)]

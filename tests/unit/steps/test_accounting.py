@@ -249,6 +249,8 @@ def test_summary_quotes_the_first_of_several_omissions():
     assert "warning: receptions left out: 2; the first was early in t0 " in ran.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 def test_recurring_warning_is_shown_exactly_once(tmp_path):
     """An expired calibration is announced at the first window, and only counted at the others."""
     wandering.write(tmp_path, in_metres=False)

@@ -152,6 +152,8 @@ def test_only_linked_packets_are_pooled_and_multipath_does_not_average_out():
     np.testing.assert_allclose(times.sigmas_ns, 10 * np.sqrt(0.5 + 0.5 / 7))
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 def test_memory_is_bounded_for_any_number_of_sources():
     """Beyond the limit, sources are forgotten, and that is reported."""
     pool, packet, sizes = heimdall.Pool(most_sources=50), job(heard(0)), []

@@ -10,6 +10,7 @@ aiormq, and aiormq passes an `ssl_context_provider` to that factory.
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import aio_pika
@@ -161,4 +162,7 @@ class _Stream(TransportFactory):
             self._next_tick.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
-            transport.abort()
+            # Debian 12's Python 3.11.2 cannot abort a TLS transport that was closed twice, as aiormq does. That socket
+            # is closed already, or will be after `ssl_shutdown_timeout`.
+            with suppress(AttributeError):
+                transport.abort()

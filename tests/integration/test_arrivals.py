@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 
 import numpy as np
+import pytest
 
 from heimdall.client import HeimdallClient
 from heimdall.solver import BUILTIN
@@ -13,6 +14,8 @@ from tests.support.networks import Layout, builtin
 from tests.support.station import command
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 async def test_arrival_time_jobs_are_batched_and_cached_like_iq_jobs(shared_station, jobs):
     """A repeated job is served from the cache, unless its transmitter options have changed."""
     shared_station.registry.register(BUILTIN)

@@ -34,6 +34,8 @@ async def test_workers_find_the_same_transmitters_as_a_local_run(shared_station,
         assert all(fix["geojson"]["features"] for fix in queued)
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 async def test_subscriber_receives_each_published_emission_once(shared_station, jobs, tmp_path):
     """A subscriber receives each published emission exactly once.
 

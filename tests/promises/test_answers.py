@@ -19,9 +19,12 @@ REFUSED = 2
 """The exit code for invalid input. Input that an old release rejected may be accepted now."""
 MAX_SHIFT_SIGMAS = 0.5
 """How far a fix may move from its released position, in sigmas, without an entry in corrections.toml."""
+RELEASES = sorted(folder.parent.name for folder in RELEASED.glob("*/corpus"))
+QUICK_RELEASE = "eacea27"
+"""The one release that the quick tests replay. Each replay takes seconds, so the others are slow tests."""
 
 
-@pytest.fixture(params=sorted(folder.parent.name for folder in RELEASED.glob("*/corpus")))
+@pytest.fixture(params=RELEASES)
 def release(request, tmp_path, monkeypatch):
     """Change to a folder with the test corpus and one release's stored files, and return the release's name."""
     folder = RELEASED / request.param
@@ -79,6 +82,14 @@ def assert_as_released(release, answers):
     assert not faults, "\n".join(sorted(faults))
 
 
+@pytest.mark.parametrize(
+    "release",
+    [
+        name if name == QUICK_RELEASE else pytest.param(name, marks=[pytest.mark.slow, pytest.mark.covered])
+        for name in RELEASES
+    ],
+    indirect=True,
+)
 def test_local_commands_give_the_same_answers_as_past_releases(release):
     """Local commands reproduce a release's answers, including with its stored model and clock calibration."""
     assert_as_released(release, local_answers())

@@ -44,6 +44,8 @@ def test_canary_gets_no_sessions_at_weight_0_and_all_at_100(key):
     assert Rollout("p", canary_weight=100.0).choose(key) == "p"
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 def test_canary_assignment_is_the_same_in_every_process():
     """The choice does not depend on Python's hash seed or other process state."""
     program = (

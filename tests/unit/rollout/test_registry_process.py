@@ -131,6 +131,8 @@ def test_metrics_are_read_apart_from_the_view_and_kept_for_a_restart(uri, tmp_pa
     assert (restarted.metrics(), restarted._child) == ({"1": {"accuracy_m": 40}}, None)
 
 
+@pytest.mark.slow
+@pytest.mark.covered
 def test_no_call_waits_for_metrics_and_close_aborts_their_reading(stand_in, tmp_path):
     """While MLflow hangs on metrics, other calls are answered."""
     registry = stand_in(f"if order['call'] == 'metrics': os.mkdir({str(tmp_path / 'asked')!r}); signal.pause()")

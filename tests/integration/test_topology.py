@@ -123,6 +123,10 @@ async def test_subscriber_rebinds_and_reports_a_gap_after_exchange_deletion(amqp
         await teller.locate(job_id)
         return job_id in seen
 
+    async def resubscribed():
+        await teller.locate("meanwhile")  # Only an event that reaches the probe queue reveals the lost binding.
+        return seen.count("ready") == 2
+
     following = asyncio.create_task(follow())
     await until(lambda: heard("before"))
     await channel.exchange_delete(EXCHANGE)
@@ -130,7 +134,7 @@ async def test_subscriber_rebinds_and_reports_a_gap_after_exchange_deletion(amqp
         await until(lambda: "gap" in seen)
     await channel.declare_exchange(EXCHANGE, "topic", durable=True)
     await until(lambda: heard("after"))
-    await until(lambda: seen.count("ready") == 2)
+    await until(resubscribed)
     await until(lambda: heard("later"))
     following.cancel()
     await asyncio.gather(following, return_exceptions=True)

@@ -89,11 +89,11 @@ class Session(AmqpSession):
         self._publisher = Publisher(cast(Any, socket), cast(Any, socket))
 
     async def deliver(
-        self, publications: Sequence[Publication], confirms: list[Confirm | None], *, is_stalled: bool = False
+        self, publications: Sequence[Publication], confirms: list[Confirm | None], **options: Any
     ) -> None:
         """Count and publish messages."""
         self._socket.published += len(publications)
-        await super().deliver(publications, confirms, is_stalled=is_stalled)
+        await super().deliver(publications, confirms, **options)
 
     def receive(self, method: bytes, header: bytes, body: bytes) -> Delivery:
         """Simulate a delivery from the broker: build a job from the payloads of its AMQP frames."""

@@ -5,10 +5,9 @@ with code 541. Up to RabbitMQ 4.0, malformed addresses trigger this. Before 3.10
 to a stopped cluster node triggers it too.
 """
 
-import asyncio
 import base64
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -53,24 +52,19 @@ class ReplyNodes:
 
     def __init__(self, connect: Callable[[], Awaitable[StreamConnection]]) -> None:
         self._connect = connect
-        self._reached: set[str] = set()
+        self._reached: set[str | None] = set()
 
-    async def without_unreachable(self, publications: Sequence[Publication]) -> Sequence[Publication | None]:
-        """Return the publications, with None in place of each direct reply to an unreachable node."""
-        addresses = [publication.routing_key for publication in publications if not publication.exchange]
-        unchecked = {node: address for address in addresses if (node := node_of(address)) and node not in self._reached}
-        if not unchecked:
-            return publications
-        reached = await asyncio.gather(*map(self._reaches, unchecked.values()))
-        unreachable = {node for node, reachable in zip(unchecked, reached, strict=True) if not reachable}
-        if len(self._reached) > _MAX_NODES:  # Forged addresses could make the set grow without limit.
-            self._reached.clear()
-        self._reached |= unchecked.keys() - unreachable
-        return [
-            None if node_of(publication.routing_key) in unreachable else publication for publication in publications
-        ]
+    def unchecked(self, publications: Sequence[Publication], indices: Iterable[int]) -> list[list[int]]:
+        """Return those of the indices whose direct replies need a probe first, in one list for each node."""
+        by_node: dict[str, list[int]] = {}
+        for index in indices:
+            publication = publications[index]
+            node = None if publication.exchange else node_of(publication.routing_key)
+            if node is not None and node not in self._reached:
+                by_node.setdefault(node, []).append(index)
+        return list(by_node.values())
 
-    async def _reaches(self, address: str) -> bool:
+    async def reaches(self, address: str) -> bool:
         """Return whether the cluster node in a direct reply-to address is reachable.
 
         A probe is published on a separate connection. The key part of its address is deliberately wrong, so that the
@@ -88,4 +82,7 @@ class ReplyNodes:
             return False
         except LOST:  # This does not depend on the address.
             pass
+        if len(self._reached) > _MAX_NODES:  # Forged addresses could make the set grow without limit.
+            self._reached.clear()
+        self._reached.add(node_of(address))
         return True

@@ -91,11 +91,13 @@ class Outbox:
         """
         parcel = _Parcel(publications, [None] * len(publications), time.monotonic())
         is_stalled = self._is_stalled()
-        sending = asyncio.create_task(session.deliver(publications, parcel.confirms, is_stalled=is_stalled))
+        probed = asyncio.Event()
+        delivery = session.deliver(publications, parcel.confirms, is_stalled=is_stalled, probed=probed)
+        sending = asyncio.create_task(delivery)
         try:
             await asyncio.wait({sending}, timeout=0 if is_stalled else HOLD_S)
             if not sending.done():
-                await session.flush()
+                await session.flush(probed)
         except BaseException:
             await cancel_all({sending})
             raise

@@ -9,7 +9,7 @@ channel.
 import asyncio
 import struct
 from collections import deque
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
 from itertools import chain, takewhile
@@ -115,21 +115,21 @@ class Publisher:
 
     async def publish(
         self,
-        publications: Sequence[Publication | None],
+        publications: Sequence[Publication],
         results: list[Confirm | None] | None = None,
-        skip: Container[int] = (),
+        indices: Sequence[int] | None = None,
     ) -> list[Confirm | None]:
-        """Publish the messages and return their confirms in the same order. A None entry counts as dropped.
+        """Publish the messages and return their confirms in the same order.
 
         Args:
-            results: the list to fill as the confirms come. Messages that already have a confirm in it are skipped.
-            skip: indices of further messages to leave alone.
+            results: the list to fill as the confirms come.
+            indices: the messages to publish. By default, all.
 
         Raises:
             aiormq.exceptions.AMQPError, ConnectionError: the channel or connection is closed.
         """
         results = [None] * len(publications) if results is None else results
-        unsent = [index for index, confirm in enumerate(results) if confirm is None and index not in skip]
+        unsent = range(len(publications)) if indices is None else indices
         if not unsent:
             return results
         confirms = _Confirms(results, len(unsent))
@@ -138,14 +138,13 @@ class Publisher:
         frames: list[bytes] = []
         fits_anyway = len(self._open) + len(unsent) <= WINDOW
         for index in unsent:
-            if (publication := publications[index]) is None:
-                confirms.settle(index, Confirm.DROPPED)
-            elif fits_anyway or not self.is_full(publication.destination):
+            publication = publications[index]
+            if fits_anyway or not self.is_full(publication.destination):
                 frames += self._begin(confirms, index, publication)
             else:
                 self._waiting.setdefault(publication.destination, deque()).append((confirms, index, publication))
-        self._writer.write(b"".join(frames))
         try:
+            self._writer.write(b"".join(frames))
             await self._writer.drain()
             await confirms.all
         finally:

@@ -6,7 +6,8 @@ finds any outcome that it has already computed in Redis.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
@@ -166,35 +167,46 @@ class AmqpSession:
             Unavailable: a confirm is missing, or the broker closed the channel. The session is then lost.
         """
         confirms: list[Confirm | None] = [None] * len(publications)
-        try:
-            async with asyncio.timeout(self._confirm_timeout):
-                await self.deliver(publications, confirms)
-        except TimeoutError as error:
-            reason = f"no confirm within {self._confirm_timeout:g} s"
-            self.lose(reason)
-            raise Unavailable(reason) from error
+        async with self._within_confirm_timeout():
+            await self.deliver(publications, confirms)
         return [confirm is Confirm.ACCEPTED for confirm in confirms]
 
     async def deliver(
-        self, publications: Sequence[Publication], confirms: list[Confirm | None], *, is_stalled: bool = False
+        self,
+        publications: Sequence[Publication],
+        confirms: list[Confirm | None],
+        *,
+        is_stalled: bool = False,
+        probed: asyncio.Event | None = None,
     ) -> None:
         """Publish the messages whose confirm is None, and fill in their confirms as they come, however long it takes.
+
+        A direct reply to an unknown cluster node waits for a probe of that node. No other message waits for the probe.
 
         Args:
             is_stalled: whether a queue is known to withhold confirms. Messages to an exchange whose window is full then
                 take spare channels, because the exchange may also serve healthy queues.
+            probed: is set once no message waits for a probe any more.
 
         Raises:
             Unavailable: the channel is closed. The session is then lost.
         """
+        unsent = [index for index, confirm in enumerate(confirms) if confirm is None]
+        unchecked = self._reply_nodes.unchecked(publications, unsent)
+        spilled = [index for index in unsent if self._overflows(publications[index])] if is_stalled else []
+        probed = probed or asyncio.Event()
         try:
-            reachable = await self._reply_nodes.without_unreachable(publications)
-            spilled = self._overflowing(publications, confirms) if is_stalled else set()
-            if spilled:
-                spills = (self._spill(publications[index], confirms, index) for index in sorted(spilled))
-                await asyncio.gather(self._publisher.publish(reachable, confirms, spilled), *spills)
+            if unchecked or spilled:
+                await asyncio.gather(
+                    self._publisher.publish(
+                        publications, confirms, sorted(set(unsent).difference(spilled, *unchecked))
+                    ),
+                    self._publish_after_probes(publications, confirms, unchecked, probed),
+                    *(self._spill(publications[index], confirms, index) for index in spilled),
+                )
             else:
-                await self._publisher.publish(reachable, confirms)
+                probed.set()
+                await self._publisher.publish(publications, confirms, unsent)
             await self._nack_retry.publish(publications, confirms)
         except (*LOST, asyncio.CancelledError) as error:  # The library cancels calls if the broker stops answering.
             if was_cancelled():
@@ -203,19 +215,51 @@ class AmqpSession:
             self.lose(reason)
             raise Unavailable(reason) from error
 
-    def _overflowing(self, publications: Sequence[Publication], confirms: Sequence[Confirm | None]) -> set[int]:
-        return {
-            index
-            for index, publication in enumerate(publications)
-            if confirms[index] is None and publication.exchange and self._publisher.is_full(publication.destination)
-        }
+    async def _publish_after_probes(
+        self,
+        publications: Sequence[Publication],
+        confirms: list[Confirm | None],
+        by_node: Sequence[Sequence[int]],
+        probed: asyncio.Event,
+    ) -> None:
+        """Publish each node's direct replies as soon as its probe has passed, or drop them if it fails."""
+
+        async def to_node(indices: Sequence[int]) -> None:
+            if await self._reply_nodes.reaches(publications[indices[0]].routing_key):
+                await self._publisher.publish(publications, confirms, indices)
+            else:
+                for index in indices:
+                    confirms[index] = Confirm.DROPPED
+
+        await asyncio.gather(*map(to_node, by_node))
+        probed.set()
+
+    def _overflows(self, publication: Publication) -> bool:
+        return bool(publication.exchange) and self._publisher.is_full(publication.destination)
 
     async def _spill(self, publication: Publication, confirms: list[Confirm | None], index: int) -> None:
         confirms[index] = await self._overflow.publish(publication)
 
-    async def flush(self) -> None:
-        """Wait until the broker has routed every message that was written so far. Raises as `publish` does."""
-        await self.publish([_MARKER])
+    async def flush(self, probed: asyncio.Event) -> None:
+        """Wait until the broker has routed every message that was written so far. Raises as `publish` does.
+
+        Args:
+            probed: the event that was given to `deliver`. The replies that wait for a probe are written first.
+        """
+        async with self._within_confirm_timeout():
+            await first_of(probed.wait(), self.lost.wait())
+            await self.deliver([_MARKER], [None])
+
+    @asynccontextmanager
+    async def _within_confirm_timeout(self) -> AsyncIterator[None]:
+        """Give the session up, and raise `Unavailable`, if the block takes longer than a confirm may."""
+        try:
+            async with asyncio.timeout(self._confirm_timeout):
+                yield
+        except TimeoutError as error:
+            reason = f"no confirm within {self._confirm_timeout:g} s"
+            self.lose(reason)
+            raise Unavailable(reason) from error
 
     def ack(self, messages: Iterable[Message]) -> None:
         """Acknowledge finished messages of this session, with as few frames as possible.

@@ -33,7 +33,7 @@ class Session:
                 raise Unavailable("lost")
             confirms[index] = Confirm.ACCEPTED
 
-    async def flush(self):
+    async def flush(self, _probed):
         """Fail if the broker itself reads nothing."""
         if self.is_blocked:
             raise Unavailable("no confirm")

@@ -275,6 +275,7 @@ class Service:
         metrics = self._metrics
         count_dropped_lines(metrics.log_dropped.inc)
         metrics.worker.labels(self._settings.instance).set(1)
+        metrics.process_up.labels(self._settings.instance).set(1)
         metrics.store_up.set_function(lambda: float(self._store.up))
         metrics.result_lifetime.set_function(self._quotas.lifetimes.shortest_s)
         metrics.result_ttl.set(self._settings.result_ttl_s)

@@ -295,6 +295,22 @@ tests:
             exp_annotations:
               summary: Prometheus cannot reach the worker w:8080.
               runbook: docs/runbook.md#heimdallworkerdown
+  - name: HeimdallProcessLeftOut
+    interval: 1m
+    input_series:
+      - series: 'heimdall_process_up{instance="w:8080",worker="w-1"}' # A restart, and then a lasting fault.
+        values: 1x4 0 1x14 0x10
+      - series: 'heimdall_process_up{instance="w:8080",worker="w-2"}'
+        values: 1x31
+    alert_rule_test:
+      - { eval_time: 5m, alertname: HeimdallProcessLeftOut, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: HeimdallProcessLeftOut
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "w:8080", worker: w-1 }
+            exp_annotations:
+              summary: The metrics of w:8080 lack its process w-1.
+              runbook: docs/runbook.md#heimdallprocessleftout
   - name: HeimdallNobodyConsumes
     interval: 1m
     input_series:

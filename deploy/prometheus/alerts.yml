@@ -102,6 +102,13 @@ groups:
         annotations:
           summary: "Prometheus cannot reach the worker {{ $labels.instance }}."
           runbook: docs/runbook.md#heimdallworkerdown
+      - alert: HeimdallProcessLeftOut
+        expr: min by (instance, worker) (heimdall_process_up) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The metrics of {{ $labels.instance }} lack its process {{ $labels.worker }}."
+          runbook: docs/runbook.md#heimdallprocessleftout
       - alert: HeimdallNobodyConsumes
         expr: max(heimdall_consuming) == 0
         for: 1m

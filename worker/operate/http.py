@@ -13,7 +13,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from worker.errors import SettingRefused
+from worker.errors import SettingRefused, Unavailable
 
 log = structlog.get_logger(__name__)
 
@@ -39,7 +39,7 @@ class Rendered(Protocol):
     """Interface of a source of Prometheus metrics, for one or several processes."""
 
     def render(self) -> bytes | Awaitable[bytes]:
-        """Return the metrics in the Prometheus text format."""
+        """Return the metrics in the Prometheus text format. Raises `Unavailable` if there are none."""
 
 
 class Checks(Protocol):
@@ -188,7 +188,10 @@ class _LimitedConnection(asyncio.Protocol):
 
 def _metrics(render: Renderer[bytes]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        return web.Response(body=await _rendered(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
+        try:
+            return web.Response(body=await _rendered(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
+        except Unavailable as error:
+            return web.Response(status=503, text=f"{error}\n")
 
     return handle
 
@@ -204,7 +207,9 @@ def _health(check: Renderer[list[str]]) -> Callable[[web.Request], Any]:
 
 def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(await _rendered(page)), content_type="application/json")
+        # One numpy value that is added to a metric makes its sum a numpy value for good.
+        body = orjson.dumps(await _rendered(page), option=orjson.OPT_SERIALIZE_NUMPY)
+        return web.Response(body=body, content_type="application/json")
 
     return handle
 

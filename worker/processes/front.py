@@ -7,17 +7,21 @@ from itertools import chain
 from typing import Any, Final
 
 import aiohttp
+import structlog
 
 from heimdall.wire.control import VersionFigures
+from worker.errors import Unavailable
 from worker.operate.http import HttpServer, Pages
 from worker.operate.pages import FIGURES, INFO, PERFORMANCE, SNAPSHOT, VERSIONS
 from worker.telemetry.performance import summarise
 from worker.telemetry.sums import Snapshot, Sums
 
+log = structlog.get_logger(__name__)
+
 ANSWER_S: Final = 3.0
 """Timeout for a worker process's response. It is below the 5 s that a health check usually waits."""
 _SILENT: Final = object()
-"""Sentinel for a process that is running but did not respond."""
+"""Sentinel for a process that is running, but did not respond, or failed to produce its response."""
 
 
 class Front:
@@ -30,6 +34,8 @@ class Front:
     def __init__(self, addresses: Mapping[str, str]) -> None:
         self._addresses = addresses
         self._sums = Sums()
+        self._silent: dict[str, set[str]] = {}
+        """By path, the running processes that did not answer the last request."""
         self._one_at_a_time = asyncio.Lock()
 
     async def serve(self, host: str, port: int) -> None:
@@ -45,10 +51,22 @@ class Front:
         await asyncio.Event().wait()
 
     async def render(self) -> bytes:
-        """Return the merged metrics of all processes in the Prometheus text format."""
+        """Return the merged metrics of all processes in the Prometheus text format.
+
+        Raises:
+            Unavailable: no process has given its metrics.
+        """
+        metrics = await self._merge_metrics()
+        if metrics is None:
+            raise Unavailable("no worker process has given its metrics: see /health/ready and the worker's log")
+        return metrics
+
+    async def _merge_metrics(self) -> bytes | None:
+        """Update the sums, and return them as text, or None if no process answers."""
         async with self._one_at_a_time:  # An older snapshot after a newer one would look like a restart.
-            snapshots = await self._ask(SNAPSHOT)
-            return self._sums.render({name: Snapshot(**share) for name, share in snapshots.items()})
+            snapshots = {name: Snapshot(**share) for name, share in (await self._ask(SNAPSHOT)).items()}
+            left_out = [name for name in self._addresses if name not in snapshots]
+            return self._sums.render(snapshots, left_out) if snapshots else None
 
     async def live(self) -> list[str]:
         """Return the liveness problems of all running processes. The supervisor restarts dead processes anyway."""
@@ -90,7 +108,7 @@ class Front:
 
     async def _figures(self, *versions: str) -> dict[str, dict[str, Any]]:
         """Return the statistics of the given versions, merged over all processes."""
-        await self.render()
+        await self._merge_metrics()  # For the cache's hit rate.
         processes = [
             {version: VersionFigures(**figures) for version, figures in document.items()}
             for document in (await self._ask(FIGURES)).values()
@@ -100,7 +118,12 @@ class Front:
 
     async def _ask(self, path: str) -> dict[str, Any]:
         """Query an endpoint on all processes. Return the responses by worker name, omitting unresponsive processes."""
-        return {name: answer for name, answer in (await self._ask_all(path)).items() if answer is not _SILENT}
+        answers = await self._ask_all(path)
+        silent = {name for name, answer in answers.items() if answer is _SILENT}
+        for name in silent - self._silent.get(path, set()):  # Not again at every scrape.
+            log.warning("process.left_out", process=name, path=path)
+        self._silent[path] = silent
+        return {name: answer for name, answer in answers.items() if name not in silent}
 
     async def _ask_all(self, path: str) -> dict[str, Any]:
         """Query an endpoint on all running processes. An unresponsive process is mapped to `_SILENT`."""

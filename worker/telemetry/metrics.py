@@ -270,6 +270,11 @@ class Metrics:
     )
     # Not `instance`: Prometheus adds a label of that name with the address it scraped.
     worker = gauge("heimdall_worker_info", "Always 1. The label gives the worker's name.", "worker")
+    process_up = gauge(
+        "heimdall_process_up",
+        "1 for each process whose figures are in this scrape, 0 for one that is left out.",
+        "worker",
+    )
 
     # `up_` stands for upstream: the names that existing dashboards of the Heimdall system use.
     up_inference = histogram(

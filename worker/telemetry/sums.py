@@ -51,6 +51,7 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
 }
 """The function that merges each gauge across processes. Gauges that are not listed are summed."""
 _RATIO: Final = "cache_hit_rate"
+_PROCESS_UP: Final = "heimdall_process_up"
 _CREATED: Final = "_created"
 _COUNTED: Final = frozenset({"counter", "histogram"})
 
@@ -85,12 +86,14 @@ class Sums(Collector):
         self._counted: dict[str, tuple[int, Counter[Series]]] = {}  # By worker: process id and counters.
         self._before: Counter[Series] = Counter()  # Counters that have ended, with their process or on their own.
         self._latest: Sequence[Snapshot] = ()
+        self._left_out: Sequence[str] = ()
 
-    def render(self, found: Mapping[str, Snapshot]) -> bytes:
+    def render(self, found: Mapping[str, Snapshot], left_out: Sequence[str] = ()) -> bytes:
         """Merge new snapshots, and return the metrics in the Prometheus text format.
 
         Args:
             found: each worker's latest snapshot. A worker that is missing keeps its previous counter values.
+            left_out: the workers that should have given a snapshot, but did not.
         """
         for worker, latest in found.items():
             pid, before = self._counted.get(worker, (latest.pid, Counter()))
@@ -99,6 +102,7 @@ class Sums(Collector):
             self._before.update({series: before[series] for series in ended})
             self._counted[worker] = (latest.pid, now)
         self._latest = list(found.values())
+        self._left_out = left_out
         return generate_latest(self)
 
     def collect(self) -> Iterable[Metric]:
@@ -114,6 +118,8 @@ class Sums(Collector):
                 Sample(series[0], dict(series[1]), self._sum(family, series, found))
                 for series, found in values.get(name, {}).items()
             ]
+            if name == _PROCESS_UP:
+                family.samples += [Sample(name, {"worker": worker}, 0.0) for worker in self._left_out]
         return families.values()
 
     @property

@@ -2,7 +2,10 @@ import asyncio
 from contextlib import asynccontextmanager
 from secrets import token_hex
 
+import aiohttp
+import numpy as np
 from prometheus_client.parser import text_string_to_metric_families
+from structlog.testing import capture_logs
 
 from worker.operate.http import HttpServer
 from worker.operate.pages import FIGURES, SNAPSHOT
@@ -166,3 +169,34 @@ async def test_restart_between_concurrent_scrapes_is_counted_once(monkeypatch):
     late.set()
     await asyncio.gather(*requested)
     assert b'heimdall_jobs_total{outcome="result"} 6.0' in await aggregator.render()
+
+
+async def test_numpy_values_reach_the_merged_metrics():
+    """The comparison of a shadow observes numpy floats."""
+    process = Process()
+    process.metrics.shadow_mahalanobis.observe(np.sqrt(4))
+    async with answered(one=process) as aggregator:
+        assert b"heimdall_shadow_mahalanobis_sum 2.0" in await aggregator.render()
+
+
+async def test_processes_that_are_left_out_show_in_the_scrape():
+    """Both a dead process and one whose snapshot fails are marked. The second is also logged, once."""
+    working, failing = Process(), Process()
+    working.metrics.process_up.labels("working").set(1)
+    failing.pages[SNAPSHOT] = object
+    async with answered(working=working, failing=failing, dead=None) as aggregator:
+        with capture_logs() as logs:
+            await aggregator.render()
+            families = text_string_to_metric_families((await aggregator.render()).decode())
+    (up,) = (family for family in families if family.name == "heimdall_process_up")
+    assert {sample.labels["worker"]: sample.value for sample in up.samples} == {"working": 1, "failing": 0, "dead": 0}
+    assert [entry["process"] for entry in logs if entry["event"] == "process.left_out"] == ["failing"]
+
+
+async def test_scrape_without_any_process_fails():
+    """An empty page with status 200 would tell Prometheus that the worker is up."""
+    async with answered(dead=None) as aggregator, aiohttp.ClientSession() as http:
+        server = HttpServer(aggregator, aggregator, {})
+        async with http.get(f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}/metrics") as answer:
+            assert (answer.status, "no worker process" in await answer.text()) == (503, True)
+        await server.close()

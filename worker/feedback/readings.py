@@ -38,6 +38,7 @@ class Reading(NamedTuple):
 
     Attributes:
         position_m: the receiver's position, in Cartesian coordinates.
+        position_deg: the same position, as latitude and longitude.
         power_db: its level, in dBm if all receivers state their full scale.
         is_dead: whether its samples are constant.
         is_excluded: whether the fix was made without it.
@@ -53,6 +54,7 @@ class Reading(NamedTuple):
     level_db: float | None
     residual_ns: float | None
     power_db: float | None = None
+    position_deg: tuple[float, float] = (0.0, 0.0)
 
 
 class Scene(NamedTuple):
@@ -95,7 +97,8 @@ def scene_of(recording: JobDataset, index: int, fix: LocatedSample) -> Scene:
         arrival = arrivals.get(receiver.id, {})
         heard, is_excluded = arrival.get("heard", detects[channel]), receiver.id in excluded
         figures = heard, is_excluded, levels_db[channel], arrival.get("residual_ns"), powers_db[channel]
-        readings.append(Reading(receiver.id, tuple(receiver_m), dead[channel], *figures))
+        longitude_deg, latitude_deg = receiver.geolocation.coordinates[:2]
+        readings.append(Reading(receiver.id, tuple(receiver_m), dead[channel], *figures, (latitude_deg, longitude_deg)))
     place = _place(position_m, receivers_m)
     return Scene(tuple(position_m.tolist()), sigma_m, place, recording.arrivals is None, readings)
 

@@ -20,7 +20,8 @@ from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 from worker.batch.answers import Answer, ComputedJob
 from worker.feedback.departures import Figure, History, judge_block
-from worker.feedback.readings import Places, Point, Reading, Scene, scene_of
+from worker.feedback.readings import Places, Reading, Scene, scene_of
+from worker.feedback.sites import Site, Sites
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
@@ -64,13 +65,14 @@ class _Receiver:
     """What is known about one receiver.
 
     Attributes:
+        label: its name in figures, metrics and the log.
         jobs: the number of sampled jobs in which it took part.
         last_job, seen_at: the number of the last of those jobs, and its monotonic time.
         recent: the last readings of each figure.
         faults: a description of each current fault, by kind.
     """
 
-    position_m: Point
+    label: str = ""
     jobs: int = 0
     last_job: int = 0
     seen_at: float = 0.0
@@ -129,7 +131,8 @@ class ReceiverHealth:
     def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.monotonic) -> None:
         self._metrics = metrics
         self._clock = clock
-        self._receivers: dict[str, _Receiver] = {}
+        self._receivers: dict[Site, _Receiver] = {}
+        self._sites = Sites()
         self._places = Places()
         self._jobs = 0
         self._saved_s, self._saved_at = _SAVED_S, clock()
@@ -152,22 +155,22 @@ class ReceiverHealth:
 
     def figures(self) -> dict[str, ReceiverFigures]:
         """Return each receiver's recent figures and its faults."""
-        return {name: receiver.figures() for name, receiver in self._receivers.items()}
+        return {receiver.label: receiver.figures() for receiver in self._receivers.values()}
 
     def observe(self, scene: Scene) -> None:
         """Add one located sample, and judge the receivers if it completes a block."""
         self._jobs += 1
         now, scene = self._clock(), scene._replace(place=self._places.of(scene))
-        for reading in scene.readings:
-            if (receiver := self._follow(reading)) is not None:
+        for site, reading in zip(self._sites.of(scene.readings), scene.readings, strict=True):
+            if (receiver := self._follow(site)) is not None:
                 receiver.jobs, receiver.last_job, receiver.seen_at = receiver.jobs + 1, self._jobs, now
                 _note(receiver, reading, scene)
         reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
         # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
         place = () if scene.has_iq else scene.place
-        for receiver in self._receivers.values():
+        for site, receiver in self._receivers.items():
             takes_part = receiver.last_job == self._jobs
-            if takes_part or math.dist(receiver.position_m, scene.position_m) <= reach_m:
+            if takes_part or math.dist(site.position_m, scene.position_m) <= reach_m:
                 receiver.note("absent", takes_part, _SHARE, place=place)
         if self._jobs % BLOCK_JOBS == 0:
             self._judge(now)
@@ -183,33 +186,32 @@ class ReceiverHealth:
         except Exception as error:  # The job has been answered, and must not be run again because of this.
             log.warning("receiver.unmeasured", job_id=computed.job.delivery.job_id, error=repr(error))
 
-    def _follow(self, reading: Reading) -> _Receiver | None:
+    def _follow(self, site: Site) -> _Receiver | None:
         """Return a receiver's record, or None if there is no room for it."""
-        receiver = self._receivers.get(reading.name)
-        if receiver is not None:
-            receiver.position_m = reading.position_m
-            return receiver
-        if len(self._receivers) >= MAX_RECEIVERS:
-            self._metrics.receivers_unfollowed.inc()
-            return None
-        receiver = self._receivers[reading.name] = _Receiver(reading.position_m)
-        self._export(reading.name, receiver)
-        return receiver
+        if site not in self._receivers:
+            if len(self._receivers) >= MAX_RECEIVERS:
+                self._metrics.receivers_unfollowed.inc()
+                return None
+            self._receivers[site] = _Receiver()
+            self._sites.add(site)
+            self._relabel(site.name)
+        return self._receivers[site]
 
     def _judge(self, now: float) -> None:
         for kind in _FIGURES:
-            judge_block({name: receiver.histories[kind] for name, receiver in self._receivers.items()}, now)
+            judge_block({receiver.label: receiver.histories[kind] for receiver in self._receivers.values()}, now)
         is_full = len(self._receivers) >= MAX_RECEIVERS
-        for name, receiver in list(self._receivers.items()):
+        for site, receiver in list(self._receivers.items()):
             has_passed = receiver.jobs < BLOCK_JOBS and self._jobs > receiver.last_job + _PASSING_JOBS
             if (is_full and has_passed) or now > receiver.seen_at + _FORGOTTEN_S:
-                self._forget(name)
+                self._forget(site)
                 continue
+            name = printable(receiver.label)
             before, receiver.faults = receiver.faults, receiver.find_faults()
             for kind in receiver.faults.keys() - before.keys():
-                log.warning("receiver.fault", receiver=printable(name), kind=kind, detail=receiver.faults[kind])
+                log.warning("receiver.fault", receiver=name, kind=kind, detail=receiver.faults[kind])
             for kind in before.keys() - receiver.faults.keys():
-                log.info("receiver.fault_ended", receiver=printable(name), kind=kind)
+                log.info("receiver.fault_ended", receiver=name, kind=kind)
 
     def _export(self, name: str, receiver: _Receiver) -> None:
         """Create a receiver's series. Their values are computed when Prometheus asks."""
@@ -229,8 +231,24 @@ class ReceiverHealth:
         for kind in FAULTS:
             metrics.receiver_fault.labels(name, kind).set_function(is_found(kind))
 
-    def _forget(self, name: str) -> None:
-        del self._receivers[name]
+    def _forget(self, site: Site) -> None:
+        self._withdraw(self._receivers.pop(site).label)
+        self._sites.remove(site)
+        self._relabel(site.name)
+
+    def _relabel(self, name: str) -> None:
+        """Export the receivers of this name under their present labels, which depend on how many share it."""
+        changed = {
+            site: label for site, label in self._sites.labels(name).items() if self._receivers[site].label != label
+        }
+        for site in changed:
+            self._withdraw(self._receivers[site].label)
+        for site, label in changed.items():
+            self._receivers[site].label = label
+            self._export(label, self._receivers[site])
+
+    def _withdraw(self, name: str) -> None:
+        """Remove a receiver's series, if it has any."""
         with suppress(KeyError):
             for gauge in self._metrics.by_receiver():
                 gauge.remove(name)

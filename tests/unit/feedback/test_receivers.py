@@ -145,6 +145,42 @@ def test_a_receiver_that_dies_and_comes_back_is_only_ever_called_dead(jobs_into_
     assert desk.faults() == {}
 
 
+def network_scene(rng, east_km, *, is_first_dead=False, first_north_km=0.0):
+    """Make a scene of the receivers rx1 to rx4, which stand on a square of 10 km."""
+    corners_km = [(east_km, first_north_km), (east_km + 10, 0), (east_km, 10), (east_km + 10, 10)]
+    made = scene(["rx1", "rx2", "rx3", "rx4"], rng)
+    readings = [
+        reading._replace(position_m=(1000.0 * east, 1000.0 * north, 0.0), position_deg=(north / 100, east / 100))
+        for reading, (east, north) in zip(made.readings, corners_km, strict=True)
+    ]
+    readings[0] = readings[0]._replace(is_dead=is_first_dead)
+    return made._replace(position_m=(1000.0 * east_km + 5000, 5000.0, 0.0), readings=readings)
+
+
+@pytest.mark.parametrize("apart_km", [3, 500])
+def test_networks_that_use_the_same_names_are_judged_apart(apart_km):
+    """A dead rx1 is named, with its position, although another network's rx1 is in two thirds of the jobs."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    both = [
+        network_scene(rng, 0) if number % 3 else network_scene(rng, apart_km, is_first_dead=True)
+        for number in range(6 * BLOCK_JOBS)
+    ]
+    label = f"rx1@0.00000,{apart_km / 100:.5f}"
+    assert desk.watch(both) == {(label, "dead")}
+    assert len(desk.health.figures()) == 8
+    assert f'heimdall_receiver_fault{{kind="dead",receiver="{label}"}} 1.0'.encode() in desk.metrics.render()
+    assert b'receiver="rx1"' not in desk.metrics.render()
+
+
+def test_a_receiver_that_moves_within_its_network_stays_the_same():
+    """One on a vehicle neither gets a namesake, nor is missed where it was."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    assert (
+        desk.watch([network_scene(rng, 0, first_north_km=rng.uniform(-9, 9)) for _ in range(6 * BLOCK_JOBS)]) == set()
+    )
+    assert list(desk.health.figures()) == ["rx1", "rx2", "rx3", "rx4"]
+
+
 def test_number_of_receivers_is_bounded_and_passing_names_make_room():
     """A publisher that invents names fills neither the memory nor Prometheus, and keeps no real receiver out."""
     desk, rng = Desk(), np.random.default_rng(0)

@@ -44,6 +44,7 @@ LABELS: Final = {
     "kind": "`absent`, `dead`, `deaf`, `excluded`, `level`, `timing`",
     "flag": "the flags of a result, in [wire.md](wire.md)",
     "name": "the registered model",
+    "queue": "`HEIMDALL_QUEUE`",
     "alias": "the role of a version: `production`, `canary`, `shadow`",
     "provider": "execution providers of ONNX Runtime",
     "worker": "`HEIMDALL_INSTANCE`, as in logs, replies and `heimdall top`. (Prometheus's own label `instance` is the "

@@ -275,6 +275,7 @@ class Service:
         metrics = self._metrics
         count_dropped_lines(metrics.log_dropped.inc)
         metrics.worker.labels(self._settings.instance).set(1)
+        metrics.assignment.labels(self._settings.model_name, self._settings.queue).set(1)
         metrics.process_up.labels(self._settings.instance).set(1)
         metrics.store_up.set_function(lambda: float(self._store.up))
         metrics.result_lifetime.set_function(self._quotas.lifetimes.shortest_s)

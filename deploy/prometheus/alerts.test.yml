@@ -1,4 +1,5 @@
 # Run by `promtool test rules alerts.test.yml`: each alert is quiet while all is well, and fires when it should.
+# A worker without heimdall_assignment_info is one of an older release.
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -7,6 +8,8 @@ tests:
   - name: HeimdallJobsWait
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="0.1"}'
         values: 0+60x20 1200x40
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="0.5"}'
@@ -22,13 +25,15 @@ tests:
       - eval_time: 40m
         alertname: HeimdallJobsWait
         exp_alerts:
-          - exp_labels: { severity: warning }
+          - exp_labels: { severity: warning, queue: heimdall.inference }
             exp_annotations:
-              summary: Jobs wait more than 5 s in the queue (95th percentile).
+              summary: Jobs wait more than 5 s in the queue heimdall.inference (95th percentile).
               runbook: docs/runbook.md#heimdalljobswait
   - name: a backlog of 90 s does not fire HeimdallJobsWait afterwards
     interval: 30s
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="5.0"}'
         values: 0+30x20 600 600+30x40
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="30.0"}'
@@ -41,6 +46,8 @@ tests:
   - name: HeimdallQueueGrows
     interval: 1m
     input_series:
+      - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
+        values: 1100x60
       - series: 'rabbitmq_detailed_queue_messages_ready{queue="heimdall.inference"}'
         values: 900x20 1100x40
     alert_rule_test:
@@ -48,13 +55,15 @@ tests:
       - eval_time: 40m
         alertname: HeimdallQueueGrows
         exp_alerts:
-          - exp_labels: { severity: warning }
+          - exp_labels: { severity: warning, queue: heimdall.inference }
             exp_annotations:
               summary: Over 1000 jobs are waiting in the queue heimdall.inference.
               runbook: docs/runbook.md#heimdallqueuegrows
   - name: HeimdallQueueNearlyFull
     interval: 1m
     input_series:
+      - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
+        values: 1100x60
       - series: 'rabbitmq_detailed_queue_messages_bytes{queue="heimdall.inference"}'
         values: 800000000x20 900000000x40
     alert_rule_test:
@@ -62,13 +71,15 @@ tests:
       - eval_time: 40m
         alertname: HeimdallQueueNearlyFull
         exp_alerts:
-          - exp_labels: { severity: critical }
+          - exp_labels: { severity: critical, queue: heimdall.inference }
             exp_annotations:
               summary: The queue heimdall.inference is over 80 % full, by bytes. A full queue refuses new jobs.
               runbook: docs/runbook.md#heimdallqueuenearlyfull
   - name: HeimdallNoQueueMetrics
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
         values: 0x20 _x40
       - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.dead"}'
@@ -143,6 +154,8 @@ tests:
   - name: HeimdallErrors
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="result"}'
         values: 0+60x60
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="error"}'
@@ -159,6 +172,8 @@ tests:
   - name: HeimdallErrors on a quiet channel
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="error"}'
         values: 0+60x60
       - series: 'heimdall_errors_total{job="heimdall-worker",instance="w:8080",code="no_common_signal"}'
@@ -168,17 +183,19 @@ tests:
   - name: HeimdallSlow, without a backlog
     interval: 1m
     input_series:
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="+Inf"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="0.5"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="0.5"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="+Inf"}'
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
@@ -196,23 +213,25 @@ tests:
   - name: HeimdallSlow, in a backlog that urgent jobs overtake
     interval: 1m
     input_series:
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="+Inf"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="0.5"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="0.5"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="normal",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="normal",le="+Inf"}'
         values: 0+60x60
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="1.0"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="normal",le="1.0"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="100.0"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="normal",le="100.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="normal",le="+Inf"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="normal",le="+Inf"}'
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
@@ -222,17 +241,19 @@ tests:
   - name: HeimdallSlow, in a backlog that urgent jobs cannot overtake
     interval: 1m
     input_series:
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="0.5"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="30.0"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="30.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_job_seconds_bucket{priority="urgent",le="+Inf"}'
+      - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="+Inf"}'
         values: 0+60x60
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="1.0"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="urgent",le="1.0"}'
         values: 0+60x20 1200x40
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="100.0"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="urgent",le="100.0"}'
         values: 0+60x60
-      - series: 'heimdall_priority_queue_age_seconds_bucket{priority="urgent",le="+Inf"}'
+      - series: 'heimdall_priority_queue_age_seconds_bucket{instance="w:8080",priority="urgent",le="+Inf"}'
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 20m, alertname: HeimdallSlow, exp_alerts: [] }
@@ -277,7 +298,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: Prometheus cannot reach any worker. Jobs may be piling up in heimdall.inference.
+              summary: Prometheus cannot reach any worker. Jobs may be piling up.
               runbook: docs/runbook.md#heimdallnoworker
   - name: HeimdallWorkerDown
     interval: 1m
@@ -314,6 +335,8 @@ tests:
   - name: HeimdallNobodyConsumes
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_consuming{job="heimdall-worker",instance="w:8080"}'
         values: 1x20 0x40
     alert_rule_test:
@@ -321,13 +344,17 @@ tests:
       - eval_time: 40m
         alertname: HeimdallNobodyConsumes
         exp_alerts:
-          - exp_labels: { severity: critical }
+          - exp_labels: { severity: critical, queue: heimdall.inference }
             exp_annotations:
-              summary: No worker is consuming jobs. Each worker's /health/ready gives the reason.
+              summary: No worker is consuming the queue heimdall.inference. Each worker's /health/ready gives the reason.
               runbook: docs/runbook.md#heimdallnobodyconsumes
   - name: HeimdallWorkerDoesNotConsume, one of two, then both
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="v:8080"}'
+        values: 1x200
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_consuming{job="heimdall-worker",instance="v:8080"}'
         values: 1x40 0x20
       - series: 'heimdall_consuming{job="heimdall-worker",instance="w:8080"}'
@@ -338,7 +365,7 @@ tests:
       - eval_time: 35m
         alertname: HeimdallWorkerDoesNotConsume
         exp_alerts:
-          - exp_labels: { severity: warning, instance: "w:8080" }
+          - exp_labels: { severity: warning, instance: "w:8080", queue: heimdall.inference }
             exp_annotations:
               summary: w:8080 is not consuming jobs, while other workers are. Its /health/ready gives the reason.
               runbook: docs/runbook.md#heimdallworkerdoesnotconsume
@@ -442,6 +469,8 @@ tests:
   - name: HeimdallRollback
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_model_rollbacks_total{job="heimdall-worker",instance="w:8080",alias="canary"}'
         values: 0x20 1x40
     alert_rule_test:
@@ -491,6 +520,8 @@ tests:
   - name: HeimdallFixesDoubtful
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_samples_total{job="heimdall-worker",instance="w:8080",version="1"}'
         values: 0+10x80
       - series: 'heimdall_flags_total{job="heimdall-worker",instance="w:8080",flag="inconsistent"}'
@@ -525,6 +556,8 @@ tests:
   - name: HeimdallBeaconsMissed
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
       - series: 'heimdall_truth_error_meters_count{job="heimdall-worker",instance="w:8080",version="1"}'
         values: 0+20x150
       - series: 'heimdall_truth_covered_total{job="heimdall-worker",instance="w:8080",version="1"}'
@@ -545,13 +578,15 @@ tests:
   - name: HeimdallRefusalsAfterSwap
     interval: 1m
     input_series:
-      - series: 'heimdall_jobs_total'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
-      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+      - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="1"}'
         values: 1x100 stale
-      - series: 'heimdall_model_info{name="heimdall",alias="production",version="2"}'
+      - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="2"}'
         values: _x100 1x30
-      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+      - series: 'heimdall_errors_total{instance="w:8080",code="receiver_mismatch"}'
         values: 0+10x100 1040+40x29
     alert_rule_test:
       - { eval_time: 99m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
@@ -565,24 +600,28 @@ tests:
   - name: HeimdallRefusalsAfterSwap, with as many refusals as before
     interval: 1m
     input_series:
-      - series: 'heimdall_jobs_total'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
-      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+      - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="1"}'
         values: 1x100 stale
-      - series: 'heimdall_model_info{name="heimdall",alias="production",version="2"}'
+      - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="2"}'
         values: _x100 1x30
-      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+      - series: 'heimdall_errors_total{instance="w:8080",code="receiver_mismatch"}'
         values: 0+10x130
     alert_rule_test:
       - { eval_time: 105m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
   - name: HeimdallRefusalsAfterSwap, without a swap
     interval: 1m
     input_series:
-      - series: 'heimdall_jobs_total'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
-      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+      - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="1"}'
         values: 1x130
-      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+      - series: 'heimdall_errors_total{instance="w:8080",code="receiver_mismatch"}'
         values: 0x100 40+40x29
     alert_rule_test:
       - { eval_time: 105m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
@@ -605,9 +644,11 @@ tests:
   - name: HeimdallBeaconsUnscored
     interval: 1m
     input_series:
-      - series: 'heimdall_truth_jobs_total{result="scored"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_truth_jobs_total{instance="w:8080",result="scored"}'
         values: 0+9x30 270x30
-      - series: 'heimdall_truth_jobs_total{result="no_fix"}'
+      - series: 'heimdall_truth_jobs_total{instance="w:8080",result="no_fix"}'
         values: 0+1x30 40+10x30
     alert_rule_test:
       - { eval_time: 30m, alertname: HeimdallBeaconsUnscored, exp_alerts: [] }
@@ -651,11 +692,13 @@ tests:
   - name: HeimdallVersionsDisagree
     interval: 1m
     input_series:
-      - series: 'heimdall_model_info{version="8",alias="shadow"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_model_info{instance="w:8080",version="8",alias="shadow"}'
         values: 1x60
-      - series: 'heimdall_compared_distance_meters_count{version="8"}'
+      - series: 'heimdall_compared_distance_meters_count{instance="w:8080",version="8"}'
         values: 0+100x60
-      - series: 'heimdall_contradicting_fixes_total{version="8"}'
+      - series: 'heimdall_contradicting_fixes_total{instance="w:8080",version="8"}'
         values: 0+1x30 60+30x29
     alert_rule_test:
       - { eval_time: 30m, alertname: HeimdallVersionsDisagree, exp_alerts: [] }
@@ -669,9 +712,11 @@ tests:
   - name: HeimdallReceiverVanished and HeimdallReceiverFaulty
     interval: 1m
     input_series:
-      - series: 'heimdall_receiver_fault{receiver="Fiano",kind="absent"}'
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_receiver_fault{instance="w:8080",receiver="Fiano",kind="absent"}'
         values: 0x9 1x10
-      - series: 'heimdall_receiver_fault{receiver="Venaria",kind="level"}'
+      - series: 'heimdall_receiver_fault{instance="w:8080",receiver="Venaria",kind="level"}'
         values: 0x4 1 0x3 1x10
     alert_rule_test:
       - { eval_time: 11m, alertname: HeimdallReceiverVanished, exp_alerts: [] }
@@ -690,3 +735,125 @@ tests:
             exp_annotations:
               summary: "The receiver Venaria behaves differently than usual (kind of fault: level)."
               runbook: docs/runbook.md#heimdallreceiverfaulty
+  - name: a busy model in good health hides none of a second model's faults
+    interval: 1m
+    input_series:
+      - series: 'heimdall_worker_info{instance="u:8080"}'
+        values: 1x60
+      - series: 'heimdall_assignment_info{instance="u:8080",name="uhf",queue="heimdall.inference"}'
+        values: 1x60
+      - series: 'heimdall_worker_info{instance="v:8080"}'
+        values: 1x60
+      - series: 'heimdall_assignment_info{instance="v:8080",name="vhf",queue="vhf.jobs"}'
+        values: 1x60
+      - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
+        values: 0x60
+      - series: 'rabbitmq_detailed_queue_messages_ready{queue="vhf.jobs"}'
+        values: 2000x60
+      - series: 'rabbitmq_detailed_queue_messages_ready{queue="subscriber"}'
+        values: 2000x60
+      - series: 'heimdall_consuming{instance="u:8080"}'
+        values: 1x60
+      - series: 'heimdall_consuming{instance="v:8080"}'
+        values: 0x60
+      - series: 'heimdall_jobs_total{instance="u:8080",outcome="result"}'
+        values: 0+1000x60
+      - series: 'heimdall_jobs_total{instance="v:8080",outcome="error"}'
+        values: 0+10x60
+      - series: 'heimdall_truth_error_meters_count{instance="u:8080",version="1"}'
+        values: 0+100x60
+      - series: 'heimdall_truth_covered_total{instance="u:8080",version="1"}'
+        values: 0+95x60
+      - series: 'heimdall_truth_error_meters_count{instance="v:8080",version="1"}'
+        values: 0+5x60
+      - series: 'heimdall_truth_covered_total{instance="v:8080",version="1"}'
+        values: 0+1x60
+      - series: 'heimdall_model_info{instance="u:8080",name="uhf",version="2",alias="shadow"}'
+        values: 1x60
+      - series: 'heimdall_model_info{instance="v:8080",name="vhf",version="2",alias="canary"}'
+        values: 1x60
+      - series: 'heimdall_compared_distance_meters_count{instance="u:8080",version="2"}'
+        values: 0+1000x60
+      - series: 'heimdall_compared_distance_meters_count{instance="v:8080",version="2"}'
+        values: 0+10x60
+      - series: 'heimdall_contradicting_fixes_total{instance="v:8080",version="2"}'
+        values: 0+5x60
+      - series: 'heimdall_receiver_fault{instance="u:8080",receiver="rx1",kind="dead"}'
+        values: 0x60
+      - series: 'heimdall_receiver_fault{instance="v:8080",receiver="rx1",kind="dead"}'
+        values: 1x60
+    alert_rule_test:
+      - { eval_time: 40m, alertname: HeimdallWorkerDoesNotConsume, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: HeimdallQueueGrows
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: vhf.jobs }
+            exp_annotations:
+              summary: "Over 1000 jobs are waiting in the queue vhf.jobs."
+              runbook: docs/runbook.md#heimdallqueuegrows
+      - eval_time: 40m
+        alertname: HeimdallNoQueueMetrics
+        exp_alerts:
+          - exp_labels: { severity: warning, queue: vhf.jobs }
+            exp_annotations:
+              summary: "Prometheus has no metrics for the queue vhf.jobs, so no queue alert can fire."
+              runbook: docs/runbook.md#heimdallnoqueuemetrics
+      - eval_time: 40m
+        alertname: HeimdallNobodyConsumes
+        exp_alerts:
+          - exp_labels: { severity: critical, queue: vhf.jobs }
+            exp_annotations:
+              summary: "No worker is consuming the queue vhf.jobs. Each worker's /health/ready gives the reason."
+              runbook: docs/runbook.md#heimdallnobodyconsumes
+      - eval_time: 40m
+        alertname: HeimdallErrors
+        exp_alerts:
+          - exp_labels: { severity: warning, name: vhf }
+            exp_annotations:
+              summary: "Over a fifth of the jobs end with an error (model vhf)."
+              runbook: docs/runbook.md#heimdallerrors
+      - eval_time: 40m
+        alertname: HeimdallBeaconsMissed
+        exp_alerts:
+          - exp_labels: { severity: warning, name: vhf, version: "1" }
+            exp_annotations:
+              summary: "The 95 % ellipses of version 1 (model vhf) miss the beacon's true position in over a fifth of the fixes."
+              runbook: docs/runbook.md#heimdallbeaconsmissed
+      - eval_time: 40m
+        alertname: HeimdallVersionsDisagree
+        exp_alerts:
+          - exp_labels: { severity: warning, name: vhf, version: "2" }
+            exp_annotations:
+              summary: "Over 5 % of the fixes of version 2 (model vhf) contradict production's."
+              runbook: docs/runbook.md#heimdallversionsdisagree
+      - eval_time: 40m
+        alertname: HeimdallReceiverFaulty
+        exp_alerts:
+          - exp_labels: { severity: warning, name: vhf, receiver: rx1, kind: dead }
+            exp_annotations:
+              summary: "The receiver rx1 (model vhf) behaves differently than usual (kind of fault: dead)."
+              runbook: docs/runbook.md#heimdallreceiverfaulty
+  - name: jobs wait for a second model whose workers have all gone
+    interval: 1m
+    input_series:
+      - series: 'heimdall_worker_info{instance="u:8080"}'
+        values: 1x60
+      - series: 'heimdall_assignment_info{instance="u:8080",name="uhf",queue="heimdall.inference"}'
+        values: 1x60
+      - series: 'heimdall_worker_info{instance="v:8080"}'
+        values: 1x10 stale
+      - series: 'heimdall_assignment_info{instance="v:8080",name="vhf",queue="vhf.jobs"}'
+        values: 1x10 stale
+      - series: 'heimdall_consuming{instance="u:8080"}'
+        values: 1x60
+      - series: 'rabbitmq_detailed_queue_messages_ready{queue="vhf.jobs"}'
+        values: 3x60
+    alert_rule_test:
+      - { eval_time: 9m, alertname: HeimdallNobodyConsumes, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: HeimdallNobodyConsumes
+        exp_alerts:
+          - exp_labels: { severity: critical, queue: vhf.jobs }
+            exp_annotations:
+              summary: "No worker is consuming the queue vhf.jobs. Each worker's /health/ready gives the reason."
+              runbook: docs/runbook.md#heimdallnobodyconsumes

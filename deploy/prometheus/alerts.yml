@@ -1,34 +1,50 @@
 groups:
   - name: heimdall
     rules:
+      # Each worker's model (`name`) and job queue. Alerts join with it, so that one model's figures never hide another's.
+      # A worker that has gone is remembered for a day. One of an older release counts as the default queue's.
+      - record: heimdall:worker:info
+        expr: >-
+          topk by (instance) (1, max by (instance, name, queue) (heimdall_assignment_info))
+          or on (instance) label_replace(max by (instance) (heimdall_worker_info), "queue", "heimdall.inference", "", "")
+          or on (instance) topk by (instance) (1, max by (instance, name, queue) (max_over_time(heimdall_assignment_info[1d])))
+      # The job queues: those of the workers, and all whose name begins like the default.
+      - record: heimdall:job_queue:info
+        expr: >-
+          group by (queue) (heimdall:worker:info)
+          or group by (queue) (rabbitmq_detailed_queue_messages{queue=~"heimdall[.]inference.*"})
       - alert: HeimdallJobsWait
         # Here and in HeimdallSlow, the window is well below `for`. Otherwise, a burst would fire it after it has passed.
-        expr: histogram_quantile(0.95, sum by (le) (rate(heimdall_queue_age_seconds_bucket[2m]))) > 5
+        expr: >-
+          histogram_quantile(0.95, sum by (le, queue) (rate(heimdall_queue_age_seconds_bucket[2m])
+          * on (instance) group_left (queue) heimdall:worker:info)) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Jobs wait more than 5 s in the queue (95th percentile).
+          summary: "Jobs wait more than 5 s in the queue {{ $labels.queue }} (95th percentile)."
           runbook: docs/runbook.md#heimdalljobswait
       - alert: HeimdallQueueGrows
-        expr: sum(rabbitmq_detailed_queue_messages_ready{queue="heimdall.inference"}) > 1000
+        expr: sum by (queue) (rabbitmq_detailed_queue_messages_ready) > 1000 and heimdall:job_queue:info
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Over 1000 jobs are waiting in the queue heimdall.inference.
+          summary: "Over 1000 jobs are waiting in the queue {{ $labels.queue }}."
           runbook: docs/runbook.md#heimdallqueuegrows
       - alert: HeimdallQueueNearlyFull
-        expr: sum(rabbitmq_detailed_queue_messages_bytes{queue="heimdall.inference"}) > 0.8 * 1073741824
+        expr: sum by (queue) (rabbitmq_detailed_queue_messages_bytes) > 0.8 * 1073741824 and heimdall:job_queue:info
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The queue heimdall.inference is over 80 % full, by bytes. A full queue refuses new jobs.
+          summary: "The queue {{ $labels.queue }} is over 80 % full, by bytes. A full queue refuses new jobs."
           runbook: docs/runbook.md#heimdallqueuenearlyfull
       - alert: HeimdallNoQueueMetrics # The alerts about queues are blind then.
-        expr: absent(rabbitmq_detailed_queue_messages{queue="heimdall.inference"})
+        expr: >-
+          group by (queue) (heimdall:worker:info and on (instance) heimdall_worker_info)
+          unless on (queue) rabbitmq_detailed_queue_messages
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Prometheus has no metrics for the queue heimdall.inference, so no queue alert can fire.
+          summary: "Prometheus has no metrics for the queue {{ $labels.queue }}, so no queue alert can fire."
           runbook: docs/runbook.md#heimdallnoqueuemetrics
       - alert: HeimdallUnrouted
         expr: sum(rabbitmq_detailed_queue_messages{queue="heimdall.unrouted"}) > 0
@@ -60,25 +76,29 @@ groups:
       - alert: HeimdallErrors
         # A quiet channel is no fault.
         expr: >-
-          (sum(rate(heimdall_jobs_total{outcome="error"}[10m]))
-          - (sum(rate(heimdall_errors_total{code="no_common_signal"}[10m])) or vector(0)))
-          / sum(rate(heimdall_jobs_total[10m])) > 0.2
+          sum by (name) (
+          (rate(heimdall_jobs_total{outcome="error"}[10m]) or -rate(heimdall_errors_total{code="no_common_signal"}[10m]))
+          * on (instance) group_left (name) heimdall:worker:info)
+          / sum by (name) (rate(heimdall_jobs_total[10m]) * on (instance) group_left (name) heimdall:worker:info) > 0.2
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Over a fifth of the jobs end with an error.
+          summary: "Over a fifth of the jobs end with an error{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallerrors
       - alert: HeimdallSlow
         # Urgent jobs are also late if they wait in the queue; its age is known only to the second. Normal jobs are slow
         # in any backlog, which HeimdallJobsWait reports.
         expr: >-
-          histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[2m]))) > 2
-          or histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_job_seconds_bucket[2m]))) > 0.5
-          unless histogram_quantile(0.95, sum by (le, priority) (rate(heimdall_priority_queue_age_seconds_bucket[2m]))) > 5
+          histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[2m])
+          * on (instance) group_left (name) heimdall:worker:info)) > 2
+          or histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_job_seconds_bucket[2m])
+          * on (instance) group_left (name) heimdall:worker:info)) > 0.5
+          unless histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_queue_age_seconds_bucket[2m])
+          * on (instance) group_left (name) heimdall:worker:info)) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile)."
+          summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile){{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallslow
       - alert: HeimdallEventLoopLags
         expr: >-
@@ -93,7 +113,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Prometheus cannot reach any worker. Jobs may be piling up in heimdall.inference.
+          summary: Prometheus cannot reach any worker. Jobs may be piling up.
           runbook: docs/runbook.md#heimdallnoworker
       - alert: HeimdallWorkerDown
         expr: up{job="heimdall-worker"} == 0
@@ -110,14 +130,20 @@ groups:
           summary: "The metrics of {{ $labels.instance }} lack its process {{ $labels.worker }}."
           runbook: docs/runbook.md#heimdallprocessleftout
       - alert: HeimdallNobodyConsumes
-        expr: max(heimdall_consuming) == 0
+        # The second case: jobs wait in a queue whose workers have all gone.
+        expr: >-
+          max by (queue) (heimdall_consuming * on (instance) group_left (queue) heimdall:worker:info) == 0
+          or (sum by (queue) (rabbitmq_detailed_queue_messages_ready) > 0 and on (queue) heimdall:worker:info
+          unless on (queue) (heimdall:worker:info and on (instance) heimdall_worker_info))
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: No worker is consuming jobs. Each worker's /health/ready gives the reason.
+          summary: "No worker is consuming the queue {{ $labels.queue }}. Each worker's /health/ready gives the reason."
           runbook: docs/runbook.md#heimdallnobodyconsumes
       - alert: HeimdallWorkerDoesNotConsume
-        expr: min by (instance) (heimdall_consuming) == 0 and on () max(heimdall_consuming) > 0
+        expr: >-
+          min by (instance, queue) (heimdall_consuming * on (instance) group_left (queue) heimdall:worker:info) == 0
+          and on (queue) max by (queue) (heimdall_consuming * on (instance) group_left (queue) heimdall:worker:info) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -173,23 +199,30 @@ groups:
           summary: "{{ $labels.instance }} does not serve the model versions that the registry specifies."
           runbook: docs/runbook.md#heimdallregistrynotserved
       - alert: HeimdallRollback
-        expr: sum by (alias) (increase(heimdall_model_rollbacks_total[10m])) > 0
+        expr: >-
+          sum by (name, alias) (increase(heimdall_model_rollbacks_total[10m])
+          * on (instance) group_left (name) heimdall:worker:info) > 0
         labels: { severity: critical }
         annotations:
-          summary: "A {{ $labels.alias }} version was marked as failed."
+          summary: "A {{ $labels.alias }} version was marked as failed{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallrollback
       - alert: HeimdallRefusalsAfterSwap
         # The share of refused jobs is 5 points above that of an hour ago, and production has changed since then.
         expr: >-
-          (sum(rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[5m]))
-          / sum(rate(heimdall_jobs_total[5m])))
-          - (sum(rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[30m] offset 1h))
-          / (sum(rate(heimdall_jobs_total[30m] offset 1h)) > 0) or vector(0)) > 0.05
-          and on () count by (name) (count by (name, version) (max_over_time(heimdall_model_info{alias="production"}[1h]))) > 1
+          sum by (name) (rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[5m])
+          * on (instance) group_left (name) heimdall:worker:info)
+          / sum by (name) (rate(heimdall_jobs_total[5m]) * on (instance) group_left (name) heimdall:worker:info)
+          - (sum by (name) (rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[30m] offset 1h)
+          * on (instance) group_left (name) heimdall:worker:info)
+          / (sum by (name) (rate(heimdall_jobs_total[30m] offset 1h) * on (instance) group_left (name) heimdall:worker:info) > 0)
+          or 0 * group by (name) (heimdall:worker:info)) > 0.05
+          and count by (name) (count by (name, version) (
+          max by (instance, version) (max_over_time(heimdall_model_info{alias="production"}[1h]))
+          * on (instance) group_left (name) heimdall:worker:info)) > 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "More jobs have been rejected since the production version changed."
+          summary: "More jobs have been rejected since the production version changed{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallrefusalsafterswap
       - alert: HeimdallVersionsDiffer
         expr: count by (name) (count by (name, version) (heimdall_model_info{alias="production"})) > 1
@@ -206,22 +239,26 @@ groups:
           runbook: docs/runbook.md#heimdallrepliesundeliverable
       - alert: HeimdallFixesDoubtful
         expr: >-
-          sum by (flag) (rate(heimdall_flags_total{flag=~"inconsistent|poor_geometry|unfamiliar"}[15m]))
-          / on () group_left () sum(rate(heimdall_samples_total[15m])) > 0.2
+          sum by (name, flag) (rate(heimdall_flags_total{flag=~"inconsistent|poor_geometry|unfamiliar"}[15m])
+          * on (instance) group_left (name) heimdall:worker:info)
+          / on (name) group_left () sum by (name) (rate(heimdall_samples_total[15m])
+          * on (instance) group_left (name) heimdall:worker:info) > 0.2
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Over a fifth of the fixes have the quality flag {{ $labels.flag }}."
+          summary: "Over a fifth of the fixes have the quality flag {{ $labels.flag }}{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallfixesdoubtful
       - alert: HeimdallBeaconsMissed
         # Of 30 honest fixes, fewer than 80 % hold the truth once in 1,700 times.
         expr: >-
-          sum by (version) (increase(heimdall_truth_covered_total[1h]))
-          / (sum by (version) (increase(heimdall_truth_error_meters_count[1h])) >= 30) < 0.8
+          sum by (name, version) (increase(heimdall_truth_covered_total[1h])
+          * on (instance) group_left (name) heimdall:worker:info)
+          / (sum by (name, version) (increase(heimdall_truth_error_meters_count[1h])
+          * on (instance) group_left (name) heimdall:worker:info) >= 30) < 0.8
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The 95 % ellipses of version {{ $labels.version }} miss the beacon's true position in over a fifth of the fixes."
+          summary: "The 95 % ellipses of version {{ $labels.version }}{{ with $labels.name }} (model {{ . }}){{ end }} miss the beacon's true position in over a fifth of the fixes."
           runbook: docs/runbook.md#heimdallbeaconsmissed
       - alert: HeimdallBeaconSilent
         # Looks back a day, so that it outlasts a restart of the workers. Then the beacon counts as retired.
@@ -233,12 +270,14 @@ groups:
           runbook: docs/runbook.md#heimdallbeaconsilent
       - alert: HeimdallBeaconsUnscored
         expr: >-
-          sum by (result) (increase(heimdall_truth_jobs_total{result=~"no_fix|invalid|dropped|failed"}[30m]))
-          / on () group_left () (sum(increase(heimdall_truth_jobs_total[30m])) >= 10) > 0.2
+          sum by (name, result) (increase(heimdall_truth_jobs_total{result=~"no_fix|invalid|dropped|failed"}[30m])
+          * on (instance) group_left (name) heimdall:worker:info)
+          / on (name) group_left () (sum by (name) (increase(heimdall_truth_jobs_total[30m])
+          * on (instance) group_left (name) heimdall:worker:info) >= 10) > 0.2
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Over a fifth of the beacon jobs are not scored (reason: {{ $labels.result }})."
+          summary: "Over a fifth of the beacon jobs{{ with $labels.name }} (model {{ . }}){{ end }} are not scored (reason: {{ $labels.result }})."
           runbook: docs/runbook.md#heimdallbeaconsunscored
       - alert: HeimdallTruthsIgnored
         expr: sum by (cause) (increase(heimdall_truth_ignored_total[30m])) > 0
@@ -255,24 +294,31 @@ groups:
       - alert: HeimdallVersionsDisagree
         # Two calibrated models hardly ever contradict each other. A few fixes prove nothing.
         expr: >-
-          (sum by (version) (increase(heimdall_contradicting_fixes_total[30m])) >= 5)
-          / sum by (version) (increase(heimdall_compared_distance_meters_count[30m])) > 0.05
-          and on (version) heimdall_model_info{alias=~"canary|shadow"}
+          (sum by (name, version) (increase(heimdall_contradicting_fixes_total[30m])
+          * on (instance) group_left (name) heimdall:worker:info) >= 5)
+          / sum by (name, version) (increase(heimdall_compared_distance_meters_count[30m])
+          * on (instance) group_left (name) heimdall:worker:info) > 0.05
+          and on (name, version) (max by (instance, version) (heimdall_model_info{alias=~"canary|shadow"})
+          * on (instance) group_left (name) heimdall:worker:info)
         labels: { severity: warning }
         annotations:
-          summary: "Over 5 % of the fixes of version {{ $labels.version }} contradict production's."
+          summary: "Over 5 % of the fixes of version {{ $labels.version }}{{ with $labels.name }} (model {{ . }}){{ end }} contradict production's."
           runbook: docs/runbook.md#heimdallversionsdisagree
       - alert: HeimdallReceiverVanished
-        expr: max by (receiver) (heimdall_receiver_fault{kind="absent"}) == 1
+        expr: >-
+          max by (name, receiver) (heimdall_receiver_fault{kind="absent"}
+          * on (instance) group_left (name) heimdall:worker:info) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The receiver {{ $labels.receiver }} no longer appears in jobs."
+          summary: "The receiver {{ $labels.receiver }} no longer appears in jobs{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallreceivervanished
       - alert: HeimdallReceiverFaulty
-        expr: max by (receiver, kind) (heimdall_receiver_fault{kind!="absent"}) == 1
+        expr: >-
+          max by (name, receiver, kind) (heimdall_receiver_fault{kind!="absent"}
+          * on (instance) group_left (name) heimdall:worker:info) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The receiver {{ $labels.receiver }} behaves differently than usual (kind of fault: {{ $labels.kind }})."
+          summary: "The receiver {{ $labels.receiver }}{{ with $labels.name }} (model {{ . }}){{ end }} behaves differently than usual (kind of fault: {{ $labels.kind }})."
           runbook: docs/runbook.md#heimdallreceiverfaulty

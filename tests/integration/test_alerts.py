@@ -13,7 +13,8 @@ from worker.stack.errors import LocalStackError
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy/prometheus"
-RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
+ALL_RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
+RULES = [rule for rule in ALL_RULES if "alert" in rule]
 TESTS = yaml.safe_load((FOLDER / "alerts.test.yml").read_text())["tests"]
 RUNBOOK = (ROOT / "docs/runbook.md").read_text(encoding="utf-8")
 
@@ -26,7 +27,7 @@ def expectations(*, fires: bool) -> set[str]:
 
 def test_promtool_accepts_the_alert_rules() -> None:
     """Promtool accepts the file, and finds all rules."""
-    assert f"{len(RULES)} rules found" in promtool(["check", "rules", "alerts.yml"], FOLDER)
+    assert f"{len(ALL_RULES)} rules found" in promtool(["check", "rules", "alerts.yml"], FOLDER)
 
 
 def test_each_alert_fires_at_the_expected_time_and_not_earlier() -> None:

@@ -270,6 +270,12 @@ class Metrics:
     )
     # Not `instance`: Prometheus adds a label of that name with the address it scraped.
     worker = gauge("heimdall_worker_info", "Always 1. The label gives the worker's name.", "worker")
+    assignment = gauge(
+        "heimdall_assignment_info",
+        "Always 1. The labels give the worker's model and queue, even without a version.",
+        "name",
+        "queue",
+    )
     process_up = gauge(
         "heimdall_process_up",
         "1 for each process whose figures are in this scrape, 0 for one that is left out.",

@@ -36,6 +36,7 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_provider_info": max,
     "heimdall_providers_missing": max,
     "heimdall_worker_info": max,
+    "heimdall_assignment_info": max,
     "heimdall_beacon_last_fix_timestamp_seconds": max,
     "heimdall_receiver_participation_ratio": _mean,
     "heimdall_receiver_detection_ratio": _mean,

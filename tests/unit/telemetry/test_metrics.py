@@ -22,6 +22,7 @@ CLOSED_LABELS = {
     "alias",
     "worker",
     "provider",
+    "queue",
     "priority",
     "receiver",
     "kind",

@@ -150,7 +150,7 @@ async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tm
     answers = await fail_in_one_process(operator, version)
     assert {(answer.get("code"), answer.get("model_version")) for answer in answers} == {(None, "1")}
     listed = await operator.listed(version)
-    assert (listed["role"], listed["verdict"]) == ("canary", "rolled back")
+    assert (listed["role"], listed["verdict"]) == (None, "rolled back")
     assert reason in listed["rollback"]["reason"]
 
 

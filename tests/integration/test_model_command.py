@@ -650,7 +650,8 @@ def test_list_command_shows_registered_versions_without_a_broker(run, model, tra
     registry.mark_failed(registry.register(model, alias="canary"), "[red]drifts\x1b[2J")
     listing = json.loads(run("list", "--json").stdout)
     rows = [[row[key] for key in ("version", "role", "training_run_id", "verdict")] for row in listing["versions"]]
-    assert rows == [["2", "canary", None, "rolled back"], ["1", "production", "run-1", None]]
+    assert rows == [["2", None, None, "rolled back"], ["1", "production", "run-1", None]]
+    assert [row["aliases"] for row in listing["versions"]] == [["canary"], ["production"]]
     assert listing["warnings"][0].startswith("no statistics are available")
     assert "rolled back: [red]drifts\\u001b[2J" in run("list").stdout
 

@@ -39,7 +39,9 @@ class ListedVersion(BaseModel):
     """One model version in the listing.
 
     Attributes:
-        role: the version's aliases, or `production` if it replaces a version that was rolled back.
+        role: the version's aliases, or `production` if it replaces a version that was rolled back. A version that was
+            rolled back has no role.
+        aliases: the registry's aliases that name the version, whether or not it may serve.
         weight: the canary's share of the sessions, percent, or None for other versions.
         verdict: `rolled back`, `serving`, `served` (formerly in production), or None if nothing is known.
         figures: statistics summed over all processes that serve the version or have served it, or None.
@@ -47,6 +49,7 @@ class ListedVersion(BaseModel):
 
     version: str
     role: str | None
+    aliases: list[str]
     weight: float | None = None
     created_at: datetime
     training_run_id: str | None
@@ -82,7 +85,8 @@ def _listed(record: VersionRecord, view: RegistryView, fleet: FleetFigures) -> L
     reports, rollback = fleet.reports(version), fleet.rollback(record)
     return ListedVersion(
         version=version,
-        role=", ".join(sorted(roles)) or None,
+        role=", ".join(sorted(roles)) if roles and rollback is None else None,
+        aliases=sorted(alias for alias, named in view.aliases.items() if named == version),
         weight=weight_of(record) if CANARY in roles and rollback is None else None,
         created_at=datetime.fromtimestamp(record.created_ms // 1000, UTC),
         training_run_id=record.training_run,
@@ -108,7 +112,7 @@ def show(listing: Listing, console: Console) -> None:
     compared = {
         f"{'rolled back' if listed.rollback else listed.role or 'version'} {listed.version}": listed.figures
         for listed in reversed(listing.versions)
-        if listed.figures is not None and (listed.role or listed.verdict == "serving" or listed is withdrawn)
+        if listed.figures and (listed.role or listed.aliases or listed.verdict == "serving" or listed is withdrawn)
     }
     if compared:
         rows = [

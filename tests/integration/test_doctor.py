@@ -31,6 +31,7 @@ from tests.support.secured import shipped_redis, with_login
 from tests.support.services import NOBODY, running_service
 from tests.support.stack import management
 from tests.support.station import Station, publisher
+from tests.support.waiting import wait_until
 from worker.amqp.topology import Topology
 from worker.commands.doctor.host import older
 from worker.stack import BrokerServer
@@ -331,6 +332,21 @@ def test_redis_connection_limit_is_reported(examine: Callable[..., Diagnosis], s
         admin.config_set("maxclients", 1)
         diagnosis = examine("--only", "redis", REDIS_URL=server.url)
     assert "maxclients" in diagnosis.one_fault("Redis: connection")["cure"]
+
+
+def test_redis_that_cannot_save_is_not_blamed_on_its_address(examine, start_redis) -> None:
+    """After a failed snapshot, Redis answers even PING with MISCONF."""
+    server = start_redis()
+    with redis_client.Redis.from_url(server.url) as admin:
+        admin.config_set("save", "3600 1")
+        snapshot = Path(admin.config_get("dir")["dir"], admin.config_get("dbfilename")["dbfilename"])
+        snapshot.mkdir()  # The finished snapshot cannot be renamed to this.
+        admin.bgsave()
+        wait_until(lambda: admin.info("persistence")["rdb_last_bgsave_status"] == "err")
+        fault = examine("--only", "redis", REDIS_URL=server.url).one_fault("Redis: connection")
+        admin.config_set("save", "")
+    assert "MISCONF" in fault["found"]
+    assert "disk" in fault["cure"]
 
 
 def test_read_only_redis_replica_is_reported(

@@ -9,8 +9,10 @@ import structlog
 from prometheus_client import Counter
 from redis.exceptions import (
     AuthenticationError,
+    BusyLoadingError,
     ClusterCrossSlotError,
     ClusterError,
+    MasterDownError,
     MovedError,
     NoPermissionError,
     OutOfMemoryError,
@@ -40,6 +42,7 @@ _NO_CLUSTER: Final = "this is a Redis Cluster: its URL must start with redis+clu
 _REMEDIES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
     (AuthenticationError, "correct the user name and the password in HEIMDALL_REDIS_URL, or create that user in Redis"),
     ("max number of clients", "raise Redis's maxclients, or close unused connections (see `CLIENT LIST`)"),
+    (MasterDownError, "this server is a replica that has lost its primary: use the primary's URL"),
     (ClusterError, "the Redis Cluster does not serve all its slots: see `CLUSTER INFO`"),
     (MovedError, _NO_CLUSTER),
     (ClusterCrossSlotError, _NO_CLUSTER),
@@ -47,6 +50,11 @@ _REMEDIES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
         "NOREPLICAS",
         "the primary rejects writes, because too few replicas are in sync (min-replicas-to-write): start a replica",
     ),
+    (
+        "MISCONF",
+        "Redis refuses writes, because it cannot write to its disk: see Redis's log, and free or repair the disk",
+    ),
+    (BusyLoadingError, "Redis is still loading its data: wait until it has finished"),
     (ReadOnlyError, "this server is a read-only replica: use the primary's URL, or a redis+sentinel:// URL"),
     (NoPermissionError, "grant this user the permissions of `worker`, as listed in deploy/redis/users.acl"),
     (OutOfMemoryError, "Redis is full: raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"),

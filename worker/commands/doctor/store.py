@@ -56,7 +56,7 @@ async def examine_store(settings: Settings) -> Findings:
         try:
             await store.commands.execute("PING")
         except FAILURES as error:
-            yield await _unreachable(store.explain(error), settings)
+            yield await _failed_ping(error, store.explain(error), settings)
             yield STORE.skipped("the worker's commands", "no connection")
             return
         async for finding in _url(store, settings):
@@ -152,8 +152,10 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
     return None
 
 
-async def _unreachable(explained: str, settings: Settings) -> Finding:
+async def _failed_ping(error: BaseException, explained: str, settings: Settings) -> Finding:
     """Return the finding for a failed connection. A slow name server looks like a silent Redis, so test it first."""
+    if isinstance(error, ResponseError):  # Redis has answered, so the address is right.
+        return _refused("connection", explained, "see Redis's message and its log")
     found, advice = split_advice(explained)
     if "the URL" in advice:
         advice += " (see HEIMDALL_REDIS_URL)"

@@ -5,6 +5,7 @@ import signal
 import time
 from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Any, Final
 
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
@@ -31,7 +32,7 @@ from worker.factory import (
     session_opener,
 )
 from worker.memory import return_memory_soon, tune_memory
-from worker.operate.control import Control
+from worker.operate.control import Control, Identity
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
@@ -40,6 +41,7 @@ from worker.operate.relay import RollbackRelay
 from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.fleet import FleetBoard
+from worker.store.marker import agree_on_marker
 from worker.store.shares import Shares
 from worker.telemetry.logs import count_dropped_lines
 from worker.telemetry.metrics import Metrics
@@ -108,13 +110,14 @@ class Service:
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )
         self._control = Control(
-            settings.instance,
+            Identity(settings.instance, settings.model_name, settings.queue, settings.routing_key),
             settings.control_users,
             self._operations,
             self._models,
             metrics,
             self._performance,
             self._feedback.receivers.figures,
+            partial(agree_on_marker, self._store.commands),
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()

@@ -151,7 +151,7 @@ class Gateway:
                 order = ReloadOrder.model_validate_json(await body.read() or b"{}")
             except ValidationError as error:
                 raise GatewayProblem("malformed_request", f"the body: {explain(error)}") from None
-            return await unless_gone(request, reload(caller, order))
+            return await unless_gone(request, reload(caller, order, self.options.routing_key))
 
     async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
         """Publish a job with the caller's broker credentials, and return the worker's reply."""

@@ -104,8 +104,10 @@ class WorkerPages:
         return orjson.dumps(orjson.loads(pages)[path])
 
 
-async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:
+async def reload(caller: Caller, order: ReloadOrder, routing_key: str = ROUTING_KEY) -> list[dict[str, Any]]:
     """Tell all workers to load the model currently selected in the registry, and return their replies.
+
+    Only the workers of the model that serves `routing_key` can make the call fail.
 
     Raises:
         GatewayProblem: no worker answers, or one of them refuses or does not reply.
@@ -113,7 +115,8 @@ async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:
     try:
         async with open_fleet(caller.url) as fleet:
             present = await fleet.roll_call()
-            _check_allowed(present)
+            own = _of_own_model(present, routing_key)
+            _check_allowed(own)
             sent = await fleet.ask("reload", **order.model_dump(exclude_none=True)) if present else None
             answers = await sent.until(all_of(present), RELOAD_S) if sent else {}
     except HeimdallError as error:
@@ -122,8 +125,15 @@ async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:
                 "forbidden", f"the broker does not allow the user {caller.user} to send commands to workers"
             ) from error
         raise of_client(error) from error
-    _check(present, answers)
+    other_models = present.keys() - own.keys()
+    _check(own, {name: reply for name, reply in answers.items() if name not in other_models})
     return [reply.model_dump() for reply in answers.values()]
+
+
+def _of_own_model(replies: Replies, routing_key: str) -> Replies:
+    """Leave out the workers that are known to belong to another model than those of this routing key."""
+    models = {reply.model_name for reply in replies.values() if reply.routing_key == routing_key}
+    return {name: reply for name, reply in replies.items() if not models or reply.model_name in {*models, None}}
 
 
 def _check_allowed(present: Replies) -> None:

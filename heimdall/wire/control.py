@@ -207,6 +207,11 @@ class CommandReply(BaseModel):
     process: str | None = Field(
         None, description="Random id of the worker process. It tells apart workers that have the same name."
     )
+    model: str | None = Field(
+        None, description="The worker's registered model, even if no version serves. Null up to release 0.7.0."
+    )
+    queue: str | None = Field(None, description="The worker's job queue. Null up to release 0.7.0.")
+    routing_key: str | None = Field(None, description="The routing key of the worker's jobs. Null up to release 0.7.0.")
     ok: bool
     detail: str = Field(description="What the worker did, or why it did not execute the command.")
     state: str = Field(description="`serving`, or why the worker takes no jobs.")
@@ -230,3 +235,15 @@ class CommandReply(BaseModel):
     receivers: dict[str, ReceiverFigures] | None = Field(
         None, description="Health figures for each receiver id. Present only in the reply to `info`."
     )
+    redis_marker: str | None = Field(
+        None,
+        description=(
+            "A random value that is equal in all replies to one `info` from workers that share a Redis database. Null "
+            "in other replies, and if Redis does not answer."
+        ),
+    )
+
+    @property
+    def model_name(self) -> str | None:
+        """The worker's registered model. None only for a worker of an older release that serves no version."""
+        return self.model or next((served.name for served in self.serving), None)

@@ -2,8 +2,9 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from secrets import token_hex
 from typing import Any, Final
 
@@ -67,6 +68,20 @@ def _binding(queue: str, instance: str) -> TopologyStep:
     return binding_step("binding for commands", queue, EXCHANGE, [ALL_WORKERS, f"worker.{instance}"])
 
 
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """A worker's name, and which jobs it takes for which registered model."""
+
+    instance: str
+    model: str
+    queue: str
+    routing_key: str
+
+
+async def _no_marker(_command_id: str) -> None:
+    return None
+
+
 class Control:
     """Receives and carries out commands.
 
@@ -74,19 +89,21 @@ class Control:
         users: users who may send commands. The broker validates the sender.
         models: the model versions that serve.
         receivers: returns the health of each receiver.
+        redis_marker: returns the value by which workers that share a Redis database are recognised, for a command id.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
         self,
-        instance: str,
+        identity: Identity,
         users: tuple[str, ...],
         operations: Operations,
         models: Models,
         metrics: Metrics,
         performance: Performance,
         receivers: Callable[[], dict[str, ReceiverFigures]] = dict,
+        redis_marker: Callable[[str], Awaitable[str | None]] = _no_marker,
     ) -> None:
-        self._instance = instance
+        self._identity = identity
         self._process = token_hex(4)
         self._users = users
         self._operations = operations
@@ -94,6 +111,7 @@ class Control:
         self._metrics = metrics
         self._performance = performance
         self._receivers = receivers
+        self._redis_marker = redis_marker
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -107,7 +125,7 @@ class Control:
         Returns:
             The step that restores the queue's binding.
         """
-        queue = await bind_control_queue(channel, self._instance)
+        queue = await bind_control_queue(channel, self._identity.instance)
 
         async def on_message(message: AbstractIncomingMessage) -> None:
             # In a separate task, because aio-pika cancels its callbacks when the channel closes, even during a reload.
@@ -116,7 +134,7 @@ class Control:
             task.add_done_callback(self._tasks.discard)
 
         await queue.consume(on_message, no_ack=True, timeout=STEP_TIMEOUT_S)
-        return _binding(queue.name, self._instance)
+        return _binding(queue.name, self._identity.instance)
 
     async def close(self) -> None:
         """Cancel running commands."""
@@ -180,7 +198,8 @@ class Control:
         if not isinstance(command, Info):
             return done
         # Added last, because figures are too large to be remembered with each reply.
-        return done.model_copy(update={"figures": self._performance.all_figures(), "receivers": self._receivers()})
+        figures = {"figures": self._performance.all_figures(), "receivers": self._receivers()}
+        return done.model_copy(update=figures | {"redis_marker": await self._redis_marker(command.command_id)})
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:
@@ -218,7 +237,10 @@ class Control:
         return CommandReply(
             command_id=command.command_id if command else None,
             command=command.command if command else None,
-            instance=self._instance,
+            instance=self._identity.instance,
+            model=self._identity.model,
+            queue=self._identity.queue,
+            routing_key=self._identity.routing_key,
             process=self._process,
             ok=ok,
             detail=detail,

@@ -19,7 +19,7 @@ from tests.fuzz.mutations import as_json, odd_value, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
-from worker.operate.control import Control
+from worker.operate.control import Control, Identity
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -94,7 +94,14 @@ def run(data: bytes) -> str:
     choice = data[0] if data else 0
     user, key = SENDERS[choice % len(SENDERS)], _KEYS[choice // len(SENDERS) % len(_KEYS)]
     fake = _FakeWorker()
-    control = Control("w-1", (OPERATOR,), cast("Operations", fake), Models(lambda _: None), _METRICS, Performance())
+    control = Control(
+        Identity("w-1", "heimdall", "jobs", "localize"),
+        (OPERATOR,),
+        cast("Operations", fake),
+        Models(lambda _: None),
+        _METRICS,
+        Performance(),
+    )
     message = cast("AbstractIncomingMessage", _Message(data[1:], user, key))
     _finish(control._handle(cast("AmqpSession", fake), message))
     assert len(fake.published) == 1

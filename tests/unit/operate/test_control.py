@@ -11,7 +11,7 @@ from tests.support.graphs import load
 from tests.unit.jobs.messages import Message
 from worker.amqp.publishing import Confirm
 from worker.errors import Unavailable
-from worker.operate.control import Control
+from worker.operate.control import Control, Identity
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -44,7 +44,9 @@ class Desk:
         self.models = Models(lambda _: None)
         self.metrics = Metrics()
         self.session = Session()
-        self.control = Control("w-1", ("alice",), self, self.models, self.metrics, Performance())
+        self.control = Control(
+            Identity("w-1", "heimdall", "jobs", "localize"), ("alice",), self, self.models, self.metrics, Performance()
+        )
 
     def state(self):
         """Return the reported state."""

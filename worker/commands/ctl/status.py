@@ -128,7 +128,7 @@ class OrderStatus:
             "put_back": reverted,  # The field's original name, kept for compatibility.
             "expected": self.change.parts if self.change else None,
             "workers": [
-                reply.model_dump(exclude={"command_id", "command", "figures"})
+                reply.model_dump(exclude={"command_id", "command", "figures", "redis_marker"})
                 | {"agrees": instance not in complaints, "complaint": complaints.get(instance)}
                 for instance, reply in sorted(self.latest_replies.items())
                 if instance not in self.missing
@@ -149,7 +149,7 @@ def rollbacks_of(replies: Replies) -> list[Rollback]:
     """Return the rollbacks that the workers report, without duplicates."""
     found: dict[tuple[str, str], Rollback] = {}
     for _, reply in sorted(replies.items()):
-        model = reply.serving[0].name if reply.serving else ""
+        model = reply.model_name or ""
         for rollback in reply.rollbacks:
             found.setdefault((model, rollback.version), rollback)
     return list(dict.fromkeys(found.values()))

@@ -14,6 +14,7 @@ from worker.commands.doctor.broker import examine_broker, examine_name
 from worker.commands.doctor.host import examine_claims, examine_host
 from worker.commands.doctor.keep import examine_keep
 from worker.commands.doctor.models import examine_models
+from worker.commands.doctor.shared_store import examine_shared_store
 from worker.commands.doctor.store import examine_store
 from worker.config import ENV_PREFIX, Settings, refusals
 
@@ -36,7 +37,11 @@ def examine(operator_url: str | None, only: Sequence[str], management_url: str |
     parts = _parts(settings, operator_url, management_url)
     if unknown := sorted(set(only) - parts.keys()):
         raise CaptureError(f"--only {unknown[0]}: unknown component; choose from {', '.join(parts)}")
-    return _examined([part for name, part in parts.items() if name in (only or parts)])
+    chosen = {name: part for name, part in parts.items() if name in (only or parts)}
+    needs_both = (
+        [lambda: examine_shared_store(settings, operator_url)] if {"rabbitmq", "redis"} <= chosen.keys() else []
+    )
+    return _examined([*chosen.values(), *needs_both])
 
 
 def _parts(

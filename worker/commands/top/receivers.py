@@ -15,12 +15,19 @@ _AVERAGED: Final = ("takes_part", "detects", "excluded", "level_db", "residual_n
 
 
 def merged(replies: Iterable[CommandReply]) -> dict[str, ReceiverFigures]:
-    """Return the fleet's figures of each receiver, faulty receivers first. A fault counts if any worker finds it."""
-    reports = defaultdict(list)
+    """Return the fleet's figures of each receiver, faulty receivers first. A fault counts if any worker finds it.
+
+    If the workers of several models know the same name, each model's receiver is listed as `name (model)`.
+    """
+    reports: dict[str, dict[str | None, list[ReceiverFigures]]] = defaultdict(dict)
     for reply in replies:
         for name, figures in (reply.receivers or {}).items():
-            reports[name].append(figures)
-    fleet = {name: _merge(parts) for name, parts in reports.items()}
+            reports[name].setdefault(reply.model_name, []).append(figures)
+    fleet = {
+        name if len(by_model) == 1 else f"{name} ({model})": _merge(parts)
+        for name, by_model in reports.items()
+        for model, parts in by_model.items()
+    }
     return dict(sorted(fleet.items(), key=lambda entry: (not entry[1].faults, entry[0])))
 
 

@@ -208,6 +208,7 @@ class Sources:
         problems += [f"{name} refuses: {answers[name].detail}" for name in refused]
         problems += [f"{name}: {SHARED_NAME}" for name in sorted(filter(is_duplicate, answers))]
         problems += [f"{name}: {found}" for name, reply in sorted(answers.items()) if (found := difference(reply))]
+        problems += _split_stores(answers)
         return answers
 
     async def _measure(self, http: aiohttp.ClientSession, problems: list[str]) -> dict[str, WorkerRates]:
@@ -229,6 +230,23 @@ class Sources:
         before = self._readings.get(url, reading)
         self._readings[url] = reading
         return figures(before, reading)
+
+
+def _split_stores(answers: Mapping[str, CommandReply]) -> list[str]:
+    """Describe each queue whose workers store their outcomes in more than one Redis database."""
+    by_queue: dict[str, dict[str, list[str]]] = {}
+    for name, reply in sorted(answers.items()):
+        if reply.queue is not None and reply.redis_marker is not None:
+            by_queue.setdefault(reply.queue, {}).setdefault(reply.redis_marker, []).append(name)
+    problems = []
+    for queue, by_database in by_queue.items():
+        majority, *others = sorted(by_database.values(), key=len, reverse=True)
+        problems += [
+            f"{', '.join(names)}: the Redis database differs from that of {', '.join(majority)}, so some results of "
+            f"{queue} cannot be looked up: give all its workers the same HEIMDALL_REDIS_URL"
+            for names in others
+        ]
+    return problems
 
 
 def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:

@@ -7,10 +7,11 @@ from prometheus_client import CollectorRegistry, Histogram
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
-from heimdall.wire.control import CommandReply
+from heimdall.wire.control import CommandReply, ReceiverFigures
 from worker.commands.top import cli
 from worker.commands.top.cli import app
 from worker.commands.top.figures import figures, histogram_quantile, read_metrics
+from worker.commands.top.receivers import merged
 from worker.commands.top.sources import _joined
 from worker.telemetry.metrics import Metrics
 
@@ -150,3 +151,17 @@ def test_histograms_are_summed_over_model_versions() -> None:
     )
     assert list(text_string_to_metric_families(text))
     assert read_metrics(text, 0.0).buckets("h") == {1.0: 1.0, 2.0: 2.0, math.inf: 2.0}
+
+
+def test_receivers_of_two_models_are_not_merged_by_name():
+    """The workers of one model are merged, and a name that only one model knows stays as it is."""
+
+    def reply(model, **detects):
+        unknown = dict.fromkeys(("takes_part", "excluded", "level_db", "residual_ns"))
+        receivers = {
+            name: ReceiverFigures(jobs=1, detects=share, faults={}, **unknown) for name, share in detects.items()
+        }
+        return CommandReply.model_construct(model=model, serving=[], receivers=receivers)
+
+    fleet = merged([reply("uhf", rx1=1.0, rx2=1.0), reply("uhf", rx1=0.5), reply("vhf", rx1=0.0)])
+    assert {name: figures.detects for name, figures in fleet.items()} == {"rx1 (uhf)": 0.75, "rx1 (vhf)": 0, "rx2": 1}

@@ -22,6 +22,8 @@ class RoutingCheck:
         self._published = 0
         self._length_before: int | None = None
         self._reading = asyncio.Lock()
+        self.is_unserved = False
+        """Whether the checked job went to no job queue. A later reply disproves that."""
 
     async def before_publishing(self, link: JobChannel) -> None:
         """Call this before each job. Concurrent calls return in order, so their jobs keep their order."""
@@ -37,6 +39,7 @@ class RoutingCheck:
             return
         after = await link.queue_length(UNROUTED)
         if after is not None and 0 < after - before <= self._published:  # More would be another publisher's jobs.
+            self.is_unserved = True
             logger.warning(
                 "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: set the "
                 "routing key to the value of the workers' HEIMDALL_ROUTING_KEY",

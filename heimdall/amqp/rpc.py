@@ -103,7 +103,7 @@ class RpcClient:
         self._waiting[job.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
-                return await self._until_answered(connection, call)
+                reply = await self._until_answered(connection, call)
         except TimeoutError:
             if call.unreachable is not None:
                 raise BrokerUnreachable(f"{call.unreachable}; gave up after {timeout:.3g} s") from None
@@ -112,17 +112,14 @@ class RpcClient:
             if call.unconfirmed_on is not None:
                 call.trouble = f"the broker has not confirmed the job: {await call.unconfirmed_on.why_unconfirmed()}"
             how_often = "once" if call.publishes == 1 else f"{call.publishes} times"
-            story = f"waited {timeout:.3g} s, published {how_often}; {call.trouble}"
-            if call.confirmed and connection.routing_key != ROUTING_KEY:
-                story += (
-                    f". Also check the routing key: unless workers run with HEIMDALL_ROUTING_KEY="
-                    f"{connection.routing_key}, no worker gets the job, and it is in {UNROUTED}"
-                )
+            story = _story(f"waited {timeout:.3g} s, published {how_often}", call, connection)
             raise LocalizationTimeout(
                 job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
             ) from None
         finally:
             del self._waiting[job.correlation_id]
+        connection.routing_check.is_unserved = False
+        return reply
 
     async def _until_answered(self, connection: Connection, call: _Call) -> RawReply:
         pause = _FIRST_WAIT_S
@@ -144,7 +141,12 @@ class RpcClient:
             call.unreachable = str(error)
             raise _NoReplyYet from error
         call.unreachable = None
+        is_unanswered = call.confirmed  # Only then is the routing worth the round trips of a check.
+        if is_unanswered:
+            await connection.routing_check.before_publishing(link)
         await _publish(link, call, is_failing_over=connection.is_failing_over)
+        if is_unanswered:
+            await connection.routing_check.after_confirm(link)
         either: set[asyncio.Future[Any]] = {call.reply, link.lost}
         await asyncio.wait(either, timeout=call.attempt_timeout, return_when=asyncio.FIRST_COMPLETED)
         if call.reply.done():
@@ -154,6 +156,22 @@ class RpcClient:
             raise LinkLost(link.lost.result())
         call.attempt_timeout *= call.backoff
         raise _NoReplyYet
+
+
+def _story(waited: str, call: _Call, connection: Connection) -> str:
+    """Explain a timeout, with the most certain cause first."""
+    key = connection.routing_key
+    if call.confirmed and connection.routing_check.is_unserved:
+        return (
+            f"no worker serves the routing key {key}, so the job is in {UNROUTED}: correct the key, or start a worker "
+            f"with HEIMDALL_ROUTING_KEY={key} ({waited})"
+        )
+    if call.confirmed and key != ROUTING_KEY:
+        return (
+            f"{waited}; {call.trouble}. Also check the routing key: unless workers run with "
+            f"HEIMDALL_ROUTING_KEY={key}, no worker gets the job, and it is in {UNROUTED}"
+        )
+    return f"{waited}; {call.trouble}"
 
 
 async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> None:

@@ -10,6 +10,7 @@ import aio_pika
 import pytest
 
 from heimdall import BrokerUnreachable, HeimdallClient, LocalizationTimeout, SampleRange, Transmitter
+from heimdall.amqp.routing_check import RoutingCheck
 from heimdall.outcomes import Outcomes
 from tests.support.services import NOBODY
 from tests.support.waiting import PATIENCE_S
@@ -131,6 +132,31 @@ async def test_publishing_to_a_routing_key_without_a_queue_warns_once(
     assert [text.partition(",")[0] for text in warnings(caplog)] == [
         f"no worker seems to serve the routing key {routing_key!r}"
     ] * count
+
+
+@pytest.mark.parametrize(("routing_key", "is_named"), [("localize", False), ("localize.misspelt", True)])
+async def test_timeout_begins_with_the_routing_key_only_if_that_is_the_cause(
+    amqp_url, monkeypatch, routing_key, is_named
+):
+    """A queue without a worker is another cause. The clock runs out once the routing has been checked."""
+    monkeypatch.setattr("heimdall.amqp.channel._ASKING_S", PATIENCE_S)
+    after_confirm = RoutingCheck.after_confirm
+
+    async def then_time_out(check, link):
+        await after_confirm(check, link)
+        raise TimeoutError
+
+    monkeypatch.setattr(RoutingCheck, "after_confirm", then_time_out)
+    async with await aio_pika.connect(amqp_url) as connection:
+        channel = await connection.channel()
+        await declare_topology(channel)
+        await (await channel.declare_queue(UNROUTED, durable=True)).bind(UNROUTED)
+    async with HeimdallClient(amqp_url, routing_key=routing_key) as client:
+        with pytest.raises(LocalizationTimeout) as caught:
+            await client.locate(capture(), job_id="a", timeout=PATIENCE_S, attempt_timeout=0.01)
+    assert (
+        str(caught.value).startswith(f"no answer to job a: no worker serves the routing key {routing_key}") is is_named
+    )
 
 
 @pytest.mark.slow

@@ -369,6 +369,8 @@ def test_rabbitmq_configuration_matches_the_compose_configuration(manifests: tup
         growing = {"enabled": "true", "target_group_size": "3", "interval": "60000"}
         laptop |= {f"quorum_queue.continuous_membership_reconciliation.{key}": value for key, value in growing.items()}
         laptop["net_ticktime"] = settings_of(ROOT / "deploy/rabbitmq/cluster.conf", "=")["net_ticktime"]
+        # Not in cluster.conf, because RabbitMQ before 4.3 does not know it. A lost node's jobs return after this time.
+        assert 0 < int(lines.pop("consumer_disconnected_timeout")) <= 1000 * int(lines["net_ticktime"])
     assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
 
 

@@ -2,9 +2,11 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import compress, product
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -81,22 +83,21 @@ class OnnxSession:
     Args:
         path: the verified model file. Loading from bytes instead would block the caller ten times longer.
 
+    Attributes:
+        start_error: why the session could not start on all available providers, or None if it could.
+
     Raises:
         ModelRejected: the runtime cannot load it, or cannot start a configured provider.
     """
 
     def __init__(self, path: Path, options: SessionOptions) -> None:
-        requested = _available(options)
-        try:
-            self._session = _start(path, requested, options)
-        except ModelRejected:
-            if not options.fallback or requested == [CPU]:
-                raise
-            self._session = _start(path, [CPU], options)
+        self._session, self.start_error = _start_on_best(path, _available(options), options)
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         """Providers in use, preferred first."""
         self.missing_providers = tuple(name for name in options.providers if name not in self.providers)
         """Configured providers that are not in use."""
+        self.unused_options = tuple(name for name in self.missing_providers if options.provider_options.get(name))
+        """Those of them for which options were given."""
         if options.fallback:
             self._session.enable_fallback()
         else:
@@ -141,6 +142,30 @@ class OnnxSession:
         )
         for first in differences(inputs, outputs, contract):
             raise ModelRejected(f"{first.found}: {first.remedy}")
+
+
+def _start_on_best(
+    path: Path, providers: list[str], options: SessionOptions
+) -> tuple[ort.InferenceSession, str | None]:
+    """Create a session. If that fails and the fallback is allowed, leave out only the providers that cannot start.
+
+    Returns:
+        The session, and the error of the first attempt if it failed.
+    """
+    try:
+        return _start(path, providers, options), None
+    except ModelRejected as error:
+        if not options.fallback or providers == [CPU]:
+            raise
+        reason = error.reason
+    # The error does not say which provider failed. This order keeps the preferred ones for as long as possible.
+    devices = [name for name in providers if name != CPU]
+    _, *fewer, _ = product((True, False), repeat=len(devices))
+    for is_kept in fewer:
+        kept = {CPU, *compress(devices, is_kept)}
+        with suppress(ModelRejected):
+            return _start(path, [name for name in providers if name in kept], options), reason
+    return _start(path, [CPU], options), reason
 
 
 def _start(path: Path, providers: list[str], options: SessionOptions) -> ort.InferenceSession:

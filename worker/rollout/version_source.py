@@ -94,7 +94,11 @@ class VersionSource:
             raise Unavailable(f"version {record.version} cannot be loaded now: {error}") from error
         log.info("model.loaded", version=version.label, seconds=round(time.monotonic() - started, 3))
         if missing := version.missing_providers:
-            log.warning("model.provider_missing", version=version.label, missing=missing)
+            session = version.model.session
+            log.warning("model.provider_missing", version=version.label, missing=missing, error=session.start_error)
+            if session.unused_options:
+                reason = f"version {version.label} does not run on {', '.join(session.unused_options)}"
+                log.warning("settings.ignored", variable="HEIMDALL_PROVIDER_OPTIONS", reason=reason)
         return version
 
     def _find_loaded(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion | None:

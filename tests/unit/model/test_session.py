@@ -1,3 +1,5 @@
+from unittest.mock import Mock
+
 import numpy as np
 import onnx
 import pytest
@@ -215,3 +217,25 @@ def test_onnx_session_exposes_the_metadata_of_the_model_file(tmp_path):
     onnx.save(model, tmp_path / "model.onnx")
     session = OnnxSession(tmp_path / "model.onnx", SessionOptions(intra_op_threads=2))
     assert session.metadata == {"heimdall.contract": "{}", "other": "x"}
+
+
+@pytest.mark.parametrize("broken", [{"Tensorrt"}, {"CUDA"}, {"Tensorrt", "CUDA"}], ids=["first", "second", "both"])
+def test_fallback_leaves_out_only_the_providers_that_cannot_start(tmp_path, monkeypatch, broken):
+    """Without TensorRT's libraries, the model still runs on CUDA. The session says what was lost, and why."""
+    names = tuple(f"{name}ExecutionProvider" for name in ("Tensorrt", "CUDA", "CPU"))
+    failing = tuple(name for name in names if name.removesuffix("ExecutionProvider") in broken)
+
+    def start(*_, providers, **__):
+        if any(name in failing for name, _ in providers):
+            raise RuntimeError("a library is missing")
+        started = Mock(get_providers=lambda: [name for name, _ in providers])
+        started.get_modelmeta().custom_metadata_map = {}
+        return started
+
+    monkeypatch.setattr("onnxruntime.get_available_providers", lambda: list(names))
+    monkeypatch.setattr("onnxruntime.preload_dlls", lambda: None)
+    monkeypatch.setattr("onnxruntime.InferenceSession", start)
+    options = SessionOptions(names, fallback=True, provider_options={name: {"device_id": "1"} for name in names})
+    session = OnnxSession(tmp_path / "model.onnx", options)
+    assert session.missing_providers == session.unused_options == failing
+    assert "a library is missing" in session.start_error

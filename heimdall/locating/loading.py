@@ -1,5 +1,6 @@
 """Load an ONNX file with its contract, and check that it reproduces the contract's golden vectors."""
 
+import logging
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -11,6 +12,7 @@ from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
+from heimdall.model.contract.overriding import override_warning
 from heimdall.model.features import Tensors
 from heimdall.model.files import CONTRACT_NAME, contract_beside, is_json_file
 from heimdall.model.golden import fix_deviation
@@ -18,6 +20,8 @@ from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.support.job_errors import JobError
 from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
 
 _MAX_REPORTED: Final = 3
 
@@ -47,7 +51,10 @@ def read_contract(path: Path, session: OnnxSession, file: Path | None = None) ->
         ModelRejected: there is no contract, or it is not valid.
     """
     embedded = session.metadata.get(METADATA_KEY, "").encode()
-    file = file or contract_beside(path, has_embedded=bool(embedded))
+    if file is None:
+        file = contract_beside(path, has_embedded=bool(embedded))
+        if file is not None and (warning := override_warning(file, embedded)):
+            logger.warning("%s", warning)
     text = embedded if file is None else file.read_bytes()
     if not text:
         raise ModelRejected(

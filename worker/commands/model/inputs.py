@@ -12,12 +12,14 @@ from typing import Any, Final
 import orjson
 from pydantic import ValidationError
 
+from heimdall.commands.common.messages import stderr
 from heimdall.errors import ModelRejected
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
+from heimdall.model.contract.overriding import override_warning
 from heimdall.model.files import MODEL_NAME, contract_beside, is_json_file
 from heimdall.solver import BUILTIN
 from heimdall.support.job_errors import JobError
@@ -87,6 +89,8 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
         provide = _registered
     with ExitStack() as exits:
         found = exits.enter_context(provide(source, tracking_uri, weights=False))
+        if contract is None:
+            _warn_of_override(found)
         if weights and _has_weights_elsewhere(found.model):  # Only now, as the other files of a run may be large.
             found = exits.enter_context(provide(source, tracking_uri, weights=True))
             whole = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="heimdall-embed-")), MODEL_NAME)
@@ -96,6 +100,16 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
                 raise NoWeights(f"{source}: its weights cannot be embedded: {error}") from error
             found = replace(found, model=whole, embedded=True)
         yield replace(found, contract=contract or found.contract)
+
+
+def _warn_of_override(found: Candidate) -> None:
+    """Warn if a contract's file that the user did not name replaces another contract inside the model."""
+    if found.contract is None:
+        return
+    with suppress(ValueError):  # Each command has its own way to say that this is no model.
+        embedded = read_onnx(found.model).metadata.get(METADATA_KEY, "").encode()
+        if warning := override_warning(found.contract, embedded):
+            stderr().print(f"warning: {warning}", style="yellow", soft_wrap=True)
 
 
 def _has_weights_elsewhere(model: Path) -> bool:

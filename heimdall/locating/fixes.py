@@ -8,6 +8,7 @@ import numpy as np
 
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
+from heimdall.locating.frequency_range import with_frequency_checked
 from heimdall.locating.quality import Assessment, assess
 from heimdall.locating.signal_warnings import Row
 from heimdall.model.model import Model
@@ -114,6 +115,8 @@ def _assessed(
         assessment = assess(model, job.recording, output.rows, output.row, estimate, job.confidences)
     except JobError as error:
         return error.detach_traceback()
+    if (range_hz := model.contract.frequency_range_hz) is not None:
+        assessment = with_frequency_checked(assessment, range_hz, job.recording.center_frequency_hz)
     if assessment.estimate is not None and assessment.estimate is not estimate:
         estimate = assessment.estimate
         outside = bool(model.admission.outside_area(*np.array([estimate[:2]]).T)[0])

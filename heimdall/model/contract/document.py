@@ -222,6 +222,9 @@ class ModelContract(Document):
     area: tuple[Longitude, Latitude, Longitude, Latitude] | dict[str, Any] | None = Field(
         None, description="Where the model is valid: a bbox [west, south, east, north] or a GeoJSON Polygon."
     )
+    frequency_range_hz: tuple[Positive, Positive] | None = Field(
+        None, description="Lowest and highest centre frequency for which the model is valid. If null, any is."
+    )
     level: Literal["dbfs", "dbm"] = "dbfs"
     receivers: Slots | ReceiverSet
     measurement: Measurement = Field(Measurement(), description="How each receiver's SNR and power are measured.")
@@ -305,6 +308,12 @@ class ModelContract(Document):
     def _area_is_polygon(self) -> Self:
         if isinstance(self.area, dict) and not (self.area.get("type") == "Polygon" and self.area.get("coordinates")):
             raise ValueError("area must be a bbox [west, south, east, north] or a GeoJSON Polygon with coordinates")
+        return self
+
+    @model_validator(mode="after")
+    def _frequencies_ascend(self) -> Self:
+        if self.frequency_range_hz is not None and self.frequency_range_hz[0] > self.frequency_range_hz[1]:
+            raise ValueError("frequency_range_hz must give the lowest frequency first")
         return self
 
     @property

@@ -74,7 +74,7 @@ _CONFIGURATION_HEAD: Final = """\
 # Configuration
 
 The worker is configured by environment variables, which it reads once at start. If a value is not valid, the worker
-exits with code 2 and names the variable on standard error.
+exits with code 2. Its message gives the variable, the value unless that may be secret, and a valid example.
 
 - Lists are comma-separated.
 - URLs may contain passwords. They are never logged, and masked on this page.

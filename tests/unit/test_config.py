@@ -1,5 +1,6 @@
 import os
 import re
+import shlex
 import sys
 
 import pytest
@@ -8,6 +9,7 @@ from pydantic import ValidationError
 from deploy.local import apt
 from tests.chaos import injection
 from worker.config import ENV_PREFIX, Settings, aliases, ignored_variables, refusals, unknown_variables
+from worker.config.settings import _refusal
 from worker.stack import broker, store
 
 SECRET = "hunter2"
@@ -451,3 +453,28 @@ def test_routing_key_has_an_effect_without_declaring_the_topology(monkeypatch):
     settings = read_from(monkeypatch, "HEIMDALL_DECLARE_TOPOLOGY=false HEIMDALL_ROUTING_KEY=localize.vhf")
     assert settings.routing_key == "localize.vhf"
     assert ignored_variables(settings, os.environ) == {}
+
+
+def test_refusal_shows_the_value_and_an_example(monkeypatch):
+    """Units as Kubernetes writes them are a common mistake."""
+    monkeypatch.setenv("HEIMDALL_RESULT_TTL_S", "1h")
+    (message,) = refusals(refusal())
+    assert message.endswith("Its value is '1h'. A valid example is HEIMDALL_RESULT_TTL_S=3600")
+
+
+@pytest.mark.parametrize("variable", ["HEIMDALL_REDIS_URL", "HEIMDALL_KEEP_TO", "HEIMDALL_HTTP_PORT"])
+def test_refusal_never_shows_a_login(monkeypatch, variable):
+    """That holds even if a URL is given to a setting that takes none."""
+    monkeypatch.setenv(variable, f"ftp://me:{SECRET}@host/")
+    assert SECRET not in "".join(refusals(refusal()))
+
+
+@pytest.mark.parametrize("setting", Settings.model_fields)
+def test_every_setting_has_a_valid_example(monkeypatch, setting):
+    """No example is empty, and the worker accepts each as a shell would pass it."""
+    (assignment,) = shlex.split(_refusal(setting, "wrong").partition("A valid example is ")[2])
+    variable, _, value = assignment.partition("=")
+    assert value not in {"", "None"}
+    monkeypatch.setenv("HEIMDALL_CLAIM_SOURCES", "s3://bucket/jobs/")
+    monkeypatch.setenv(variable, value)
+    Settings()

@@ -1,6 +1,7 @@
 """The worker's settings, read from the environment and validated. docs/configuration.md is generated from them."""
 
 import os
+import re
 import socket
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
@@ -48,6 +49,23 @@ _OF_TOOLS = (
 )
 """Prefixes of variables that belong to other programs: tests, fault injection, `heimdall up`, the gateway."""
 _MIN_SIMILARITY = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
+_MAY_HOLD_A_SECRET = re.compile(r"@|://")
+"""Matches a value with a login or a URL. Any setting may be given one by mistake."""
+_MAX_SHOWN = 200  # Characters of a refused value.
+_EXAMPLES = {
+    "amqp_url": "amqp://USER:PASSWORD@rabbitmq/",
+    "redis_url": "redis://USER:PASSWORD@redis:6379/0",
+    "mlflow_tracking_uri": "http://mlflow:5000",
+    "instance": "worker-1",
+    "provider_options": """'{"CUDAExecutionProvider": {"device_id": 1}}'""",
+    "claim_sources": "s3://bucket/jobs/",
+    "claim_immutable_sources": "s3://bucket/jobs/",
+    "keep_to": "file:///var/lib/heimdall/kept",
+    "control_users": "operator",
+    "truth_users": "beacon",
+    "state_dir": "/var/lib/heimdall",
+}
+"""A valid value for each setting whose default is empty, generated or secret. The others' example is their default."""
 
 
 class Settings(BaseSettings):
@@ -396,12 +414,25 @@ def _usable_prefix(text: str) -> str:
 
 
 def refusals(error: ValidationError) -> list[str]:
-    """Return one error message per invalid setting, prefixed with the environment variable that set it."""
+    """Return a message for each invalid setting, with its variable, its value unless secret, and an example."""
     # A check across several settings names them itself.
-    return [
-        f"{variable_of(setting, os.environ)}: {wrong}" if setting else wrong
-        for setting, wrong in faults(error, len(Settings.model_fields))
-    ]
+    return [_refusal(place, wrong) if place else wrong for place, wrong in faults(error, len(Settings.model_fields))]
+
+
+def _refusal(place: str, wrong: str) -> str:
+    setting = place.partition("/")[0]
+    variable, field = variable_of(setting, os.environ), Settings.model_fields[setting]
+    value = next((value for name, value in os.environ.items() if name.upper() == variable), None)
+    is_hidden = value is None or field.annotation is SecretStr or _MAY_HOLD_A_SECRET.search(value)
+    given = "" if is_hidden else f" Its value is {value!r:.{_MAX_SHOWN}}."
+    example = f"{ENV_PREFIX}{setting.upper()}={_EXAMPLES.get(setting) or _as_typed(field.default)}"
+    return f"{variable}: {wrong.rstrip('.')}.{given} A valid example is {example}"
+
+
+def _as_typed(default: object) -> str:
+    if isinstance(default, tuple):
+        return ",".join(default)
+    return str(default).lower() if isinstance(default, bool) else str(default)
 
 
 def variable_of(setting: str, environment: Mapping[str, str]) -> str:

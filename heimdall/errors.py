@@ -1,5 +1,6 @@
 """The library's exceptions, all derived from `HeimdallError`."""
 
+from heimdall.support.message import Message
 from heimdall.wire.problems import ErrorCode, Problem
 
 
@@ -10,6 +11,11 @@ def reason_of(error: BaseException) -> str:
 
 class HeimdallError(Exception):
     """Base class of the errors that Heimdall raises on purpose."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*(str(arg) if isinstance(arg, Message) else arg for arg in args))
+        if len(args) == 1 and isinstance(args[0], Message):
+            self._message = args[0]  # Commands and the gateway name its options in their own way.
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling, regardless of the subclass's constructor arguments.
@@ -117,4 +123,4 @@ class ModelRejected(HeimdallError):
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
-        self.reason = reason
+        self.reason = str(reason)

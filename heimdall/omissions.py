@@ -57,6 +57,9 @@ class InputReport:
     @property
     def left_out(self) -> dict[str, Omission]:
         """The skipped input, by its kind."""
+        return {kind: omission._replace(example=str(omission.example)) for kind, omission in self._omissions().items()}
+
+    def _omissions(self) -> dict[str, Omission]:
         with self._lock:
             held = (Omission(kind, next(iter(own.values())), len(own)) for kind, own in self._held.items() if own)
             return {omission.kind: omission for omission in (*held, *self._counted.values())}
@@ -65,16 +68,21 @@ class InputReport:
     def warnings(self) -> dict[str, str]:
         """The assumptions and doubts that concern the fixes, as {warning code: latest message}."""
         with self._lock:
-            return dict(self._warnings)
+            return {code: str(message) for code, message in self._warnings.items()}
 
     def summary(self) -> list[str]:
         """Return one line for each kind of skipped input, and one for each warning."""
-        lines = list(map(self._line, self.left_out.values()))
-        return [Message(line).escaped() for line in (*lines, *self.warnings.values())]
+        return list(map(str, self.messages()))
+
+    def messages(self) -> list[Message]:
+        """Return the summary in the form from which commands word it, with their flags in place of parameters."""
+        with self._lock:
+            lines = [*map(self._line, self._omissions().values()), *self._warnings.values()]
+        return [Message(line).escaped() for line in lines]
 
     def warn_of_no_fix(self) -> None:
         """Record that nothing was left to locate, with the most frequent cause."""
-        most = max(self.left_out.values(), key=lambda omission: omission.number, default=None)
+        most = max(self._omissions().values(), key=lambda omission: omission.number, default=None)
         why = (
             Message("all input was left out (", self._line(most), ")") if most else "the input contains no transmission"
         )
@@ -144,5 +152,5 @@ def reporting(given: InputReport | None, prefix: str = "") -> Iterator[InputRepo
 
 def log_summary(report: InputReport, prefix: str = "") -> None:
     """Log each line of a report's summary as a warning."""
-    for line in report.summary():
+    for line in report.messages():
         logger.warning("%s%s", "" if line.startswith(prefix) else prefix, line)

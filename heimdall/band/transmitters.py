@@ -126,11 +126,13 @@ class Transmitters(list[LocatedTransmitter]):
     Attributes:
         unlocated: counts of the emissions that were detected but not located, keyed by error reason or code.
         notes: messages that describe what the search skipped.
+        messages: the same notes, in the form from which commands word them.
     """
 
     def __init__(self, found: Iterable[LocatedTransmitter], unlocated: Mapping[str, int], notes: Sequence[str]) -> None:
         super().__init__(found)
-        self.unlocated, self.notes = unlocated, notes
+        self.unlocated, self.notes = unlocated, list(map(str, notes))
+        self.messages = notes
 
     def __repr__(self) -> str:
         more = [f"… {len(self) - _SHOWN} more"] if len(self) > _SHOWN else []

@@ -212,7 +212,7 @@ def _references_from_arrivals(
     given = stamps.given(replace(described, rx=None, receivers=None, propagation=None))
     table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
     heard = _references_from_table(chain.from_iterable(table.batches()), reading, place, given.report)
-    for note in given.report.summary():
+    for note in given.report.messages():
         _warn(note)
     return heard
 
@@ -274,7 +274,7 @@ def _references_from_recordings(
     references, faults, frequency_hz = [], [], None
     overridden_m: dict[str, float] = {}
     for loaded in (scene for reading in readings for scene in load_scenes(files, reading, None)):
-        log_notes(logger, loaded.notes, report)
+        log_notes(logger, loaded.classified_notes, report)
         if loaded.assumed:
             overridden_m |= loaded.assumed.overridden_m
             for _, doubt in loaded.assumed.about_span((0.0, loaded.capture.duration_s), "give --part {start}:{end}"):

@@ -299,7 +299,7 @@ class Publishing:
                 resample=None if rate == source.sample_rate else rate, time_sigma_ns=how.time_sigma_ns
             )
             loaded = read_best(source, reading, how.limit_bytes)
-            log_notes(logger, (note for note in loaded.notes if isinstance(note, Reduced)))
+            log_notes(logger, (note for note in loaded.classified_notes if isinstance(note, Reduced)))
             capture = loaded.capture
         else:
             capture = source.read(stretch, rate)

@@ -135,7 +135,7 @@ class ExampleReader:
             loaded = next(load_scenes([part.path], ReadOptions(), limit_bytes=None))
         else:
             loaded = load(part.path, part.options, warn=False)
-        capture, notes = loaded.capture, list(loaded.notes)
+        capture, notes = loaded.capture, list(loaded.classified_notes)
         try:
             recording = self._extractor.admitted(capture, part.within)
         except SampleRateMismatch:

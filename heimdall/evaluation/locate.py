@@ -45,7 +45,7 @@ async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> t
     notes: Sequence[str] = ()
     try:
         loaded = await asyncio.to_thread(load, recording.path, recording.options, warn=False)
-        notes = loaded.notes
+        notes = loaded.classified_notes
         own: JobOptions = {"within": recording.within} if recording.within else {}
         answer = await client.request(loaded.capture, **own | options)
     except HeimdallError as error:

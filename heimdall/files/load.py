@@ -132,7 +132,7 @@ def load_scenes(
             if len(options.receivers) > 1 and not isinstance(sources[0], Aligned):
                 ids = ", ".join(receiver.id for receiver in options.receivers)
                 note = f"{loaded.name}: the channels are assigned to the receivers in order: {ids}"
-                loaded = replace(loaded, notes=(*loaded.notes, note))
+                loaded = replace(loaded, notes=(*loaded.classified_notes, note))
             yield loaded
 
 
@@ -195,8 +195,8 @@ def _load_for_a_job(
 ) -> Loaded:
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
     if report:
-        count_notes(report, loaded.notes)
-    for note in loaded.notes:
+        count_notes(report, loaded.classified_notes)
+    for note in loaded.classified_notes:
         if warn and isinstance(note, Reduced):
             logger.warning("%s (to use the whole recording, pass the files to heimdall.locate)", note.escaped())
         elif warn and isinstance(note, LeftOut):
@@ -221,7 +221,7 @@ def _load(
             compact = fit(with_time_sigma(loaded.capture, options.time_sigma_ns), limit_bytes)
             loaded = replace(loaded, capture=compact) if compact.length == loaded.capture.length else loaded
     capture = with_time_sigma(loaded.capture, options.time_sigma_ns)
-    notes = [*loaded.notes]
+    notes = [*loaded.classified_notes]
     if len(sources) > 1:
         others_s = sum(other.duration_s for other in sources) - source.duration_s
         choice = Message(

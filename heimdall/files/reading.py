@@ -1,7 +1,7 @@
 """The read options and result type shared by all file formats."""
 
 import math
-from dataclasses import KW_ONLY, dataclass, fields
+from dataclasses import KW_ONLY, dataclass, field, fields
 from typing import Final, TypeVar
 
 from heimdall.capture import Capture, normalise_receivers_and_time
@@ -191,6 +191,18 @@ class Loaded:
     start_s: float = 0.0
     _: KW_ONLY
     assumed: Assumptions | None = None
+    _messages: tuple[str, ...] = field(default=(), compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        if messages := tuple(note for note in self.notes if isinstance(note, Message)):
+            object.__setattr__(self, "_messages", (*self._messages, *messages))
+            object.__setattr__(self, "notes", tuple(map(str, self.notes)))
+
+    @property
+    def classified_notes(self) -> tuple[str, ...]:
+        """The notes with their classes from `heimdall.files.notes` and their options, which `notes` lacks."""
+        messages = {message: message for message in self._messages}
+        return tuple(messages.get(note, note) for note in self.notes)
 
     def __repr__(self) -> str:
         return (

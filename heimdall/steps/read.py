@@ -77,7 +77,7 @@ class Recordings:
                 each_capture=self.each_capture,
             )
             for index, loaded in enumerate(scenes):
-                notes += [note for note in loaded.notes if not (is_repeat and isinstance(note, LeftOut))]
+                notes += [note for note in loaded.classified_notes if not (is_repeat and isinstance(note, LeftOut))]
                 reread = None if STDIN in self.files else partial(read_again, index)
                 transmissions.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
@@ -112,7 +112,7 @@ class Recordings:
                     key = f"located-{identity(files)}"
                     if not journal.holds(key, 0):
                         loaded = load_sources(scene, self.reading, self.limit_bytes)
-                        log_notes(logger, loaded.notes, self.report)
+                        log_notes(logger, loaded.classified_notes, self.report)
                         pace.begin(files, loaded.capture.duration_s)
                         yield replace(transmission_of(loaded), receipt=Receipt(partial(journal.add, key, 0)))
                 except CaptureError as error:
@@ -181,10 +181,10 @@ def read_recording(
             "locate them one at a time" if options.receivers else "to combine one file per receiver, give `receivers`"
         )
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
-    for note in loaded.notes:
+    for note in loaded.classified_notes:
         logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
     if report:
-        count_notes(report, loaded.notes)
+        count_notes(report, loaded.classified_notes)
     return transmission_of(loaded)
 
 

@@ -50,7 +50,7 @@ class Searched(NamedTuple):
         else:
             counted = f"{len(transmitters)} transmitters"
         reasons = ", ".join(f"{number} {reason}" for reason, number in transmitters.unlocated.items())
-        return [*transmitters.notes, f"{counted}; emissions that gave no fix: {reasons}" if reasons else counted]
+        return [*transmitters.messages, f"{counted}; emissions that gave no fix: {reasons}" if reasons else counted]
 
 
 class Search:

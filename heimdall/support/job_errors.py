@@ -36,7 +36,7 @@ class JobError(HeimdallError):
 
     def __init__(self, detail: str, errors: Sequence[ProblemError] = ()) -> None:
         super().__init__(detail)
-        self.detail = detail
+        self.detail = str(detail)
         self.errors = tuple(errors)
 
     @classmethod

@@ -11,7 +11,8 @@ class Message(str):
     """A text made of parts, some of which may be options. As a string, it names them as Python does.
 
     A part may also be another message, or an exception that holds one. Formatting a message into an f-string keeps
-    only its Python wording, so extend it as `Message(prefix, message)` instead.
+    only its Python wording, so extend it as `Message(prefix, message)` instead. Give users `str(message)`, because
+    serialisers such as YAML's refuse a subclass.
     """
 
     __slots__ = ("parts",)
@@ -37,10 +38,16 @@ def _flattened(parts: Iterable[object]) -> Iterator[str | Option]:
     for part in parts:
         if isinstance(part, Message):
             yield from part.parts
-        elif isinstance(part, BaseException) and len(part.args) == 1 and isinstance(part.args[0], Message):
-            yield from part.args[0].parts
+        elif isinstance(part, BaseException) and (message := _message_of(part)) is not None:
+            yield from message.parts
         else:
             yield part if isinstance(part, Option) else str(part)
+
+
+def _message_of(error: BaseException) -> Message | None:
+    """Return an exception's message with its options. Heimdall's own exceptions keep it beside their plain `args`."""
+    message = getattr(error, "_message", error.args[0] if len(error.args) == 1 else None)
+    return message if isinstance(message, Message) and error.args == (message,) else None
 
 
 def joined(separator: str, messages: Iterable[str]) -> Message:

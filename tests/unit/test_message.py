@@ -8,7 +8,9 @@ import re
 from dataclasses import make_dataclass, replace
 from pathlib import Path
 
+import numpy as np
 import pytest
+import yaml
 from typer.testing import CliRunner
 
 import heimdall
@@ -147,3 +149,19 @@ def test_subclass_of_loaded_keeps_the_position_of_its_own_fields():
     """Fields that were added to `Loaded` are keyword-only."""
     mine = make_dataclass("Mine", [("operator", str, "")], bases=(heimdall.Loaded,), frozen=True)
     assert mine("name", None, (), (), 0.0, "me").operator == "me"
+
+
+def test_what_users_get_is_plain_text(tmp_path):
+    """YAML's safe dumper takes no subclass of `str`. Copies keep the classes and options for the commands."""
+    file = tmp_path / "a.cs16"
+    np.random.default_rng(0).integers(-2000, 2000, 4001, dtype="<i2").tofile(file)
+    with pytest.raises(heimdall.CaptureError) as caught:
+        heimdall.load(file)
+    loaded = heimdall.load(file, heimdall.ReadOptions(sample_rate=48_000, center_frequency=145e6))
+    report = heimdall.InputReport()
+    report.skip("files", caught.value)
+    report.warn_of_no_fix()
+    texts = [caught.value.args, loaded.notes, report.summary(), report.warnings, report.left_out["files"].example]
+    assert "ReadOptions(bits=12)" in yaml.safe_dump(texts, width=1000)
+    assert "--rate" in for_command(pickle.loads(pickle.dumps(caught.value)))
+    assert "--bits 12" in " ".join(map(for_command, replace(loaded, name="b").classified_notes))

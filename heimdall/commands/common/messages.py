@@ -80,7 +80,7 @@ def showing_log(console: Console, *, verbose: bool = False) -> Iterator["InputRe
         yield report
     finally:
         logger.removeHandler(handler)
-        for note in report.summary():
+        for note in report.messages():
             console.print(f"warning: {for_command(note)}", soft_wrap=True)
 
 

@@ -152,7 +152,7 @@ def test_assumptions_are_logged_at_a_higher_level_than_routine_notes(tmp_path, c
     """Matching files to receivers by order is a guess and shows at INFO level, unlike matching them by name."""
     (named,) = load_scenes([kiwi(tmp_path, name) for name in NAMES], LISTED, None)
     assert named.notes
-    assert all(isinstance(note, Routine) for note in named.notes)
+    assert all(isinstance(note, Routine) for note in named.classified_notes)
     (unnamed,) = load_scenes([kiwi(tmp_path, name) for name in "wxyz"], LISTED, None)
     with caplog.at_level(logging.INFO):
         log_notes(logging.getLogger("heimdall"), unnamed.notes)

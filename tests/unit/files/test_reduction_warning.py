@@ -14,5 +14,5 @@ def test_reduction_warning_can_be_turned_off(tmp_path, caplog, warn):
     path = tmp_path / "long.cs16"
     np.random.default_rng(0).integers(-999, 999, JOB_BYTES, np.int16).tofile(path)
     loaded = load(path, ReadOptions(sample_rate=1e6), warn=warn)
-    assert any(isinstance(note, Reduced) for note in loaded.notes)
+    assert any(isinstance(note, Reduced) for note in loaded.classified_notes)
     assert ("to use the whole recording" in caplog.text) == warn

@@ -229,13 +229,13 @@ export default {
       for (const [id, heading] of Object.entries(news.sessions)) {
         if (!live.has(id)) live.set(id, new fixes.Session(heading, (session) => this.shownOf(id, session)));
         live.get(id).dropBelow(heading.first);
+        live.get(id).heard_s = performance.now() / 1000 - (heading.age_s ?? 0);
       }
       for (const fix of news.fixes) {
         const session = live.get(fix.session);
         if (!session) continue;
         fix.owner = session;
         session.add(map, fix);
-        session.heard_s = performance.now() / 1000;
       }
       if (news.receivers) this.drawReceivers(news.receivers);
       this.seen = news.change;

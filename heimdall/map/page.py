@@ -86,7 +86,8 @@ async def _keep_drawing(leaflet: ui.leaflet, drawing: LiveMap, feeds: Feeds) -> 
 
     async def draw() -> None:
         nonlocal seen, panel_s
-        news, now_s = feeds.state.since(seen), feeds.now_s()
+        now_s = feeds.now_s()
+        news = feeds.state.since(seen, now_s)
         panels = orjson.dumps(panel(feeds, now_s)).decode() if now_s - panel_s >= _PANEL_EVERY_S else None
         if news is None and panels is None:
             return

@@ -127,15 +127,16 @@ class LiveState:
         if sum(forget(table, before_s) for table in tables):
             self._changed()
 
-    def since(self, seen: int) -> bytes | None:
+    def since(self, seen: int, now_s: float) -> bytes | None:
         """Return the changes that a viewer has not yet seen, as JSON.
 
         Args:
             seen: the `change` number of the last update that the viewer received, or 0 at first.
 
         Returns:
-            `{change, sessions: {identity: {first, colour, name, publisher}}, fixes: [...], receivers: [...] | null}`;
-            None if nothing changed. The viewer must drop fixes with a number below their session's `first`, and
+            `{change, sessions: {identity: {first, colour, name, publisher, age_s}}, fixes: [...],
+            receivers: [...] | null}`, or None if nothing changed. `age_s` is the time since the session's last fix.
+            The viewer must drop fixes with a number below their session's `first`, and
             sessions that are not listed. `receivers` holds all receivers, or null if they did not change. Fixes without
             a session have an empty name. A viewer that is far behind gets the oldest fixes first.
         """
@@ -150,7 +151,7 @@ class LiveState:
         return orjson.dumps(
             {
                 "change": sent[-1].number if more else self._changes,
-                "sessions": {kept.identity: _heading(kept) for kept in self.sessions.values()},
+                "sessions": {kept.identity: _heading(kept, now_s) for kept in self.sessions.values()},
                 "fixes": [orjson.Fragment(fix.text) for fix in sent],
                 "receivers": self._places() if self._receivers_changed > seen else None,
             }
@@ -242,9 +243,10 @@ def _newer(fixes: deque[KeptFix], seen: int) -> Iterator[KeptFix]:
     return takewhile(lambda fix: fix.number > seen, reversed(fixes))
 
 
-def _heading(session: Session) -> dict[str, Any]:
+def _heading(session: Session, now_s: float) -> dict[str, Any]:
     return {
         "first": session.fixes[0].number,
+        "age_s": round(now_s - session.seen_s, 1),
         "colour": session.colour,
         "name": printable(session.name or ""),
         "publisher": None if session.owner is None else printable(session.owner),

@@ -52,7 +52,7 @@ class Viewer:
 
     def look(self, state: LiveState) -> bool:
         """Apply the next update, and return False if there is none."""
-        text = state.since(self.seen)
+        text = state.since(self.seen, 0.0)
         if text is None:
             return False
         news = orjson.loads(text)
@@ -196,14 +196,23 @@ def test_receiver_list_is_sent_to_the_browser_only_when_it_changes() -> None:
     """The receiver list is sent again only if it has changed, for example because a receiver moved."""
     state = LiveState(MapLimits())
     state.add(fix("one", receivers_used=receivers("a", "b")), now_s=0.0)
-    first = orjson.loads(state.since(0) or b"")
+    first = orjson.loads(state.since(0, 0.0) or b"")
     state.add(fix("two", receivers_used=receivers("a", "b")), now_s=1.0)
-    second = orjson.loads(state.since(first["change"]) or b"")
+    second = orjson.loads(state.since(first["change"], 0.0) or b"")
     state.add(fix("three", receivers_used=receivers("b", longitude=8.0)), now_s=2.0)
-    third = orjson.loads(state.since(second["change"]) or b"")
+    third = orjson.loads(state.since(second["change"], 0.0) or b"")
     assert [place["at"] for place in first["receivers"]] == [[45.0, 7.0], [45.0, 7.0]]
     assert second["receivers"] is None
     assert {place["id"]: place["at"][1] for place in third["receivers"]} == {"a": 7.0, "b": 8.0}
+
+
+def test_new_viewer_learns_how_old_each_session_is() -> None:
+    """The column "Last" counts from the fix's arrival, not from when the page was opened."""
+    state = LiveState(MapLimits())
+    state.add(fix("a", "old"), now_s=100.0)
+    state.add(fix("b", "new"), now_s=690.0)
+    sessions = orjson.loads(state.since(0, 700.0))["sessions"].values()
+    assert {session["name"]: session["age_s"] for session in sessions} == {"old": 600, "new": 10}
 
 
 def test_large_backlog_is_sent_in_several_updates() -> None:
@@ -214,7 +223,7 @@ def test_large_backlog_is_sent_in_several_updates() -> None:
     viewer, sizes = Viewer(), []
     while viewer.look(state):
         sizes.append(sum(map(len, viewer.jobs().values())) - sum(sizes))
-    assert len(orjson.loads(state.since(0))["fixes"]) == 500
+    assert len(orjson.loads(state.since(0, 0.0))["fixes"]) == 500
     assert max(sizes) <= 500
     assert sum(sizes) == sum(map(len, viewer.jobs().values())) == 1203
 
@@ -269,7 +278,7 @@ def test_fix_update_includes_the_details_for_its_popup() -> None:
     state = LiveState(MapLimits())
     ellipses = [{**ELLIPSE, "confidence": 0.5, "semi_major_m": 900.0}, ELLIPSE]
     state.add(fix("one", ellipses=ellipses), now_s=0.0)
-    (drawn,) = orjson.loads(state.since(0) or b"")["fixes"]
+    (drawn,) = orjson.loads(state.since(0, 0.0) or b"")["fixes"]
     rows = dict(drawn["rows"])
     assert drawn["at"] == [45.044, 7.672]
     assert (drawn["captured"], drawn["age_ms"]) == ("2026-01-09T15:00:02.123456789Z", 877.0)
@@ -337,7 +346,9 @@ def test_control_characters_in_displayed_text_are_escaped() -> None:
     )
     hostile_feeds.state.add(failure(hostile), 0.0)
     hostile_feeds.workers.add(reply(hostile), 0.0)
-    shown = json.dumps(panel(hostile_feeds, 1.0), ensure_ascii=False) + (hostile_feeds.state.since(0) or b"").decode()
+    shown = (
+        json.dumps(panel(hostile_feeds, 1.0), ensure_ascii=False) + (hostile_feeds.state.since(0, 0.0) or b"").decode()
+    )
     assert "\u202e" not in shown
     assert "a\\\\u001b[2J\\\\u202eb\\\\u000ac" in shown
 
@@ -399,7 +410,7 @@ def test_fix_update_includes_the_track_point_and_the_ambiguous_second_position()
         position = {"latitude": 45.044 + (0.2 if second == 4 else 0), "longitude": 7.672}
         state.add(fix(f"job-{second}", capture_time=f"2026-01-01T00:00:0{second}Z", position=position), 0.0)
     state.add(fix("lone", None, second_position=second_position(-17.0, 179.99)), 0.0)
-    *_, outlier, late, lone = orjson.loads(state.since(0) or b"")["fixes"]
+    *_, outlier, late, lone = orjson.loads(state.since(0, 0.0) or b"")["fixes"]
     assert outlier["track"]["at"] == pytest.approx([45.044, 7.672], abs=0.01)
     assert dict(outlier["rows"])["Track"].startswith("4 fixes, ")
     assert (late["track"], lone["track"], late["second"]) == (None, None, None)

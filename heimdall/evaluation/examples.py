@@ -14,7 +14,7 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.locating.extraction import FeatureExtractor, ItemFeatures
 from heimdall.omissions import InputReport
 from heimdall.support.job_errors import JobError, SampleRateMismatch
-from heimdall.support.message import for_command
+from heimdall.support.message import without_advice
 from heimdall.wire.text import printable
 
 _UNLABELLED: Final = "recordings without ground truth"
@@ -94,7 +94,7 @@ class ExampleReader:
                 else:
                     self.report.add(_UNLABELLED, part.name)
         except CaptureError as error:
-            self.report.add("recordings with invalid metadata", for_command(error))
+            self.report.add("recordings with invalid metadata", without_advice(error))
 
     def notes(self) -> list[str]:
         """Return a line for each kind of input that was left out, and one for the recordings that were changed."""
@@ -113,7 +113,7 @@ class ExampleReader:
         try:
             capture, recording = self._admitted(part)
         except CaptureError as error:
-            self.report.add("unreadable recordings", for_command(error))
+            self.report.add("unreadable recordings", without_advice(error))
             return
         except JobError as error:
             self.report.add("recordings that the model refuses", f"{part.name}: {error}")
@@ -145,5 +145,5 @@ class ExampleReader:
             capture = capture.resampled(rate)
             recording = self._extractor.admitted(capture, part.within)
         if notes:
-            self._changed, self._first_change = self._changed + 1, self._first_change or for_command(notes[0])
+            self._changed, self._first_change = self._changed + 1, self._first_change or without_advice(notes[0])
         return capture, recording

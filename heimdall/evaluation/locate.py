@@ -9,6 +9,7 @@ from heimdall.evaluation.labels import Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
 from heimdall.options import JobOptions, Requester
+from heimdall.support.message import without_advice
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult, JobResult
 
@@ -45,7 +46,7 @@ async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> t
     notes: Sequence[str] = ()
     try:
         loaded = await asyncio.to_thread(load, recording.path, recording.options, warn=False)
-        notes = loaded.classified_notes
+        notes = list(map(without_advice, loaded.classified_notes))  # `evaluate` has no options for reading files.
         own: JobOptions = {"within": recording.within} if recording.within else {}
         answer = await client.request(loaded.capture, **own | options)
     except HeimdallError as error:

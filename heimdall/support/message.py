@@ -1,10 +1,13 @@
 """Messages that mention options, so that each caller reads the name that it would type."""
 
 from collections.abc import Iterable, Iterator
-from typing import Self
+from itertools import takewhile
+from typing import Final, Self
 
 from heimdall.support.option import Option
 from heimdall.wire.text import printable
+
+_CLAUSE_ENDS: Final = ("; ", ": ", ". ")
 
 
 class Message(str):
@@ -63,3 +66,15 @@ def for_command(message: object) -> str:
 def for_gateway(message: object) -> str:
     """Return a message or an exception's text, with its options named as query parameters."""
     return "".join((part.query or part.flag) if isinstance(part, Option) else part for part in _flattened([message]))
+
+
+def without_advice(message: object) -> str:
+    """Return a message or an exception's text up to the clause that names options, for a command that lacks them."""
+    parts = list(_flattened([message]))
+    before = list(takewhile(lambda part: not isinstance(part, Option), parts))
+    text = "".join(map(str, before))
+    if len(before) == len(parts):
+        return text
+    finding = text[: max(0, *(text.rfind(end) for end in _CLAUSE_ENDS))]
+    # A message that begins with an option, perhaps after a file's name, is about that option.
+    return finding if " " in finding.partition(": ")[2] else for_command(message)

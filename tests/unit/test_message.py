@@ -3,6 +3,7 @@
 import ast
 import copy
 import inspect
+import json
 import pickle
 import re
 from dataclasses import make_dataclass, replace
@@ -165,3 +166,23 @@ def test_what_users_get_is_plain_text(tmp_path):
     assert "ReadOptions(bits=12)" in yaml.safe_dump(texts, width=1000)
     assert "--rate" in for_command(pickle.loads(pickle.dumps(caught.value)))
     assert "--bits 12" in " ".join(map(for_command, replace(loaded, name="b").classified_notes))
+
+
+@pytest.mark.parametrize("command", ["evaluate", "model features"])
+def test_commands_without_options_for_reading_advise_none(tmp_path, command):
+    """The note on 12-bit samples keeps its finding, but does not advise `--bits`."""
+    examples = PACKAGE.parent / "examples"
+    metadata = json.loads((examples / "scene.sigmf-meta").read_text())
+    samples = heimdall.load(examples / "scene.sigmf-meta").capture.array().T.copy().view(np.float32)
+    metadata["global"] = {key: value for key, value in metadata["global"].items() if key != "core:sha512"}
+    metadata["global"]["core:datatype"] = "ci16_le"
+    (tmp_path / "weak.sigmf-meta").write_text(json.dumps(metadata))
+    (2000 * samples / np.abs(samples).max()).astype("<i2").tofile(tmp_path / "weak.sigmf-data")
+    model = str(examples / "models/torino.onnx")
+    words = {
+        "evaluate": [str(tmp_path), "--local", "--model", model],
+        "model features": [model, str(tmp_path), "-o", str(tmp_path / "features.npz")],
+    }
+    said = " ".join(CliRunner().invoke(app, [*command.split(), *words[command]]).stderr.split())
+    assert "although full scale is 32,767" in said
+    assert "--bits" not in said

@@ -475,6 +475,8 @@ def test_every_setting_has_a_valid_example(monkeypatch, setting):
     (assignment,) = shlex.split(_refusal(setting, "wrong").partition("A valid example is ")[2])
     variable, _, value = assignment.partition("=")
     assert value not in {"", "None"}
-    monkeypatch.setenv("HEIMDALL_CLAIM_SOURCES", "s3://bucket/jobs/")
+    if setting.startswith("claim_"):  # These need each other, and more memory.
+        monkeypatch.setenv("HEIMDALL_CLAIM_SOURCES", "s3://bucket/jobs/")
+        monkeypatch.setenv("HEIMDALL_MEMORY_BUDGET_BYTES", str(2**31))
     monkeypatch.setenv(variable, value)
     Settings()

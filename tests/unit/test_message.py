@@ -176,6 +176,9 @@ def test_commands_without_options_for_reading_advise_none(tmp_path, command):
     samples = heimdall.load(examples / "scene.sigmf-meta").capture.array().T.copy().view(np.float32)
     metadata["global"] = {key: value for key, value in metadata["global"].items() if key != "core:sha512"}
     metadata["global"]["core:datatype"] = "ci16_le"
+    metadata["annotations"] = [
+        {"core:sample_start": 0, "heimdall:truth": {"type": "Point", "coordinates": [7.5, 45.1]}}
+    ]
     (tmp_path / "weak.sigmf-meta").write_text(json.dumps(metadata))
     (2000 * samples / np.abs(samples).max()).astype("<i2").tofile(tmp_path / "weak.sigmf-data")
     model = str(examples / "models/torino.onnx")

@@ -155,6 +155,6 @@ def test_assumptions_are_logged_at_a_higher_level_than_routine_notes(tmp_path, c
     assert all(isinstance(note, Routine) for note in named.classified_notes)
     (unnamed,) = load_scenes([kiwi(tmp_path, name) for name in "wxyz"], LISTED, None)
     with caplog.at_level(logging.INFO):
-        log_notes(logging.getLogger("heimdall"), unnamed.notes)
+        log_notes(logging.getLogger("heimdall"), unnamed.classified_notes)
     (shown,) = caplog.messages
     assert "in order" in shown

@@ -1,6 +1,5 @@
 """The library's exceptions, all derived from `HeimdallError`."""
 
-from heimdall.support.message import Message
 from heimdall.wire.problems import ErrorCode, Problem
 
 
@@ -13,9 +12,9 @@ class HeimdallError(Exception):
     """Base class of the errors that Heimdall raises on purpose."""
 
     def __init__(self, *args: object) -> None:
-        super().__init__(*(str(arg) if isinstance(arg, Message) else arg for arg in args))
-        if len(args) == 1 and isinstance(args[0], Message):
-            self._message = args[0]  # Commands and the gateway name its options in their own way.
+        super().__init__(*(str(arg) if isinstance(arg, str) else arg for arg in args))
+        if len(args) == 1 and type(args[0]) is not type(self.args[0]):
+            self._message = args[0]  # A `Message`, whose options the commands and the gateway name in their own way.
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling, regardless of the subclass's constructor arguments.

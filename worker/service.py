@@ -307,7 +307,7 @@ class Service:
 
     def _progress_at(self) -> float:
         """Return the monotonic time at which a job last made progress or an outage last ended."""
-        return max(self._intake.progress_at, self._pipeline.progress_at, self._readiness.cleared_at)
+        return max(self._intake.progress_at(self._pipeline.steps), self._readiness.cleared_at)
 
     def _stalled_s(self) -> float:
         """Return for how long the held jobs have made no progress, or 0 if that is not yet unusual.

@@ -16,6 +16,7 @@ from tests.unit.jobs.messages import sigmf_message
 from worker.amqp.flow import Flow
 from worker.batch.batcher import MicroBatcher
 from worker.batch.fault_check import FaultCheck
+from worker.batch.intake import ticket_of
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
@@ -80,8 +81,6 @@ class Settling(RuleBasedStateMachine):
         self.batcher = MicroBatcher(
             BatchPolicy(MAX_BATCH, 0.002, eager=True, max_in_flight=IN_FLIGHT),
             self.pipeline.run,
-            is_suspect=lambda job: job.suspect,
-            size_of=lambda job: job.weight_bytes,
             on_crash=self.crashes.append,
         )
         self.running = self.loop.create_task(self.batcher.run())
@@ -130,7 +129,7 @@ class Settling(RuleBasedStateMachine):
             self.publish(kind)
         if self.flow.open:
             for job in self.broker.deliver():
-                self.batcher.put(job)
+                self.batcher.put(ticket_of(job))
         self._let(milliseconds / 1000)
 
     @rule(milliseconds=st.sampled_from([0, 1, 20]))
@@ -218,7 +217,7 @@ class Settling(RuleBasedStateMachine):
         self.store.away, self.broker.confirms_fail, self.broker.dead_refuses = 0, False, False
         while self.broker.queue or self.broker.session.unacked or not self.batcher.idle:
             for job in self.broker.deliver():
-                self.batcher.put(job)
+                self.batcher.put(ticket_of(job))
             await asyncio.sleep(0.001)
 
     def _check_end(self):

@@ -1,34 +1,18 @@
-"""Collect items into micro-batches and run them.
-
-Urgent items have a lane of their own, whose batches start beside those of normal items. Neither kind can therefore
-starve the other. With a batching window, both kinds share one lane, so that they also share the window's ONNX run.
-
-A suspected poison message (a "suspect") runs alone, while no other batch is running. If the process then dies, the
-crash can be attributed to that message.
-"""
+"""Run the micro-batches that `worker.batch.scheduler` forms, each as a task."""
 
 import asyncio
-import math
 import time
-from bisect import insort
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from operator import attrgetter
-from typing import Final, Generic, NamedTuple, TypeVar
+from dataclasses import dataclass
+from typing import Final, Generic
 
 from heimdall.support.tasks import cancel_all
+from worker.batch.lanes import Batch, Item, Ticket
 from worker.batch.plan import BatchPolicy
+from worker.batch.scheduler import Scheduler
 
-Item = TypeVar("Item")
 _CANCEL_AGAIN_S: Final = 1.0
-_SMOOTHING: Final = 0.25
-"""Weight of the latest batch in the time per item. Batches that overlap often end together, so one alone misleads."""
-_HEAD_START_S: Final = 5.0
-"""In a shared lane, an urgent item overtakes the normal ones that arrived up to so many seconds before it."""
-_CALLERS_NEAR_S: Final = 60.0
-"""Seconds after an urgent item during which further ones are expected, so that normal batches are kept short."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,28 +32,13 @@ class BatchSlot:
     urgent: bool = False
 
 
-class _Waiting(NamedTuple, Generic[Item]):
-    """An item that is not yet in a batch. Items with a lower `rank` go first."""
+@dataclass(frozen=True, slots=True)
+class Steps:
+    """The monotonic times at which the threads of each kind of batch last completed a step."""
 
-    rank: float
-    arrival: float
-    item: Item
-
-
-@dataclass(eq=False, slots=True)
-class _Lane(Generic[Item]):
-    """The waiting items and running batches of one priority.
-
-    Attributes:
-        in_features: token of the batch that occupies the features stage.
-        item_s: seconds per item in recent batches, without the time that they overlapped.
-    """
-
-    waiting: deque[_Waiting[Item]] = field(default_factory=deque)
-    running: set[asyncio.Task[None]] = field(default_factory=set)
-    in_features: object | None = None
-    ended_at: float = 0.0
-    item_s: float = 0.0
+    urgent: float
+    normal: float
+    background: float
 
 
 class MicroBatcher(Generic[Item]):
@@ -80,100 +49,90 @@ class MicroBatcher(Generic[Item]):
     Args:
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
-        is_suspect: whether an item must run alone.
-        is_urgent: whether a caller is waiting for an item.
-        size_of: size of an item in bytes, for the policy.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
+        on_given_up: called with the number of urgent items in a batch that expired while they waited here.
     """
 
-    def __init__(  # noqa: PLR0913 - the callbacks are keywords
+    def __init__(
         self,
         policy: BatchPolicy,
         run_batch: Callable[[list[Item], BatchSlot], Awaitable[None]],
         *,
-        is_suspect: Callable[[Item], bool],
-        size_of: Callable[[Item], int],
         on_crash: Callable[[BaseException], None],
-        is_urgent: Callable[[Item], bool] = lambda _: False,
+        on_given_up: Callable[[int], None] = lambda _: None,
     ) -> None:
-        self._policy = policy
+        self._scheduler: Scheduler[Item] = Scheduler(policy)
         self._run_batch = run_batch
-        self._is_suspect = is_suspect
-        self._is_urgent = is_urgent
-        self._size_of: Callable[[_Waiting[Item]], int] = lambda waiting: size_of(waiting.item)
         self._on_crash = on_crash
-        self._urgent: _Lane[Item] = _Lane()
-        self._normal: _Lane[Item] = _Lane()
-        self._lanes = (self._urgent, self._normal)
-        self._urgent_at = -math.inf
-        self._suspects: deque[Item] = deque()
-        self._background: set[asyncio.Task[None]] = set()
+        self._on_given_up = on_given_up
+        self._tasks: set[asyncio.Task[None]] = set()
         self._wake = asyncio.Event()
-        self.progress_at = time.monotonic()
-        """Monotonic time of the last progress, for the liveness check.
+        self._active_at = time.monotonic()
+        """When a batch last ended, or an item arrived at an idle batcher."""
 
-        It is updated when a batch starts or ends, and when an item arrives at an idle batcher.
-        """
-
-    def put(self, item: Item) -> None:
+    def put(self, ticket: Ticket[Item]) -> None:
         """Queue an item for a later batch."""
-        now = time.monotonic()
         if self.idle:
-            self.progress_at = now
-        if self._is_suspect(item):
-            self._suspects.append(item)
-        elif not self._is_urgent(item):
-            self._normal.waiting.append(_Waiting(now, now, item))
-        elif self._policy.eager:
-            self._urgent_at = now
-            self._urgent.waiting.append(_Waiting(now, now, item))
-        else:
-            insort(self._normal.waiting, _Waiting(now - _HEAD_START_S, now, item), key=attrgetter("rank"))
+            self._active_at = time.monotonic()
+        self._scheduler.put(ticket)
         self._wake.set()
 
     @property
     def waiting(self) -> int:
         """Number of queued items that are not yet in a batch."""
-        return len(self._normal.waiting) + len(self._urgent.waiting) + len(self._suspects)
+        return self._scheduler.waiting
 
     @property
     def in_flight(self) -> int:
         """Number of running batches, including low-priority batches of large jobs."""
-        return len(self._normal.running) + len(self._urgent.running) + len(self._background)
+        return len(self._tasks)
 
     @property
     def idle(self) -> bool:
         """Whether the queue is empty and no batch is running."""
-        return not self.waiting and not self.in_flight
+        return not self._tasks and not self.waiting
+
+    @property
+    def has_callers(self) -> bool:
+        """Whether the urgent lane has items that wait or run."""
+        return bool(self._scheduler.urgent.queues or self._scheduler.urgent.running)
+
+    def progress_at(self, steps: Steps) -> float:
+        """Return the monotonic time of the last progress, for the liveness check.
+
+        Each lane counts by itself, so that the batches of one cannot hide a hang in the other.
+        """
+        times = []
+        for lane in self._scheduler.busy_lanes():
+            is_urgent = lane is self._scheduler.urgent
+            own = steps.urgent if is_urgent else steps.normal
+            # Large jobs use the normal lane's threads, so its batches may wait for them.
+            waits_for_large = not is_urgent or not lane.running
+            times.append(max(lane.progress_at, own, steps.background if waits_for_large else own))
+        return min(times, default=self._active_at)
 
     async def run(self) -> None:
         """Dispatch batches until cancelled. Cancellation does not stop batches that are already running."""
         while True:
             self._wake.clear()
-            if self._suspects:
-                await self._run_next_alone()
-                continue
-            if self._due_in(self._urgent) == 0.0:
-                self._dispatch(self._urgent)
-            due = self._due_in(self._normal)
-            if due == 0.0:
-                self._dispatch(self._normal)
-                # Receive what the broker has already sent before the next decision.
-                await asyncio.sleep(0)
-                continue
-            await self._wait(due)
+            now = time.monotonic()
+            for batch in self._scheduler.start_due(now):
+                self._start(batch)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._scheduler.due_in(now)):
+                    await self._wake.wait()
 
     async def drain(self) -> None:
         """Wait until the queue is empty and all batches have finished. `run` must be active meanwhile."""
         while not self.idle:
-            if running := self._batches():
-                await asyncio.wait(running, timeout=0.1)
+            if self._tasks:
+                await asyncio.wait(self._tasks, timeout=0.1)
             else:
                 await asyncio.sleep(0.01)
 
     async def cancel(self) -> None:
         """Cancel the running batches, and wait until they have ended."""
-        await cancel_all(self._batches(), _CANCEL_AGAIN_S)
+        await cancel_all(set(self._tasks), _CANCEL_AGAIN_S)
 
     def withdraw(self) -> list[Item]:
         """Remove and return all waiting items, so that the caller can requeue them."""
@@ -181,77 +140,38 @@ class MicroBatcher(Generic[Item]):
 
     def drop(self, lost: Callable[[Item], bool]) -> list[Item]:
         """Remove and return the waiting items for which the predicate `lost` is true."""
-        waiting = [entry.item for lane in self._lanes for entry in lane.waiting]
-        dropped = [item for item in (*self._suspects, *waiting) if lost(item)]
-        self._suspects = deque(item for item in self._suspects if not lost(item))
-        for lane in self._lanes:
-            lane.waiting = deque(entry for entry in lane.waiting if not lost(entry.item))
+        dropped = [ticket.item for ticket in self._scheduler if lost(ticket.item)]
+        self._scheduler.keep(lambda ticket: not lost(ticket.item))
+        self._wake.set()
         return dropped
 
-    def _batches(self) -> set[asyncio.Task[None]]:
-        return self._urgent.running | self._normal.running | self._background
-
-    def _due_in(self, lane: _Lane[Item]) -> float | None:
-        if not lane.waiting:
-            return None
-        return self._policy.due_in(
-            waiting=len(lane.waiting),
-            first_arrival=0.0 if self._policy.eager else min(entry.arrival for entry in lane.waiting),
-            now=time.monotonic(),
-            stage_free=lane.in_features is None and len(lane.running) < self._policy.max_in_flight,
-        )
-
-    async def _wait(self, seconds: float | None) -> None:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._wake.wait(), seconds)
-
-    def _dispatch(self, lane: _Lane[Item]) -> None:
-        is_short = lane is self._normal and time.monotonic() < self._urgent_at + _CALLERS_NEAR_S
-        most = self._policy.short_size(lane.item_s) if is_short else None
-        self._start(lane, [entry.item for entry in self._policy.cut(lane.waiting, self._size_of, most)])
-
-    async def _run_next_alone(self) -> None:
-        while running := self._batches():
-            await asyncio.wait(running)
-        if self._suspects:  # A suspect stays queued until it starts, so that `drain` and `withdraw` see it.
-            await asyncio.wait({self._start(self._normal, [self._suspects.popleft()])})
-
-    def _start(self, lane: _Lane[Item], batch: list[Item]) -> asyncio.Task[None]:
-        # Occupy the features stage before the task first runs, or a second batch would be dispatched too early.
-        lane.in_features = token = object()
-        self.progress_at = started = time.monotonic()
-        size = len(batch)
+    def _start(self, batch: Batch[Item]) -> None:
+        lane, is_urgent = batch.lane, batch.lane is self._scheduler.urgent
 
         def leave_features() -> None:
-            if lane.in_features is token:
-                lane.in_features = None
-                self._wake.set()
-
-        def leave_flight() -> None:
-            leave_features()
-            if task in lane.running:
-                lane.running.discard(task)
-                self._background.add(task)
-                self._wake.set()
-
-        def on_done(ended: asyncio.Task[None]) -> None:
-            self.progress_at = now = time.monotonic()
-            if ended in lane.running:
-                item_s = (now - max(started, lane.ended_at)) / size
-                lane.item_s, lane.ended_at = lane.item_s + _SMOOTHING * (item_s - lane.item_s), now
-            lane.running.discard(ended)
-            self._background.discard(ended)
+            lane.leave_features(batch)
             self._wake.set()
 
-        slot = BatchSlot(leave_features, leave_flight, urgent=lane is self._urgent)
-        task = asyncio.create_task(self._run_guarded(batch, slot))
-        lane.running.add(task)
-        task.add_done_callback(on_done)
-        return task
+        def leave_flight() -> None:
+            lane.leave_flight(batch)
+            self._wake.set()
 
-    async def _run_guarded(self, batch: list[Item], slot: BatchSlot) -> None:
+        def on_done(ended: asyncio.Task[None]) -> None:
+            self._active_at = time.monotonic()
+            lane.end(batch, self._active_at)
+            self._tasks.discard(ended)
+            self._wake.set()
+
+        if is_urgent and batch.work < len(batch.tickets):
+            self._on_given_up(sum(ticket.arrival <= ticket.deadline < batch.started for ticket in batch.tickets))
+        items = [ticket.item for ticket in batch.tickets]
+        task = asyncio.create_task(self._run_guarded(items, BatchSlot(leave_features, leave_flight, is_urgent)))
+        self._tasks.add(task)
+        task.add_done_callback(on_done)
+
+    async def _run_guarded(self, items: list[Item], slot: BatchSlot) -> None:
         try:
-            await self._run_batch(batch, slot)
+            await self._run_batch(items, slot)
         except Exception as error:  # A failed batch must not stop the others.
             self._on_crash(error)
         finally:

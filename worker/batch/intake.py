@@ -1,13 +1,16 @@
 """Accept incoming messages: validate the envelope, fetch any external dataset, and queue the job for batching."""
 
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
 import structlog
 
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import BatchSlot, MicroBatcher
+from worker.batch.batcher import BatchSlot, MicroBatcher, Steps
+from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
 from worker.jobs.delivery import Delivery, read_delivery
@@ -16,6 +19,9 @@ from worker.telemetry.metrics import Metrics
 log = structlog.get_logger(__name__)
 
 RunBatch = Callable[[Sequence[Delivery], BatchSlot], Awaitable[None]]
+
+_SURELY_EXPIRED_S: Final = 0.002
+"""The scheduler's deadline is this much later than the job's, so that the pipeline rejects what it has given up."""
 
 
 class Intake:
@@ -36,10 +42,8 @@ class Intake:
         self._batcher: MicroBatcher[Delivery] = MicroBatcher(
             policy,
             self._run,
-            is_suspect=lambda delivery: delivery.suspect,
-            is_urgent=lambda delivery: delivery.urgent,
-            size_of=lambda delivery: delivery.weight_bytes,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
+            on_given_up=metrics.shed.inc,
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes
@@ -53,12 +57,20 @@ class Intake:
         self._metrics.delivered(redelivered=message.redelivered)
         if message.timestamp is not None:  # Whole seconds, from the publisher's clock.
             self._metrics.waited(max(0.0, time.time() - message.timestamp.timestamp()), urgent=delivery.urgent)
-        self._claims.take(delivery, self._batcher.put)
+        self._claims.take(delivery, self._queue)
+
+    def progress_at(self, steps: Steps) -> float:
+        """Return the monotonic time of the last progress, for the liveness check.
+
+        Fetching counts only while no batch runs, because it would hide one that hangs.
+        """
+        batching_at = self._batcher.progress_at(steps)
+        return batching_at if self.in_flight else max(batching_at, self._claims.progress_at)
 
     @property
-    def progress_at(self) -> float:
-        """Monotonic time of the last progress in fetching or batching, for the liveness check."""
-        return max(self._batcher.progress_at, self._claims.progress_at)
+    def has_callers(self) -> bool:
+        """Whether urgent jobs wait or run."""
+        return self._batcher.has_callers
 
     @property
     def waiting(self) -> int:
@@ -99,8 +111,19 @@ class Intake:
         """Stop the threads that fetch external datasets."""
         self._claims.close()
 
+    def _queue(self, delivery: Delivery) -> None:
+        self._batcher.put(ticket_of(delivery))
+
     async def _run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
         try:
             await self._run_batch(deliveries, slot)
         finally:
             self._claims.forget(deliveries)
+
+
+def ticket_of(delivery: Delivery) -> Ticket[Delivery]:
+    """Describe a job for the scheduler. Each connection of a client has its own reply address, so it is one caller."""
+    now, deadline_ms = time.monotonic(), delivery.headers.deadline_ms
+    deadline = math.inf if deadline_ms is None else now + deadline_ms / 1000 - time.time() + _SURELY_EXPIRED_S
+    caller = delivery.reply_to or delivery.publisher
+    return Ticket(delivery, now, delivery.weight_bytes, delivery.urgent, delivery.suspect, caller, deadline)

@@ -29,7 +29,7 @@ from worker.batch.answers import (
     refusal_answer,
     stored_answer,
 )
-from worker.batch.batcher import BatchSlot
+from worker.batch.batcher import BatchSlot, Steps
 from worker.batch.canary import Canary, Fallback
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
@@ -134,10 +134,10 @@ class Pipeline:
         self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
-    def progress_at(self) -> float:
-        """Monotonic time at which any batch last completed a step."""
-        return max(
-            executor.progress_at for executor in (self._normal.executor, self._urgent.executor, self._large_executor)
+    def steps(self) -> Steps:
+        """When the batches of each kind last completed a step."""
+        return Steps(
+            self._urgent.executor.progress_at, self._normal.executor.progress_at, self._large_executor.progress_at
         )
 
     def close(self) -> None:

@@ -114,6 +114,9 @@ class Metrics:
     )
     given_up = counter("heimdall_messages_given_up", "Replies and events that were given up without a confirm.")
     released = counter("heimdall_released", "Unfinished jobs that were requeued.")
+    shed = counter(
+        "heimdall_shed_jobs", "Urgent jobs that arrived before their deadline, but expired because of overload."
+    )
     batch_size = histogram("heimdall_batch_size", "Jobs per micro-batch.", SIZES)
     run_size = histogram("heimdall_run_size", "Samples per ONNX run.", SIZES)
     runs = counter("heimdall_onnx_runs", "ONNX runs, by model version.", "version")

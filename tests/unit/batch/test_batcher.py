@@ -1,13 +1,26 @@
 import asyncio
+import math
+import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
 
-from worker.batch.batcher import MicroBatcher
+from worker.batch.batcher import MicroBatcher, Steps
+from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 
 PATIENCE_S = 60.0
+NO_STEPS = Steps(-math.inf, -math.inf, -math.inf)
+
+
+class Batcher(MicroBatcher):
+    """A batcher of strings. Those that start with `!` are suspects, and capitals are urgent."""
+
+    def put(self, item, left_s=math.inf):
+        """Queue a string, which expires after so many seconds."""
+        now = time.monotonic()
+        super().put(Ticket(item, now, len(item), item.isupper(), item.startswith("!"), deadline=now + left_s))
 
 
 class Stage:
@@ -64,15 +77,8 @@ async def settle():
 
 @asynccontextmanager
 async def running(stage, policy, *, max_in_flight=2):
-    """Run a batcher on a fake pipeline. Items that start with `!` are suspects, and capitals are urgent."""
-    batcher = MicroBatcher(
-        replace(policy, max_in_flight=max_in_flight),
-        stage.run_batch,
-        is_suspect=lambda arrival: str(arrival).startswith("!"),
-        is_urgent=lambda arrival: str(arrival).isupper(),
-        size_of=len,
-        on_crash=stage.crashes.append,
-    )
+    """Run a batcher on a fake pipeline."""
+    batcher = Batcher(replace(policy, max_in_flight=max_in_flight), stage.run_batch, on_crash=stage.crashes.append)
     task = asyncio.create_task(batcher.run())
     try:
         yield batcher
@@ -308,9 +314,7 @@ async def test_waiting_items_can_be_withdrawn():
 
 async def test_all_items_can_be_withdrawn_before_the_batcher_starts():
     """An unstarted batcher returns all its items, with suspected poison messages first."""
-    batcher = MicroBatcher(
-        FOREVER, Stage().run_batch, is_suspect=lambda a: a == "!", size_of=len, on_crash=lambda _: None
-    )
+    batcher = Batcher(FOREVER, Stage().run_batch, on_crash=lambda _: None)
     for arrival in ("a", "!", "b"):
         batcher.put(arrival)
     assert batcher.waiting == 3
@@ -321,15 +325,53 @@ async def test_last_progress_time_is_updated_when_a_batch_starts_or_ends():
     """The time of last progress, which the liveness check reads, is updated when a batch starts or ends."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(4, 0.0, eager=True)) as batcher:
-        batcher.progress_at = 0.0
+        before = time.monotonic()
         batcher.put("a")
         await stage.until(lambda: stage.running == 1)
-        assert batcher.progress_at > 0
-        batcher.progress_at = 0.0
+        started = batcher.progress_at(NO_STEPS)
         stage.let_go()
         await stage.until(lambda: not stage.running)
         await settle()
-        assert batcher.progress_at > 0
+        assert before < started < batcher.progress_at(NO_STEPS)
+
+
+@pytest.mark.parametrize(("hung", "other", "stepping"), [("A", "b", "normal"), ("a", "B", "urgent")])
+async def test_one_lane_does_not_hide_a_hang_in_the_other(hung, other, stepping):
+    """Neither the other lane's batches nor its threads count as progress, and nor do expired jobs that pass."""
+    ran = []
+
+    async def run_batch(batch, slot):
+        ran.extend(batch)
+        slot.leave_features()
+        if batch == [hung]:
+            await asyncio.Event().wait()
+
+    batcher = Batcher(BatchPolicy(), run_batch, on_crash=ran.append)
+    task = asyncio.create_task(batcher.run())
+    batcher.put(hung)
+    await settle()
+    hung_since = batcher.progress_at(NO_STEPS)
+    batcher.put(other)
+    batcher.put(2 * hung, left_s=-1)
+    await settle()
+
+    assert sorted(ran) == sorted([hung, other, 2 * hung])
+    assert batcher.progress_at(replace(NO_STEPS, **{stepping: time.monotonic()})) == hung_since
+    task.cancel()
+    await batcher.cancel()
+
+
+async def test_only_urgent_items_that_expired_here_count_as_given_up():
+    """An item that had expired before it arrived may come from a publisher with a wrong clock."""
+    stage, counts = Stage(), []
+    batcher = Batcher(BatchPolicy(), stage.run_batch, on_crash=stage.crashes.append, on_given_up=counts.append)
+    for item, left_s in [("A", 0), ("B", -1), ("c", 0), ("D", 3600)]:
+        batcher.put(item, left_s)
+    task = asyncio.create_task(batcher.run())
+    await batcher.drain()
+    task.cancel()
+    assert sum(counts) == 1
+    assert sorted(item for batch in stage.batches for item in batch) == list("ABDc")
 
 
 async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
@@ -385,11 +427,11 @@ async def test_first_item_after_an_idle_period_resets_the_progress_time():
     Without the reset, a worker that had been idle would look stalled while its next batch fills.
     """
     async with running(Stage(), FOREVER) as batcher:
-        batcher.progress_at = 0.0
+        before = time.monotonic()
         batcher.put("a")
-        first = batcher.progress_at
+        first = batcher.progress_at(NO_STEPS)
         batcher.put("b")
-        assert batcher.progress_at == first > 0.0
+        assert batcher.progress_at(NO_STEPS) == first > before
 
 
 async def test_urgent_batch_starts_beside_the_normal_ones():
@@ -420,13 +462,12 @@ async def test_slow_batches_are_shortened_only_while_callers_are_near(monkeypatc
         assert [len(batch) for batch in stage.batches if "b" in batch][:2] == sizes
 
 
-async def test_in_a_batching_window_urgent_items_go_first_but_not_for_ever(monkeypatch):
+async def test_in_a_batching_window_urgent_items_go_first_but_not_for_ever():
     """A normal item that has waited longer than the head start is no longer overtaken."""
     stage = Stage()
     async with running(stage, FOREVER) as batcher:
         for arrival in "abA":
             batcher.put(arrival)
-        monkeypatch.setattr("worker.batch.batcher._HEAD_START_S", 0.0)
-        batcher.put("B")
+        MicroBatcher.put(batcher, Ticket("B", time.monotonic() + 6, urgent=True))
         await stage.until(lambda: stage.batches)
         assert stage.batches == [list("AabB")]

@@ -1,0 +1,135 @@
+"""The scheduler under overload, in simulated time."""
+
+import itertools
+import math
+
+import pytest
+
+from tests.unit.batch.simulation import PREFETCH, Model, Simulation, p95
+
+ON_A_GPU = Model(job_s=0.002, fixed_s=0.3)
+
+
+@pytest.mark.parametrize(
+    ("model", "load", "timeout"),
+    [
+        *itertools.product([Model(0.1), Model(0.4)], [1.1, 1.5, 3.0], [2.0, 10.0]),
+        (Model(0.01), 1.5, 2.0),
+        pytest.param(Model(0.01), 3.0, 2.0, marks=pytest.mark.slow),
+        pytest.param(Model(0.01), 3.0, 10.0, marks=pytest.mark.slow),
+    ],
+    ids=str,
+)
+def test_overloaded_worker_answers_nearly_as_many_calls_as_it_can_compute(model, load, timeout):
+    """No job is rejected before its deadline, and one timeout after the overload, calls are fast again.
+
+    If the overload has filled the broker's queue, the calls that have waited behind it must be computed first.
+    """
+    world = Simulation(model)
+    world.offer(load * model.capacity, 0, 30, timeout)
+    later = world.offer(0.2 * model.capacity, 30, 70, timeout)
+    world.run()
+
+    assert world.goodput(15, 30) >= 0.8 * model.capacity
+    assert all(call.ended > call.sent + timeout for call in world.calls if not call.computed)
+    catch_up_s = 0.3 * timeout if load * model.capacity * timeout > PREFETCH else 0
+    assert p95([call for call in later if call.sent > 30 + timeout + catch_up_s]) < 0.1 + 4 * model.job_s
+
+
+@pytest.mark.parametrize("clock_error_s", [-0.3, 0.3])
+def test_goodput_survives_a_small_error_of_the_clock(clock_error_s):
+    """Answers do not arrive at the last moment, so they are in time even if the worker misjudges the deadline."""
+    world = Simulation(Model(0.1), clock_error_s=clock_error_s)
+    world.offer(20, 0, 30, timeout=2.0)
+    world.run()
+    assert world.goodput(10, 30) >= 8
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("jobs", [20, 100, 400])
+@pytest.mark.parametrize("model", [Model(0.01), Model(0.1), Model(0.002, 0.05)], ids=str)
+def test_burst_that_can_be_answered_in_time_succeeds_whole(model, jobs, seed):
+    """The timeout is a fifth longer than the work, plus the time of a few lone jobs. The worker has seen a burst."""
+    world = Simulation(model, seed)
+    world.offer(100, 0, 0.2, math.inf)
+    timeout = 1.2 * jobs / model.capacity + 0.1 + 3 * model.fixed_s
+    burst = world.offer(jobs / 0.1, 5, 5.1, timeout)
+    world.run()
+    assert all(call.waited <= timeout for call in burst)
+
+
+def test_model_with_a_high_fixed_cost_keeps_its_large_batches():
+    """Batches that were limited to a fixed time would hold one job each."""
+    world = Simulation(ON_A_GPU)
+    world.offer(1.5 * ON_A_GPU.capacity, 0, 30, timeout=10.0)
+    world.run()
+    assert world.goodput(10, 30) >= 0.85 * ON_A_GPU.capacity
+
+
+@pytest.mark.slow
+def test_worker_that_is_never_idle_notices_a_higher_fixed_cost():
+    """After a swap under load, it does not take the new model's fixed cost for a cost per job."""
+    world = Simulation(Model(0.01))
+    world.offer(150, 0, 70, timeout=10.0)
+    world.at(5, lambda: setattr(world, "model", ON_A_GPU))
+    world.run()
+    assert world.goodput(45, 70) >= 0.8 * ON_A_GPU.capacity
+
+
+def test_estimate_from_a_long_pause_does_not_stop_the_worker():
+    """One job took longer than every later timeout."""
+    world = Simulation(Model(60.0))
+    world.call(0)
+    world.at(61, lambda: setattr(world, "model", Model(0.01)))
+    calls = world.offer(20, 62, 72, timeout=2.0)
+    world.run()
+    assert p95(calls) < 0.2
+
+
+def test_modest_caller_does_not_wait_for_the_backlog_of_a_greedy_one():
+    """The greedy caller keeps four seconds of work waiting, and still gets the rest of the worker."""
+    world = Simulation(Model(0.1))
+    for _ in range(40):
+        world.keep_calling(30, "greedy")
+    modest = world.offer(1, 5, 30, timeout=10.0, caller="modest")
+    world.run()
+    assert p95(modest) < 1.2
+    assert all(call.waited < math.inf for call in world.calls)
+    assert world.goodput(5, 30) > 9
+
+
+def test_caller_within_its_share_loses_nothing_to_another_callers_overload():
+    """Only the caller who asks for too much has calls time out."""
+    world = Simulation(Model(0.1))
+    world.offer(25, 0, 30, timeout=2.0, caller="greedy")
+    modest = [world.call(5 + index / 2, 2.0, "modest") for index in range(50)]
+    world.run()
+    assert all(call.waited < math.inf for call in modest)
+
+
+def test_jobs_without_a_deadline_keep_their_order_and_are_all_computed():
+    """That holds even while the same caller's other jobs are given up."""
+    world = Simulation(Model(0.1))
+    world.offer(20, 0, 20, timeout=2.0)
+    patient = world.offer(2, 0, 20, timeout=math.inf)
+    world.run()
+    assert all(call.computed for call in patient)
+    assert [call.ended for call in patient] == sorted(call.ended for call in patient)
+
+
+def test_worker_with_room_starts_every_job_at_once():
+    """It even computes a job that will be late, whose result is then stored."""
+    world = Simulation(Model(0.1))
+    calls = [world.call(index, timeout=0.05) for index in range(20)]
+    world.run()
+    assert all(call.computed and call.ended < call.sent + 0.14 for call in calls)
+
+
+def test_fast_model_fills_its_batches_in_a_burst():
+    """The limit on the work in flight does not bind there."""
+    world = Simulation(Model(0.002))
+    world.call(0)
+    for _ in range(120):
+        world.call(1, timeout=10.0)
+    world.run()
+    assert max(world.batch_sizes) == 32

@@ -1,0 +1,324 @@
+"""The scheduler's two lanes, which decide which waiting jobs form the next batch.
+
+Normal jobs go in order of arrival, in batches as full as possible. Urgent jobs have callers who give up at a deadline,
+so their lane aims at goodput, the rate of answers that arrive in time:
+
+1. Callers take turns.
+2. A caller's jobs go in order of arrival if all of them can be answered in time. Otherwise, those with the most time
+   left go first. The others wait until they expire, which takes no computation.
+3. The work in flight is limited by time, because a job cannot overtake work that has started.
+
+This module does no I/O, and reads no clock. All times are seconds on one monotonic clock.
+"""
+
+import math
+from bisect import insort
+from collections import deque
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from operator import attrgetter
+from typing import Final, Generic, TypeVar
+
+from worker.batch.pace import Pace
+from worker.batch.plan import BatchPolicy
+
+Item = TypeVar("Item")
+
+_HEAD_START_S: Final = 5.0
+"""In a shared lane, an urgent job overtakes the normal ones that arrived up to so many seconds before it."""
+_CALLERS_NEAR_S: Final = 60.0
+"""Seconds after an urgent job during which further ones are expected, so that normal batches are kept short."""
+
+_SLICE_S: Final = 0.25
+"""Work that an urgent batch may take. Two are in flight, which together take the promised 500 ms."""
+_SLICE_LONE_JOBS: Final = 3
+"""An urgent batch may also take as long as so many lone jobs.
+
+A model with a high fixed cost per run, as on a GPU, then keeps about four fifths of its throughput at worst.
+"""
+_REMEASURE_S: Final = 10.0
+_REMEASURE_SLICES: Final = 10
+"""A lane that is never idle lets its batches end after both of these periods, to time a lone job again.
+
+Otherwise, it could not tell a higher fixed cost from a higher cost per job, and would keep its batches too small.
+"""
+_REPLY_S: Final = 0.05
+"""Time that is kept free for the reply to reach its caller."""
+_CAUTION: Final = 1.5
+"""Under overload, a job starts only if it has this multiple of its estimated time left. Estimates err by a third."""
+_SIZE: Final = attrgetter("size")
+_DEADLINE: Final = attrgetter("deadline")
+
+
+@dataclass(eq=False, slots=True)
+class Ticket(Generic[Item]):
+    """What the scheduler knows about a job.
+
+    Attributes:
+        size: the job's weight in bytes.
+        suspect: whether the job must run alone.
+        caller: identifies who waits for the job.
+        deadline: after this time, the job is rejected instead of computed.
+    """
+
+    item: Item
+    arrival: float
+    size: int = 0
+    urgent: bool = False
+    suspect: bool = False
+    caller: Hashable = None
+    deadline: float = math.inf
+
+
+@dataclass(eq=False, slots=True)
+class Batch(Generic[Item]):
+    """Jobs that run together.
+
+    Attributes:
+        work: the number of jobs that had not expired at the start.
+        is_alone: whether it has one such job, and started on an idle lane.
+    """
+
+    tickets: Sequence[Ticket[Item]]
+    lane: "Lane[Item]"
+    started: float
+    work: int
+    is_alone: bool
+
+
+@dataclass(eq=False)
+class Lane(Generic[Item]):
+    """The running batches of one priority. Subclasses hold the waiting jobs.
+
+    Attributes:
+        running: the batches that count towards `max_in_flight`, oldest first.
+        background: the batches of large jobs, which do not.
+        in_features: the batch that occupies the features stage.
+        progress_at: when the oldest batch last changed.
+    """
+
+    policy: BatchPolicy
+    pace: Pace = field(default_factory=Pace)
+    running: list[Batch[Item]] = field(default_factory=list)
+    background: list[Batch[Item]] = field(default_factory=list)
+    in_features: Batch[Item] | None = None
+    progress_at: float = -math.inf
+
+    @property
+    def is_free(self) -> bool:
+        """Whether the features stage is free, and fewer than `max_in_flight` batches run."""
+        return self.in_features is None and len(self.running) < self.policy.max_in_flight
+
+    @property
+    def work_in_flight(self) -> int:
+        """Number of jobs that the running batches compute."""
+        return sum(batch.work for batch in self.running)
+
+    def start(self, tickets: Sequence[Ticket[Item]], now: float) -> Batch[Item]:
+        """Record that these jobs start as a batch."""
+        work = sum(ticket.deadline >= now for ticket in tickets)
+        batch = Batch(tickets, self, now, work, is_alone=work == 1 and not self.work_in_flight)
+        if not self.running and not self.background:
+            self.progress_at = now
+        self.running.append(batch)
+        self.in_features = batch
+        return batch
+
+    def leave_features(self, batch: Batch[Item]) -> None:
+        """Free the features stage, if this batch occupies it."""
+        if self.in_features is batch:
+            self.in_features = None
+
+    def leave_flight(self, batch: Batch[Item]) -> None:
+        """Let a batch go on in the background."""
+        self.leave_features(batch)
+        if batch in self.running:
+            self.running.remove(batch)
+            self.background.append(batch)
+
+    def end(self, batch: Batch[Item], now: float) -> None:
+        """Record that a batch has ended."""
+        self.leave_features(batch)
+        if not self.running or batch is self.running[0]:  # Other batches may pass one that hangs.
+            self.progress_at = now
+        if batch in self.background:
+            self.background.remove(batch)
+            return
+        self.running.remove(batch)
+        if batch.work:
+            self.pace.observe(batch.work, batch.started, now, was_alone=batch.is_alone)
+
+
+@dataclass(eq=False)
+class NormalLane(Lane[Item]):
+    """Batches jobs in order of arrival. With a batching window it also takes the urgent ones, with a head start.
+
+    Attributes:
+        urgent_at: when the last job arrived in the urgent lane.
+    """
+
+    waiting: deque[Ticket[Item]] = field(default_factory=deque)
+    urgent_at: float = -math.inf
+
+    def __iter__(self) -> Iterator[Ticket[Item]]:
+        return iter(self.waiting)
+
+    def put(self, ticket: Ticket[Item]) -> None:
+        """Add a waiting job."""
+        if ticket.urgent:
+            insort(self.waiting, ticket, key=_rank)
+        else:
+            self.waiting.append(ticket)
+
+    def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
+        """Remove all other waiting jobs."""
+        self.waiting = deque(filter(is_kept, self.waiting))
+
+    def due_in(self, now: float) -> float | None:
+        """Return the seconds until the next batch is due, or None if that depends on something other than time."""
+        if not self.waiting:
+            return None
+        first_arrival = 0.0 if self.policy.eager else min(ticket.arrival for ticket in self.waiting)
+        return self.policy.due_in(
+            waiting=len(self.waiting), first_arrival=first_arrival, now=now, stage_free=self.is_free
+        )
+
+    def cut(self, now: float) -> list[Ticket[Item]]:
+        """Remove and return the jobs of the next batch, or none if no batch is due."""
+        if self.due_in(now) != 0.0:
+            return []
+        are_callers_near = now < self.urgent_at + _CALLERS_NEAR_S
+        most = self.policy.short_size(self.pace.mean_job_s) if are_callers_near else None
+        return self.policy.cut(self.waiting, _SIZE, most)
+
+
+@dataclass(eq=False)
+class UrgentLane(Lane[Item]):
+    """Batches the jobs of waiting callers, by the rules at the top of this module.
+
+    Attributes:
+        queues: each caller's jobs in order of arrival. The caller whose turn is next comes first.
+        timed_at: when a lone job last started, or the lane last had nothing to do.
+    """
+
+    queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
+    timed_at: float = -math.inf
+
+    def __iter__(self) -> Iterator[Ticket[Item]]:
+        return (ticket for queue in self.queues.values() for ticket in queue)
+
+    def put(self, ticket: Ticket[Item]) -> None:
+        """Add a waiting job."""
+        if not self.queues and not self.running:
+            self.timed_at = ticket.arrival
+        self.queues.setdefault(_queue_of(ticket), []).append(ticket)
+
+    def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
+        """Remove all other waiting jobs."""
+        self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
+
+    def cut(self, now: float) -> list[Ticket[Item]]:
+        """Remove and return the jobs of the next batch, or none if no batch should start yet."""
+        if not self.queues or not self.is_free:
+            return []
+        expired = [ticket for ticket in self if ticket.deadline < now]
+        chosen = self._choose(now)
+        if len(chosen) == 1 and not self.work_in_flight:
+            self.timed_at = now
+        # Expired jobs need no computation. They fill the room that the others leave.
+        tickets = self.policy.cut(deque(chosen + expired), _SIZE)
+        taken = set(tickets)
+        for ticket in filter(taken.__contains__, chosen):  # The caller has had a turn.
+            self.queues[_queue_of(ticket)] = self.queues.pop(_queue_of(ticket))
+        self.keep(lambda ticket: ticket not in taken)
+        return tickets
+
+    def _choose(self, now: float) -> list[Ticket[Item]]:
+        """Return the jobs that should be computed next, in the order of their turns."""
+        pace, computing = self.pace, [batch for batch in self.running if batch.work]
+        slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * pace.lone_s)
+        in_flight_s = sum(pace.fixed_s + batch.work * pace.each_s for batch in computing)
+        if len(computing) > 1 and in_flight_s > slice_s:
+            return []
+        size = self.policy.max_batch_size
+        if pace.fixed_s + size * pace.each_s > slice_s:
+            size = round((slice_s - pace.fixed_s) / pace.each_s)
+            if now > self.timed_at + max(_REMEASURE_S, _REMEASURE_SLICES * slice_s):
+                if computing:
+                    return []
+                size = 1
+        busy_s = max(0.0, max(pace.ended_at, computing[0].started) + in_flight_s - now) if computing else 0.0
+        forecast = _Forecast(pace, now, busy_s, self.policy.max_batch_size)
+        queues = [[ticket for ticket in queue if ticket.deadline >= now] for queue in self.queues.values()]
+        overloaded = {
+            _queue_of(ticket)
+            for position, ticket in enumerate(_in_turns(queues), start=1)
+            if forecast.needed_s(position) > forecast.left_s(ticket)
+        }
+        for queue in queues:
+            if queue and _queue_of(queue[0]) in overloaded:
+                queue.sort(key=_DEADLINE, reverse=True)
+        turns = list(_in_turns(queues))
+        chosen = forecast.in_time(turns, size, cautious_for=overloaded)
+        # A batch that deadlines have cut short must still be worth its fixed cost. A lone job would not reveal that.
+        if len(chosen) == min(size, len(turns)) or (len(chosen) > 1 and len(chosen) * pace.each_s >= pace.fixed_s):
+            return chosen
+        if computing:
+            return []
+        # An idle lane loses nothing by trying, and its estimates may be out of date.
+        return forecast.in_time(turns, size) or sorted(turns, key=_DEADLINE)[-1:]
+
+
+@dataclass(frozen=True, slots=True)
+class _Forecast:
+    """Predicts when jobs would be answered.
+
+    Attributes:
+        busy_s: the time until the running batches have ended.
+        batch_size: the size of a full batch.
+    """
+
+    pace: Pace
+    now: float
+    busy_s: float
+    batch_size: int
+
+    def needed_s(self, jobs: int) -> float:
+        """Return the time until so many more jobs have been computed."""
+        batches = math.ceil(jobs / self.batch_size)
+        return max(self.pace.lone_s, self.busy_s + batches * self.pace.fixed_s + jobs * self.pace.each_s)
+
+    def left_s(self, ticket: Ticket[Item]) -> float:
+        """Return the time within which a job must be computed."""
+        return ticket.deadline - self.now - _REPLY_S
+
+    def in_time(
+        self, turns: Iterable[Ticket[Item]], size: int, cautious_for: Container[Hashable] = ()
+    ) -> list[Ticket[Item]]:
+        """Return the first jobs, up to `size`, that would all be in time as one batch."""
+        chosen: list[Ticket[Item]] = []
+        allowed_s = math.inf  # The jobs of a batch are answered together, so the first deadline limits it.
+        for ticket in turns:
+            needed_s = self.needed_s(len(chosen) + 1)
+            if len(chosen) == size or needed_s > allowed_s:
+                break
+            left_s = self.left_s(ticket) / (_CAUTION if _queue_of(ticket) in cautious_for else 1.0)
+            if needed_s <= left_s:
+                chosen.append(ticket)
+                allowed_s = min(allowed_s, left_s)
+        return chosen
+
+
+def _rank(ticket: Ticket[Item]) -> float:
+    return ticket.arrival - _HEAD_START_S * ticket.urgent
+
+
+def _queue_of(ticket: Ticket[Item]) -> Hashable:
+    """Name a job's queue. Jobs without a deadline have their own, so that overload never changes their order."""
+    return ticket.caller, ticket.deadline == math.inf
+
+
+def _in_turns(queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
+    """Yield the first job of each queue, then the second of each, and so on."""
+    return (ticket for turn in zip_longest(*queues) for ticket in turn if ticket is not None)

@@ -16,9 +16,12 @@ from aiormq.abc import AbstractChannel as BareChannel
 from aiormq.abc import DeliveredMessage
 from yarl import URL
 
+from heimdall.amqp.confirms import Confirms, OnProgress
 from heimdall.amqp.connect import Nodes, connect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
+from heimdall.amqp.library_log import quiet_library
 from heimdall.amqp.replies import RawReply
+from heimdall.amqp.watched import JOBS_HEARTBEAT_S, WatchedConnection
 from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
 from heimdall.support.connection_advice import described
 from heimdall.support.tasks import keeping_cancellation
@@ -127,25 +130,33 @@ class JobChannel:
         self._opened_at = time.monotonic()
         self._confirmed = False  # Whether the broker has accepted a job.
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._watched = connection if isinstance(connection, WatchedConnection) else None
+        self._confirms = Confirms(self._watched.unsent_bytes if self._watched else int)
+        self._asking: BareChannel | None = None
+        self._questions: set[asyncio.Task[int | None]] = set()
         channel.close_callbacks.add(self._on_close)
 
-    async def publish(self, job: JobMessage, timeout: float) -> None:
+    async def publish(self, job: JobMessage, timeout: float, on_progress: OnProgress | None = None) -> None:
         """Publish a job, and wait until the broker confirms it.
+
+        Args:
+            timeout: seconds without progress after which the link is given up. See `heimdall.amqp.confirms`.
+            on_progress: called while a slow upload goes on.
 
         Raises:
             PublishRefused: the broker rejected the job. If the error is retriable, the job may still have been queued.
             LinkLost: the connection broke or timed out. The job may have been queued.
         """
         try:
-            with keeping_cancellation():
-                await self._bare.basic_publish(
-                    job.body,
-                    exchange=EXCHANGE,
-                    routing_key=self._routing_key,
-                    properties=job.properties(),
-                    mandatory=True,
-                    timeout=timeout,
-                )
+            async with self._confirms.awaited(len(job.body), timeout, on_progress):
+                with keeping_cancellation():
+                    await self._bare.basic_publish(
+                        job.body,
+                        exchange=EXCHANGE,
+                        routing_key=self._routing_key,
+                        properties=job.properties(),
+                        mandatory=True,
+                    )
         except PublishError:
             raise PublishRefused(
                 job.job_id,
@@ -179,6 +190,10 @@ class JobChannel:
 
     async def why_unconfirmed(self) -> str:
         """Return the likely reason why the broker has not confirmed a job."""
+        if slow := self._confirms.slow_link():
+            return slow
+        if self._watched is not None and self._watched.silent_s > JOBS_HEARTBEAT_S:
+            return f"the broker has been silent for {self._watched.silent_s - 1} s"
         try:
             async with asyncio.timeout(0):
                 await self._bare.connection.ready()  # It waits only while the broker blocks this connection.
@@ -188,26 +203,34 @@ class JobChannel:
 
     async def queue_length(self, name: str) -> int | None:
         """Return the number of messages in a queue, or None if the broker does not tell at once."""
+        with quiet_library():
+            question = asyncio.create_task(self._ask_length(name))
+        self._questions.add(question)
+        question.add_done_callback(self._questions.discard)
+        await asyncio.wait({question}, timeout=_ASKING_S)
+        return question.result() if question.done() and not question.cancelled() else None
+
+    async def _ask_length(self, name: str) -> int | None:
+        """Ask on a channel of its own, which a refusal closes.
+
+        Neither is a request cancelled, nor the channel closed. If a close is cancelled, or waits too long behind an
+        upload, the library closes the channel twice, and RabbitMQ then closes the whole connection.
+        """
         try:
-            with keeping_cancellation():
-                async with asyncio.timeout(_ASKING_S):
-                    channel = await self._bare.connection.channel(publisher_confirms=False)  # A refusal closes it.
-                    answer = await channel.queue_declare(name, passive=True)
-                    await channel.close()
-        except asyncio.CancelledError:
-            if was_cancelled():
-                raise
-            return None
+            if self._asking is None or self._asking.is_closed:
+                self._asking = await self._bare.connection.channel(publisher_confirms=False)
+            return (await self._asking.queue_declare(name, passive=True)).message_count
         except Exception as error:
             if why_lost(error) is None:
                 raise
             return None
-        return answer.message_count
 
     async def close(self) -> None:
         """Close the connection. This never raises or blocks for long, even if the connection is broken."""
         self._break("closed")
         await self._connection.close()
+        for question in self._questions:
+            question.cancel()
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
         self._break(described(reason) if reason else "the connection closed")

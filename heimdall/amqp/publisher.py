@@ -12,10 +12,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
-from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception, stop_after_delay
+from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception
 from tenacity import wait_random_exponential as backoff
 
 from heimdall.amqp.channel import JobChannel, LinkLost
+from heimdall.amqp.confirms import OnProgress
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
@@ -25,6 +26,7 @@ from heimdall.support.tasks import cancel_all
 logger = logging.getLogger(__name__)
 
 CONFIRM_TIMEOUT_S: Final = 30.0
+"""Seconds without progress after which a connection that owes a confirm is replaced."""
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 5.0
 _LOG_EVERY_S: Final = 10.0
@@ -40,7 +42,8 @@ class Sender:
 
     Args:
         outstanding: maximum number of unconfirmed jobs.
-        patience_s: seconds to keep retrying if the broker rejects a job or is unreachable.
+        patience_s: seconds to keep retrying if the broker rejects a job or is unreachable. The time that an
+            upload makes progress does not count.
     """
 
     def __init__(self, connection: Connection, *, outstanding: int, patience_s: float) -> None:
@@ -85,7 +88,7 @@ class Sender:
         Raises:
             BrokerUnreachable: no connection within `patience_s`, or the login was refused.
         """
-        await self._patiently(self._connection.open, "no connection")
+        await self._patiently(self._open, "no connection")
 
     async def send(self, job: JobMessage) -> None:
         """Publish one job, retrying until the broker confirms it.
@@ -97,9 +100,22 @@ class Sender:
         link = await self._patiently(partial(self._attempt, job), f"job {job.job_id} may not have been published")
         await self._connection.routing_check.after_confirm(link)
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[Value]], missed: str) -> Value:
-        """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`."""
+    async def _patiently(self, attempt: Callable[[OnProgress], Awaitable[Value]], missed: str) -> Value:
+        """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`.
+
+        No attempt is ended while it reports progress. Only the first one's progress renews the patience, so that a link
+        which always breaks in the middle of a job is not tried for ever.
+        """
         last: BaseException | None = None
+        loop = asyncio.get_running_loop()
+        retry_until = loop.time() + self._patience_s
+
+        def extend(progress_at: float) -> None:
+            nonlocal retry_until
+            if last is None:
+                retry_until = progress_at + self._patience_s
+            if not limit.expired():
+                limit.reschedule(progress_at + self._patience_s + _LAST_ERROR_S)
 
         def note(state: RetryCallState) -> None:
             nonlocal last
@@ -108,22 +124,25 @@ class Sender:
 
         retrying = AsyncRetrying(
             retry=retry_if_exception(_is_transient),
-            stop=stop_after_delay(self._patience_s),
+            stop=lambda _: loop.time() >= retry_until,
             wait=backoff(_FIRST_WAIT_S, _LONGEST_WAIT_S),
             after=note,
         )
         with suppress(RetryError, TimeoutError):
-            async with asyncio.timeout(self._patience_s + _LAST_ERROR_S):
-                return await retrying(attempt)
+            async with asyncio.timeout(self._patience_s + _LAST_ERROR_S) as limit:
+                return await retrying(attempt, extend)
         if isinstance(last, PublishRefused):
             raise last from None
         cause = last if isinstance(last, BrokerUnreachable) else f"{missed}: {last or 'the broker does not answer'}"
         raise BrokerUnreachable(f"{cause}; gave up after {self._patience_s:g} s") from last
 
-    async def _attempt(self, job: JobMessage) -> JobChannel:
+    async def _open(self, _: OnProgress) -> None:
+        await self._connection.open()
+
+    async def _attempt(self, job: JobMessage, on_progress: OnProgress) -> JobChannel:
         link = await self._connection.linked()
         await self._connection.routing_check.before_publishing(link)
-        await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s))
+        await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s), on_progress)
         return link
 
     async def _run(self, job: JobMessage, confirmed: Callable[[], None]) -> None:

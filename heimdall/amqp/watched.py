@@ -3,12 +3,16 @@
 A machine that loses its power or its network closes no socket. aiormq gives such a peer more than three heartbeat
 intervals, and then waits for unsent data to leave, which it never does. This module aborts the socket instead.
 
-It relies on two things that are not public interfaces: aio-pika passes `Connection.kwargs["transport_factory"]` on to
-aiormq, and aiormq passes an `ssl_context_provider` to that factory.
+aiormq's own watchdog is turned off, because it also drops a connection on which one upload takes several heartbeats.
+
+The module relies on three things that are not public interfaces: aio-pika passes
+`Connection.kwargs["transport_factory"]` on to aiormq, aiormq passes an `ssl_context_provider` to that factory, and it
+keeps its watchdog's limit in a private attribute.
 """
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -34,6 +38,8 @@ CLOSE_TIMEOUT_S: Final = 2.0
 _MISSED_HEARTBEATS: Final = 2
 _MIN_SILENCE_S: Final = _MISSED_HEARTBEATS * JOBS_HEARTBEAT_S
 _TICK_S: Final = 1.0
+_LIBRARY_LIMIT: Final = "_Connection__heartbeat_grace_timeout"
+_NEVER_S: Final = 86_400.0
 
 MakeReader = Callable[..., asyncio.StreamReader]
 
@@ -71,6 +77,17 @@ class WatchedConnection(aio_pika.Connection):
         heartbeat = self.url.query.get("heartbeat", "")
         if heartbeat.isdecimal() and int(heartbeat) > 0:
             self._stream.watch(max(_MIN_SILENCE_S, _MISSED_HEARTBEATS * int(heartbeat)))
+            assert self.transport is not None
+            setattr(self.transport.connection, _LIBRARY_LIMIT, _NEVER_S)
+
+    def unsent_bytes(self) -> int:
+        """Return the number of bytes that were written, but have not reached the peer."""
+        return self._stream.unsent_bytes()
+
+    @property
+    def silent_s(self) -> int:
+        """Whole seconds since the broker last sent anything."""
+        return self._stream.silent_s
 
     async def close(self, exc: ExceptionType | None = ConnectionClosed) -> None:
         """Close the connection within `CLOSE_TIMEOUT_S`, even if it is broken, silent or blocked. Never raises."""
@@ -103,6 +120,18 @@ def _cancel_later(closing: asyncio.Task[None]) -> None:
 
     if not closing.done():
         closing.get_loop().call_later(_TICK_S, cancel)
+
+
+def _bytes_in_kernel(transport: asyncio.Transport) -> int:
+    """Return the size of a socket's data that the peer has not acknowledged, or 0 if the system does not tell."""
+    if sys.platform == "linux":
+        import fcntl  # noqa: PLC0415 - not on Windows
+        import termios  # noqa: PLC0415 - not on Windows
+
+        with suppress(OSError, ValueError):
+            answer = fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4))
+            return int.from_bytes(answer, sys.byteorder)
+    return 0
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
@@ -143,6 +172,15 @@ class _Stream(TransportFactory):
             raise AMQPConnectionError(*error.args) from error
         self.writer = asyncio.StreamWriter(self._transport, self._protocol, self.reader, loop)
         return self.reader, self.writer
+
+    @property
+    def silent_s(self) -> int:
+        return self._protocol.silent_s
+
+    def unsent_bytes(self) -> int:
+        if self._transport is None or self._transport.is_closing():
+            return 0
+        return self._transport.get_write_buffer_size() + _bytes_in_kernel(self._transport)
 
     def watch(self, limit_s: int) -> None:
         """Abort the stream once nothing has arrived for `limit_s` seconds.

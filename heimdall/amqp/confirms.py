@@ -1,0 +1,114 @@
+"""Limit the wait for a publisher confirm by a lack of progress, and not by the time that has elapsed.
+
+On a thin link, a job waits behind the client's earlier jobs, and its own upload can take minutes. A job makes progress
+while the unsent data shrinks, and whenever the broker confirms an earlier job.
+"""
+
+import asyncio
+import itertools
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final
+
+_CHECK_S: Final = 1.0
+_CHECKS: Final = 4
+"""A wait is checked every `_CHECK_S` seconds, and at least so many times before its limit."""
+_SLOWEST_BYTES_PER_S: Final = 50_000
+"""The oldest unconfirmed job gets at least the time that it needs at this rate, which is 0.4 Mbit/s.
+
+A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way.
+"""
+_IDLE_BYTES: Final = 2048
+"""Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""
+_MOVING_S: Final = 5.0
+"""A link that has made progress within so many seconds is slow, and not silent."""
+
+OnProgress = Callable[[float], None]
+"""Receives the loop time up to which a job's wait is explained by its upload."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    """One job's wait.
+
+    Attributes:
+        unsent: the connection's unsent bytes at the last check. It is 0 once the job is known to be sent.
+    """
+
+    number: int
+    limit_s: float
+    timeout: asyncio.Timeout
+    on_progress: OnProgress | None
+    progress_at: float
+    unsent: int | None = None
+    timer: asyncio.TimerHandle | None = None
+
+
+class Confirms:
+    """Watches the unconfirmed jobs of one channel.
+
+    Args:
+        unsent_bytes: returns the number of bytes that were written to the connection, but have not reached its peer.
+    """
+
+    def __init__(self, unsent_bytes: Callable[[], int]) -> None:
+        self._unsent_bytes = unsent_bytes
+        self._loop = asyncio.get_running_loop()
+        self._numbers = itertools.count()
+        self._sizes: dict[int, int] = {}
+        """The sizes of the unconfirmed jobs by their numbers, oldest first."""
+        self._last_confirm = (-1, -math.inf)
+        """The number of the job that was confirmed last, and the time of that."""
+        self._moved_at = -math.inf
+
+    @asynccontextmanager
+    async def awaited(self, size: int, limit_s: float, on_progress: OnProgress | None = None) -> AsyncIterator[None]:
+        """Watch a block that publishes a job of `size` bytes, and ends with its confirm.
+
+        Raises:
+            TimeoutError: the job has made no progress for `limit_s` seconds.
+        """
+        async with asyncio.timeout(None) as timeout:
+            wait = _Wait(next(self._numbers), limit_s, timeout, on_progress, self._loop.time())
+            self._sizes[wait.number] = size
+            self._check_later(wait, limit_s)
+            try:
+                yield
+            finally:
+                del self._sizes[wait.number]
+                if wait.timer is not None:
+                    wait.timer.cancel()
+                    wait.timer = None  # It refers to the wait, and so to the task and its job.
+        self._last_confirm = wait.number, self._loop.time()
+
+    def slow_link(self) -> str | None:
+        """Describe the upload if it is still in progress. Return None if it has ended, or stands still."""
+        unsent = self._unsent_bytes()
+        if unsent <= _IDLE_BYTES or self._loop.time() > self._moved_at + _MOVING_S:
+            return None
+        return f"the link to the broker is slow, and at least {unsent / 1000:,.0f} kB are still waiting to be sent"
+
+    def _check_later(self, wait: _Wait, left_s: float) -> None:
+        wait.timer = self._loop.call_later(min(_CHECK_S, wait.limit_s / _CHECKS, left_s), self._check, wait)
+
+    def _check(self, wait: _Wait) -> None:
+        now, before = self._loop.time(), wait.progress_at
+        if wait.unsent != 0:
+            unsent = self._unsent_bytes()
+            if wait.unsent is not None and unsent < wait.unsent:
+                wait.progress_at = self._moved_at = now
+            wait.unsent = unsent if unsent > _IDLE_BYTES else 0
+        number, confirmed_at = self._last_confirm
+        if number < wait.number and confirmed_at > wait.progress_at:
+            wait.progress_at = confirmed_at
+            self._moved_at = max(self._moved_at, confirmed_at)
+        hidden_s = max(0.0, next(iter(self._sizes.values())) / _SLOWEST_BYTES_PER_S - wait.limit_s)
+        if wait.on_progress is not None and (hidden_s or wait.progress_at > before):
+            wait.on_progress(wait.progress_at + hidden_s)
+        left_s = wait.progress_at + hidden_s + wait.limit_s - now
+        if left_s > 0:
+            self._check_later(wait, left_s)
+        else:
+            wait.timeout.reschedule(now)

@@ -61,7 +61,8 @@ class JobOptions(CommonOptions, total=False):
         job_id: 1 to 128 characters of `[A-Za-z0-9._-]`. Default: the `Transmission`'s id, or a new id. Sending the same
             capture with the same id again returns the stored outcome.
         timeout: seconds to wait for the reply, including retries and reconnections. Default: 10. None is no limit.
-        attempt_timeout: seconds without a reply after which the job is republished. Default: 0.6 times `timeout`.
+        attempt_timeout: seconds without a reply after which the job is republished. Default: 0.6 times `timeout`,
+            unless many replies come too late, which shows that the workers are overloaded.
             Without a timeout, it starts at 60 and doubles. Duplicates are answered from the store, without a second
             inference.
         expire: whether the worker may skip the job once the timeout has passed. Default: true.

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 import random
+import time
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
+from heimdall.amqp.retry_budget import RetryBudget
 from heimdall.errors import BrokerUnreachable, LocalizationTimeout, PublishRefused
 from heimdall.wire.job import ROUTING_KEY, UNROUTED
 
@@ -23,6 +25,8 @@ _UNLIMITED_ATTEMPT_S: Final = 60.0
 
 The wait doubles each time, so that few copies pile up in the queue while no worker runs.
 """
+_ASK_AGAIN: Final = 0.1
+"""Fraction of an attempt's time after which a job that the retry budget has held back asks again."""
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
 _REFUSALS: Final = 5
@@ -32,10 +36,13 @@ A single nack does not prove this. If a job is also routed to a second queue tha
 even though the job queue accepted it. The number is small enough to keep the pauses between retries below a second.
 """
 _MIN_CONFIRM_S: Final = 5.0
-"""Minimum time to wait for a publisher confirm, in seconds.
+"""Minimum time to wait for a publisher confirm after the last progress, in seconds.
 
 Giving up early would disturb other jobs, because a confirm timeout closes the shared channel.
 """
+_OVERLOADED: Final = (
+    "other jobs are answered late too, so the workers seem to be overloaded. Check with `heimdall top`, and add workers"
+)
 
 
 class _NoReplyYet(Exception):
@@ -50,6 +57,8 @@ class _Call:
     attempt_timeout: float
     backoff: float = 1.0
     """Factor by which `attempt_timeout` grows after each attempt without a reply."""
+    is_budgeted: bool = True
+    """Whether its repeats need the retry budget. Those that the caller has asked for with `attempt_timeout` do not."""
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     publishes: int = 0
     refusals: list[PublishRefused] = field(default_factory=list)
@@ -71,10 +80,12 @@ class RpcClient:
 
     def __init__(self) -> None:
         self._waiting: dict[str, _Call] = {}
+        self._budget = RetryBudget(time.monotonic())
 
     def on_reply(self, correlation_id: str, reply: RawReply) -> None:
         """Deliver a reply to the call that is waiting for it. Late replies are ignored."""
         call = self._waiting.get(correlation_id)
+        self._budget.note_reply(time.monotonic(), is_late=call is None or call.reply.done())
         if call is None:
             logger.debug("late reply ignored: correlation id %s", correlation_id)
         elif not call.reply.done():
@@ -97,7 +108,7 @@ class RpcClient:
             BrokerUnreachable: the connection was lost and not restored.
         """
         if attempt_timeout or math.isfinite(timeout):
-            call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout)
+            call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout, is_budgeted=not attempt_timeout)
         else:
             call = _Call(job, _UNLIMITED_ATTEMPT_S, backoff=2)
         self._waiting[job.correlation_id] = call
@@ -148,7 +159,12 @@ class RpcClient:
         if is_unanswered:
             await connection.routing_check.after_confirm(link)
         either: set[asyncio.Future[Any]] = {call.reply, link.lost}
-        await asyncio.wait(either, timeout=call.attempt_timeout, return_when=asyncio.FIRST_COMPLETED)
+        wait_s = call.attempt_timeout
+        while True:
+            ended, _ = await asyncio.wait(either, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            if ended or not call.is_budgeted or self._budget.take(time.monotonic()):
+                break
+            call.trouble, wait_s = _OVERLOADED, _ASK_AGAIN * call.attempt_timeout
         if call.reply.done():
             return call.reply.result()
         if link.lost.done():

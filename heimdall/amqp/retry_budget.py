@@ -1,0 +1,39 @@
+"""Limit how many unanswered jobs a client sends again.
+
+A repeat rescues a job whose reply was lost, or whose worker has frozen. Under overload it only adds to the load. The
+two cases differ in what follows: overloaded workers answer every job in the end, but too late.
+"""
+
+from typing import Final
+
+_CAPACITY: Final = 128.0
+"""Repeats that may be made at once. A frozen worker holds at most so many jobs, with the default prefetch count."""
+_LATE_REPLY: Final = 8.0
+"""Repeats that a late reply takes from the budget, so that 16 of them use it up."""
+_PER_ANSWER: Final = 0.1
+_PER_SECOND: Final = 1.0
+"""What the budget regains with each answer in time, and with each second."""
+
+
+class RetryBudget:
+    """A token bucket. All times are seconds on one monotonic clock."""
+
+    def __init__(self, now: float) -> None:
+        self._tokens, self._at = _CAPACITY, now
+
+    def take(self, now: float) -> bool:
+        """Return whether a job may be sent again. If so, that repeat is counted."""
+        self._add(0.0, now)
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True
+
+    def note_reply(self, now: float, *, is_late: bool) -> None:
+        """Count a reply. It is late if its call has timed out, or has been answered already."""
+        self._add(-_LATE_REPLY if is_late else _PER_ANSWER, now)
+
+    def _add(self, tokens: float, now: float) -> None:
+        # The debt bridges the time to the next late reply.
+        saved = min(_CAPACITY, self._tokens + _PER_SECOND * (now - self._at))
+        self._tokens, self._at = max(-_LATE_REPLY, min(_CAPACITY, saved + tokens)), now

@@ -26,6 +26,7 @@ from heimdall.steps.prepare import job_of
 from heimdall.text.quantities import parse_within
 from heimdall.transmission import Job, frame_of_job
 from heimdall.wire.job import (
+    CALLER_HEADER,
     JSON_CONTENT_TYPE,
     MAX_JSON_BODY_BYTES,
     MAX_SIGMF_HEADER_BYTES,
@@ -204,7 +205,14 @@ class Submission:
             "within": self._within(),
         }
         stated: dict[str, Any] = trace | from_query | headers
+        stated[CALLER_HEADER] = self._caller_key()
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **stated)
+
+    def _caller_key(self) -> str:
+        """Return a short key for the token, or for the address of a client without one. It reveals neither."""
+        client = self.request.client
+        name = client.host if self.caller.anonymous and client else self.caller.name
+        return f"{hash(name) & 0xFFFFFFFF:08x}"
 
     def _frame(self) -> LocalFrame | None:
         return frame_of_job(self.upload.transmission.job) if self.upload else None

@@ -46,6 +46,8 @@ LENIENT_HEADERS: Final = ("frame", "within")
 
 Earlier releases ignored these names, so existing publishers may use them for something else.
 """
+CALLER_HEADER: Final = "heimdall-caller"
+"""Tells apart the callers that share one reply address, such as those of a gateway. Under load, they take turns."""
 MAX_SIGMF_HEADER_BYTES: Final = 64 * 1024
 MAX_JSON_BODY_BYTES: Final = 1024 * 1024
 MAX_SESSION_ID: Final = 128

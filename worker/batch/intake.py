@@ -122,8 +122,7 @@ class Intake:
 
 
 def ticket_of(delivery: Delivery) -> Ticket[Delivery]:
-    """Describe a job for the scheduler. Each connection of a client has its own reply address, so it is one caller."""
+    """Describe a job for the scheduler."""
     now, deadline_ms = time.monotonic(), delivery.headers.deadline_ms
     deadline = math.inf if deadline_ms is None else now + deadline_ms / 1000 - time.time() + _SURELY_EXPIRED_S
-    caller = delivery.reply_to or delivery.publisher
-    return Ticket(delivery, now, delivery.weight_bytes, delivery.urgent, delivery.suspect, caller, deadline)
+    return Ticket(delivery, now, delivery.weight_bytes, delivery.urgent, delivery.suspect, delivery.caller, deadline)

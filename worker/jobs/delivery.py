@@ -13,6 +13,7 @@ from heimdall.jobs.records import record
 from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import (
+    CALLER_HEADER,
     JOB_HEADERS,
     JOB_ID,
     JSON_CONTENT_TYPE,
@@ -115,6 +116,12 @@ class Delivery:
     def publisher(self) -> str | None:
         """The publishing user, validated by the broker; None if the message names none."""
         return self.message.user_id
+
+    @property
+    def caller(self) -> tuple[str | None, str | bytes | None]:
+        """Who waits for the job. Each connection of a client has its own reply address, which a header may divide."""
+        name = self.message.headers.get(CALLER_HEADER)
+        return self.reply_to or self.publisher, name if isinstance(name, str | bytes) else None
 
     @property
     def sigmf(self) -> str | bytes | None:

@@ -20,8 +20,8 @@ except ImportError:  # It has no wheel for every platform and Python, and must n
 
 _IQ: Final = re.compile(rb'"(iq_data|iq_samples)"\s*:\s*\[')
 _NOT_STRUCTURE: Final = b"0123456789+-.eE \t\r\n"
-_ROW: Final = re.compile(rb"\[[p,]+\]")
-_INTEGER_MINUS_ZERO: Final = re.compile(rb"-0[\s,\]]")
+_PAIR: Final = b"[,]"
+_AFTER_NUMBER: Final = np.frombuffer(b" \t\r\n,]", np.uint8)
 _EXACT_INTEGERS: Final = 2.0**53
 _TOKEN: Final = secrets.randbits(62)
 """A number that stands in for the IQ while the rest of a document is parsed. No publisher can know it."""
@@ -67,35 +67,50 @@ def read_json_iq(body: bytes) -> JsonIq | None:
 def _shapes(text: bytes, *, is_batch: bool) -> list[tuple[int, int]]:
     """Return the shape of each transmission, judging only by brackets and commas.
 
-    Each pair becomes `p`, and each row of pairs its length. What remains is a little JSON document of lengths.
-
     Raises:
         ValueError: the arrays are not rectangular, or hold something other than pairs.
     """
     structure = text.translate(None, _NOT_STRUCTURE)
-    if structure.translate(None, b"[],"):
-        raise ValueError("not only numbers")
-    lengths = orjson.loads(_ROW.sub(_length_of, structure.replace(b"[,]", b"p")))
-    shapes = []
-    for item in lengths if is_batch else [lengths]:
-        rows = item if isinstance(item, list) else [item]
-        if not rows or not isinstance(rows[0], int) or rows.count(rows[0]) != len(rows):
-            raise ValueError("not rectangular")
-        shapes.append((len(rows), rows[0]))
-    if not shapes:
-        raise ValueError("empty")
+    shapes, items, at = [], [], int(is_batch)
+    while at < len(structure):
+        shape, item = _implied_item(structure, at)
+        shapes.append(shape)
+        items.append(item)
+        at += len(item) + 1
+    if not items or structure != (_array(items) if is_batch else items[0]):
+        raise ValueError("not rectangular arrays of pairs")
     return shapes
 
 
-def _length_of(row: re.Match[bytes]) -> bytes:
-    pairs = row[0].count(b"p")
-    if len(row[0]) != 2 * pairs + 1:
-        raise ValueError("a number beside the pairs")
-    return b"%d" % pairs
+def _implied_item(structure: bytes, at: int) -> tuple[tuple[int, int], bytes]:
+    """Guess a transmission's shape from where its first row and its last row end.
+
+    Returns:
+        The shape, and the brackets and commas that a transmission of this shape has.
+    """
+    has_rows = structure.startswith(b"[[[", at)
+    row_at = at + has_rows
+    pairs = (structure.index(b"]]", row_at) + 1 - row_at) // (len(_PAIR) + 1)
+    row = b"[" + (_PAIR + b",") * (pairs - 1) + _PAIR + b"]"
+    if not has_rows:
+        return (1, pairs), row
+    rows = (structure.index(b"]]]", at) + 2 - at) // (len(row) + 1)
+    return (rows, pairs), _array([row] * rows)
+
+
+def _array(items: list[bytes]) -> bytes:
+    return b"[" + b",".join(items) + b"]"
 
 
 def _is_read_alike(text: bytes, numbers: NDArray[np.float64]) -> bool:
     """Return whether every parser gives these values. They differ on huge integers, and on the sign of `-0`."""
     if not np.abs(numbers).max() < _EXACT_INTEGERS:
         return False
-    return bool(numbers.all()) or not _INTEGER_MINUS_ZERO.search(text)
+    return bool(numbers.all()) or not _has_integer_minus_zero(text)
+
+
+def _has_integer_minus_zero(text: bytes) -> bool:
+    """Return whether the text has a `-0` that ends a number. A regular expression takes four times as long."""
+    chars = np.frombuffer(text, np.uint8)
+    is_candidate = (chars[:-2] == ord("-")) & (chars[1:-1] == ord("0")) & (chars[2:] != ord("."))
+    return bool(np.isin(chars[2:][is_candidate], _AFTER_NUMBER).any())

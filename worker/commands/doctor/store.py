@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
@@ -16,6 +17,7 @@ from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, redis_address
 from worker.commands.doctor.host import older
+from worker.commands.doctor.round_trip import examine_round_trip
 from worker.config import Settings
 from worker.factory import build_store
 from worker.store import cache, evidence, fleet, shares
@@ -35,6 +37,8 @@ _RESTORES_FREELY: Final = "8.6"
 
 Earlier versions, and Valkey, replay the file's transactions with the permissions of that user.
 """
+_ROUND_TRIPS: Final = 3
+"""A job waits for Redis to look up its outcome, to look in the cache, and to store its outcome."""
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
 _BYTES_PER_JOB: Final = 12_000
@@ -59,6 +63,7 @@ async def examine_store(settings: Settings) -> Findings:
             yield await _failed_ping(error, store.explain(error), settings)
             yield STORE.skipped("the worker's commands", "no connection")
             return
+        yield await examine_round_trip(STORE, partial(store.commands.execute, "PING"), per_job=_ROUND_TRIPS)
         async for finding in _url(store, settings):
             yield finding
         calls = await _calls(store)

@@ -1,0 +1,32 @@
+"""Measure the round trip to a server, and judge it against the promised latency."""
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from heimdall.doctor.finding import Finding, Part
+
+_REQUESTS: Final = 3
+_AVAILABLE_S: Final = 0.4
+"""What round trips may take of the promised 500 ms. The rest is for computing the job."""
+
+
+async def examine_round_trip(part: Part, request: Callable[[], Awaitable[object]], *, per_job: int) -> Finding:
+    """Time a request that the server answers at once. The fastest of a few counts, since any one may be held up.
+
+    Args:
+        per_job: the number of round trips to this server that lie between a job's publication and its reply.
+    """
+    times_s = []
+    for _ in range(_REQUESTS):
+        started = time.perf_counter()
+        await request()
+        times_s.append(time.perf_counter() - started)
+    round_trip_s = min(times_s)
+    found = f"{1000 * round_trip_s:.1f} ms"
+    if per_job * round_trip_s <= _AVAILABLE_S:
+        return part.well("round trip", found)
+    found += (
+        f", which adds {1000 * per_job * round_trip_s:.0f} ms to every job, so replies can hardly come within 500 ms"
+    )
+    return part.note("round trip", found, "run the workers closer to this server, or check the server's load")

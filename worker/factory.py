@@ -92,6 +92,7 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     metrics: Metrics,
     performance: Performance,
     under_load: Callable[[], bool],
+    callers_wait: Callable[[], bool] = bool,
 ) -> Feedback:
     """Build the component that learns about versions and receivers from answered jobs, and saves such jobs."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
@@ -100,7 +101,8 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     agreement = Agreement(models, evidence, metrics, performance, limits, under_load, accuracy.favours, fail)
     keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
     keeper = Keeper(keep, metrics) if settings.keep_to else None
-    return Feedback(settings.truth_users, accuracy, agreement, ReceiverHealth(metrics), keeper)
+    receivers = ReceiverHealth(metrics, callers_wait=callers_wait)
+    return Feedback(settings.truth_users, accuracy, agreement, receivers, keeper)
 
 
 def build_swapper(

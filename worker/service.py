@@ -37,6 +37,7 @@ from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Rea
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
 from worker.operate.pages import FIGURES, SNAPSHOT, ServedModelPages, SharedPages
+from worker.operate.peers import Peers
 from worker.operate.relay import RollbackRelay
 from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
@@ -91,7 +92,14 @@ class Service:
         self._quotas = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._quotas, metrics, self._performance)
         self._feedback = build_feedback(
-            settings, self._models, self._store, self._monitor, metrics, self._performance, self._is_under_load
+            settings,
+            self._models,
+            self._store,
+            self._monitor,
+            metrics,
+            self._performance,
+            self._is_under_load,
+            self._callers_wait,
         )
         self._pipeline = build_pipeline(
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
@@ -106,6 +114,7 @@ class Service:
             listen=lambda session, channel: self._control.listen(session, channel),  # noqa: PLW0108 - created below
             prefetch_count=settings.prefetch_count,
         )
+        self._peers = Peers(FleetBoard(self._store.commands, f"queue:{settings.queue}"), self._broker)
         self._operations = Operations(
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )
@@ -118,6 +127,7 @@ class Service:
             self._performance,
             self._feedback.receivers.figures,
             partial(agree_on_marker, self._store.commands),
+            self._peers.slowness,
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
@@ -190,7 +200,9 @@ class Service:
             self._intake.run(),
             self._feedback.accuracy.run(),
             self._feedback.agreement.run(),
+            self._feedback.receivers.sampler.run(),
             self._broker.run(),
+            self._peers.run(),
         ]
 
     @staticmethod
@@ -259,6 +271,9 @@ class Service:
     def _is_under_load(self) -> bool:
         return self._intake.waiting > 0
 
+    def _callers_wait(self) -> bool:
+        return self._intake.has_callers
+
     def _can_progress(self) -> bool:
         """Return whether the worker has jobs in progress and everything that it needs to finish them."""
         return self._readiness.can_compute and self._broker.connected and self._broker.held > 0
@@ -287,6 +302,7 @@ class Service:
         metrics.up_active.set_function(lambda: self._broker.held)
         metrics.up_loaded.set_function(lambda: float("model" not in self._readiness.flow.reasons))
         metrics.stalled.set_function(lambda: float(self._stalled_s() > 0))
+        metrics.aside.set_function(lambda: float(self._peers.slowness() is not None))
         metrics.unconfirmed.set_function(lambda: self._outbox.unconfirmed)
         metrics.consuming.set_function(lambda: float(self._operations.consuming))
 

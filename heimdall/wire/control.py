@@ -196,6 +196,23 @@ class ReceiverFigures(BaseModel):
     )
 
 
+class Slowness(BaseModel):
+    """Why a worker stands aside, so that it gets only the jobs that the others have no room for."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    delay_s: float = Field(description="Median time that its recent jobs took from RabbitMQ to their reply, seconds.")
+    link_s: float = Field(description="The part of `delay_s` that the jobs spent on the link from RabbitMQ.")
+    others_s: float = Field(description="The median of `delay_s` over the other workers of its queue.")
+
+    def __str__(self) -> str:
+        link = f" ({self.link_s:.2f} s of that on the link from RabbitMQ)" if 2 * self.link_s > self.delay_s else ""
+        return (
+            f"it is slow, and gets only the jobs that the other workers have no room for. Its jobs take "
+            f"{self.delay_s:.2f} s{link}, and theirs {self.others_s:.2f} s"
+        )
+
+
 class CommandReply(BaseModel):
     """A worker's reply to a command."""
 
@@ -225,6 +242,7 @@ class CommandReply(BaseModel):
     rollbacks: list[Rollback] = Field(
         default_factory=list, description="Versions that have an alias, but were rolled back."
     )
+    slow: Slowness | None = Field(None, description="Present while the worker is much slower than the others.")
     figures: dict[str, VersionFigures] | None = Field(
         None,
         description=(

@@ -6,7 +6,8 @@ finds any outcome that it has already computed in Redis.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
@@ -15,10 +16,12 @@ import aiormq.abc
 import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
+from pamqp.common import FieldTable
 
 from heimdall.amqp.connect import was_cancelled
 from heimdall.support.tasks import first_of
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
+from worker.amqp.delays import DelayMeter, LinkProbe
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
@@ -33,6 +36,8 @@ from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 
+_ASIDE: Final[FieldTable] = {"x-priority": -1}
+"""The arguments of a consumer that gets a job only when all consumers of the default priority are full."""
 _NO_REASON: Final = "INTERNAL_ERROR"
 """The whole text with which the broker closes a connection if a channel crashes, as it does on a message that it cannot
 convert. Other errors of the code 541, such as a timeout within the cluster, come with an explanation."""
@@ -74,6 +79,11 @@ class AmqpSession:
         self._reply_nodes = reply_nodes
         self._confirm_timeout = confirm_timeout
         self._ledger = AckLedger()
+        self.delays = DelayMeter()
+        self.link_probe: LinkProbe
+        self._stands_aside = False
+        self._priority_changed = asyncio.Event()
+        self._is_changing_priority = False
         self._nothing_held = asyncio.Event()
         self._nothing_held.set()
         # The connection only holds weak references to its channels.
@@ -98,6 +108,7 @@ class AmqpSession:
             await prove_may_publish(self.publisher, route, STEP_TIMEOUT_S)
         self._out = await self._channel(self.publisher)
         self._jobs = await self._channel(self.consumer, publisher_confirms=False)
+        self.link_probe = LinkProbe(await self._channel(self.consumer, publisher_confirms=False))
         self._topology = topology
         self._prefetch_count = prefetch_count
         self._inbox = await self._jobs.get_underlay_channel()
@@ -119,6 +130,7 @@ class AmqpSession:
             message = read_delivery_frames(method, header, body)
             self.delivered += 1
             self._ledger.deliver(message.delivery_tag)
+            self.delays.arrived(message.delivery_tag, self.consumer.reader.began_at, time.monotonic())
             self._nothing_held.clear()
             take(message)
 
@@ -126,30 +138,66 @@ class AmqpSession:
         self._one_by_one = one_by_one
         self._note_settled(0)
         while True:
+            if self._is_changing_priority:
+                await first_of(self._nothing_held.wait(), flow.wait(open_=False))
+                self._is_changing_priority = flow.open
             await self._nothing_held.wait()
             await flow.wait(open_=True)
             self.idle.clear()  # Before any request: a drain that begins now must wait for what will be delivered.
             full = self._full_prefetch.is_set()
             await self._jobs.set_qos(prefetch_count=self._prefetch_count if full else 1, timeout=STEP_TIMEOUT_S)
-            consumer = await self._inbox.basic_consume(self._topology.queue, _intercepted, timeout=STEP_TIMEOUT_S)
+            self._priority_changed.clear()
+            consumer = await self._inbox.basic_consume(
+                self._topology.queue,
+                _intercepted,
+                arguments=_ASIDE if self._stands_aside else None,
+                timeout=STEP_TIMEOUT_S,
+            )
             assert consumer.consumer_tag is not None
             self._is_consumer_confirmed = True
             log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
             await self._until_consumer_changes(flow)
-            await self._inbox.basic_cancel(consumer.consumer_tag, timeout=STEP_TIMEOUT_S)
+            await self._behind_deliveries(self._inbox.basic_cancel(consumer.consumer_tag))
             self._is_consumer_confirmed = False
+            self._is_changing_priority = flow.open and self._priority_changed.is_set()
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)
 
     @property
     def is_consuming(self) -> bool:
-        """Whether the broker has confirmed the consumer, and it has not been cancelled or lost since."""
-        return self._is_consumer_confirmed and not self.lost.is_set()
+        """Whether the broker has confirmed the consumer, and it has not been cancelled or lost since.
+
+        A consumer that is only being replaced by one of another priority counts too.
+        """
+        return (self._is_consumer_confirmed or self._is_changing_priority) and not self.lost.is_set()
+
+    def stand_aside(self, *, aside: bool) -> None:
+        """Choose whether to get only the jobs that no other consumer has room for."""
+        if aside != self._stands_aside:
+            self._stands_aside = aside
+            self._priority_changed.set()
 
     async def _until_consumer_changes(self, flow: Flow) -> None:
-        """Wait until the consumer must either stop or switch to the full prefetch count."""
+        """Wait until the consumer must stop, change its priority, or switch to the full prefetch count."""
         full = () if self._full_prefetch.is_set() else (self._full_prefetch.wait(),)
-        await first_of(flow.wait(open_=False), *full)
+        await first_of(flow.wait(open_=False), self._priority_changed.wait(), *full)
+
+    async def _behind_deliveries(self, request: Awaitable[object]) -> None:
+        """Wait for the broker's answer, which on a thin link follows all the jobs that are already on their way.
+
+        Raises:
+            TimeoutError: for `STEP_TIMEOUT_S`, neither the answer nor any part of a job has arrived.
+        """
+        answer, received = asyncio.ensure_future(request), -1
+        try:
+            while not answer.done():
+                if received == self.consumer.reader.body_bytes:
+                    raise TimeoutError
+                received = self.consumer.reader.body_bytes
+                await asyncio.wait({answer}, timeout=STEP_TIMEOUT_S)
+            answer.result()
+        finally:
+            answer.cancel()
 
     def _note_settled(self, count: int) -> None:
         self.settled += count
@@ -267,6 +315,7 @@ class AmqpSession:
         Does nothing if the session is lost: the broker redelivers the messages.
         """
         finished, held = {message.delivery_tag for message in messages}, self.held
+        self.delays.left(finished, time.monotonic())
         self._settle([ack_frame(self._inbox.number, tag, multiple) for tag, multiple in self._ledger.finish(finished)])
         if not self.lost.is_set():
             self._note_settled(held - self.held)
@@ -278,6 +327,7 @@ class AmqpSession:
             Number of released messages.
         """
         unsettled = [message.delivery_tag for message in messages if self._ledger.drop(message.delivery_tag)]
+        self.delays.forget(unsettled)
         self._settle([requeue_frame(self._inbox.number, tag) for tag in unsettled])
         return len(unsettled)
 

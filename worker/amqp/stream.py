@@ -14,6 +14,7 @@ that needs checking when the libraries are upgraded:
 
 import asyncio
 import struct
+import time
 from collections.abc import Callable, Collection
 from typing import Any, Final, cast
 
@@ -71,6 +72,10 @@ class FrameReader(asyncio.StreamReader):
         """Number of bytes of the current message body that have yet to arrive."""
         self._pieces: list[memoryview] = []
         self._heartbeat_at = 0.0
+        self.began_at = 0.0
+        """Monotonic time at which the latest message began to arrive."""
+        self.body_bytes = 0
+        """Number of bytes of message bodies that have arrived."""
         self._opening = b""
         """The last bytes of the connection handshake, kept to find the broker's reason if it rejects the connection."""
 
@@ -160,7 +165,7 @@ class FrameReader(asyncio.StreamReader):
             if self._method:
                 raise InvalidFrameError("a method frame interrupts the content of a message")
             if payload[:ID_BYTES] in _WITH_CONTENT:
-                self._method, self._header = payload, b""
+                self._method, self._header, self.began_at = payload, b"", time.monotonic()
             else:
                 self._dispatch(payload, b"", b"")
             return
@@ -179,6 +184,7 @@ class FrameReader(asyncio.StreamReader):
     def _body(self, piece: memoryview) -> int:
         """Store a part of a body frame. Returns its length."""
         self._body_frame -= len(piece)
+        self.body_bytes += len(piece)
         if self._body_frame:
             self._pieces.append(piece)
         else:

@@ -43,7 +43,7 @@ class Feedback:
 
     def offer(self, answers: Sequence[Answer]) -> None:
         """Queue finished jobs for scoring, comparing and saving, without blocking."""
-        self.receivers.offer(answers)
+        self.receivers.sampler.offer(answers)
         rollout = self.accuracy.models.current
         if rollout is not None and (rollout.canary or rollout.shadow):
             self.agreement.offer([answer.computed for answer in answers if answer.computed is not None], rollout)

@@ -1,10 +1,9 @@
 """Follow each receiver's health on a sample of the located jobs, and report one that departs from its own past."""
 
 import math
-import random
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,9 +17,10 @@ from heimdall.locating.fixes import LocatedSample
 from heimdall.wire.control import ReceiverFigures
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
-from worker.batch.answers import Answer, ComputedJob
+from worker.batch.answers import ComputedJob
 from worker.feedback.departures import Figure, History, judge_block
 from worker.feedback.readings import Places, Reading, Scene, scene_of
+from worker.feedback.sampling import Sampler
 from worker.feedback.sites import Site, Sites
 from worker.telemetry.metrics import Metrics
 
@@ -30,14 +30,6 @@ MAX_RECEIVERS: Final = 128
 """Number of receivers that a process follows. Their names come from publishers, and each one adds 11 series."""
 BLOCK_JOBS: Final = 30
 """Number of sampled jobs after which the receivers are judged. They show a change of the level by 10 dB."""
-TIME_SHARE: Final = 0.01
-_SAVED_S: Final = 0.3
-"""Measuring may take 1 % of the time, of which up to 0.3 s is saved up.
-
-The share of the jobs that are measured is the share of the savings that is left, so a burst is sampled to its end.
-"""
-_BACKLOG_BATCH: Final = 24
-"""A batch of this many jobs shows that others wait. At most one of them is measured, whatever time is saved up."""
 _RECENT: Final = 2 * BLOCK_JOBS
 """Number of readings behind the figures that are shown."""
 _FORGOTTEN_S: Final = 24 * 3600.0
@@ -122,36 +114,23 @@ def _describe(kind: str, amount: float) -> str:
 
 
 class ReceiverHealth:
-    """Measures receivers in answered jobs, on the event loop but within a small share of its time.
+    """Measures receivers in the answered jobs that `sampler` chooses.
 
     Args:
         clock: monotonic seconds.
+        callers_wait: returns whether the worker holds urgent jobs.
     """
 
-    def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, metrics: Metrics, clock: Callable[[], float] = time.monotonic, callers_wait: Callable[[], bool] = bool
+    ) -> None:
         self._metrics = metrics
         self._clock = clock
         self._receivers: dict[Site, _Receiver] = {}
         self._sites = Sites()
         self._places = Places()
         self._jobs = 0
-        self._saved_s, self._saved_at = _SAVED_S, clock()
-        self._due = 0.0
-        """The number of jobs that are to be measured next, with its fraction."""
-
-    def offer(self, answers: Sequence[Answer]) -> None:
-        """Measure the receivers in as many of these jobs as the time allows."""
-        now = self._clock()
-        self._saved_s, self._saved_at = min(_SAVED_S, self._saved_s + TIME_SHARE * (now - self._saved_at)), now
-        eligible = 1 if len(answers) >= _BACKLOG_BATCH else len(answers)
-        count, self._due = divmod(self._due + eligible * max(0.0, self._saved_s) / _SAVED_S, 1)
-        if not count:
-            return
-        started = time.thread_time()
-        for answer in random.sample(answers, int(count)):
-            if answer.computed is not None:
-                self._measure(answer.computed)
-        self._saved_s -= time.thread_time() - started
+        self.sampler = Sampler(self._measure, callers_wait, clock)
 
     def figures(self) -> dict[str, ReceiverFigures]:
         """Return each receiver's recent figures and its faults."""

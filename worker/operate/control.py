@@ -29,6 +29,7 @@ from heimdall.wire.control import (
     Reload,
     Resume,
     ServedVersion,
+    Slowness,
 )
 from heimdall.wire.validation import explain
 from worker.amqp.connect import STEP_TIMEOUT_S
@@ -90,6 +91,7 @@ class Control:
         models: the model versions that serve.
         receivers: returns the health of each receiver.
         redis_marker: returns the value by which workers that share a Redis database are recognised, for a command id.
+        slowness: returns why the worker stands aside, if it does.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -102,6 +104,7 @@ class Control:
         performance: Performance,
         receivers: Callable[[], dict[str, ReceiverFigures]] = dict,
         redis_marker: Callable[[str], Awaitable[str | None]] = _no_marker,
+        slowness: Callable[[], Slowness | None] = lambda: None,
     ) -> None:
         self._identity = identity
         self._process = token_hex(4)
@@ -112,6 +115,7 @@ class Control:
         self._performance = performance
         self._receivers = receivers
         self._redis_marker = redis_marker
+        self._slowness = slowness
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -247,5 +251,6 @@ class Control:
             state=self._operations.state(),
             named=self._operations.named(),
             rollbacks=self._operations.rollbacks(),
+            slow=self._slowness(),
             serving=[ServedVersion(**version.reference()) for version in (rollout.versions if rollout else ())],
         )

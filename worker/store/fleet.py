@@ -1,4 +1,4 @@
-"""Short-lived Redis keys through which the workers of one model exchange statistics and rollback notices."""
+"""Short-lived Redis keys through which the workers of one model or queue exchange statistics and rollback notices."""
 
 from collections.abc import Sequence
 from secrets import token_hex
@@ -23,9 +23,9 @@ NOTICE_TTL_S: Final = 5
 class FleetBoard:
     """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller."""
 
-    def __init__(self, commands: RedisClient, model_name: str) -> None:
+    def __init__(self, commands: RedisClient, group: str) -> None:
         self._commands = commands
-        self._prefix = f"{KEY_PREFIX}{model_name}:"
+        self._prefix = f"{KEY_PREFIX}{group}:"
         self._process = token_hex(8)
 
     async def exchange_reports(self, own: bytes) -> list[bytes]:

@@ -32,6 +32,7 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_result_ttl_seconds": min,
     "heimdall_registry_differs": max,
     "heimdall_stalled": max,
+    "heimdall_standing_aside": max,
     "heimdall_model_info": max,
     "heimdall_provider_info": max,
     "heimdall_providers_missing": max,

@@ -108,7 +108,7 @@ async def test_session_is_consuming_only_once_the_broker_has_confirmed_the_consu
 
     flow = Flow()
     it = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
-    it.consumer.reader = SimpleNamespace(intercept=lambda *_: None)
+    it.consumer.reader = SimpleNamespace(intercept=lambda *_: None, body_bytes=0)
     it._inbox = SimpleNamespace(number=1, basic_consume=basic_consume, basic_cancel=AsyncMock())
     it._jobs, it._topology = SimpleNamespace(set_qos=AsyncMock()), SimpleNamespace(queue="jobs")
     consuming = asyncio.ensure_future(it.consume(flow, lambda _: None))

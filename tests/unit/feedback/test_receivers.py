@@ -4,7 +4,6 @@ import json
 from base64 import b64encode
 from functools import cache
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -16,7 +15,6 @@ from heimdall.solver import BUILTIN
 from tests.support.receiver_faults import NAME, jobs, with_fault
 from tests.support.runs import located
 from tests.unit.jobs.messages import Message
-from worker.feedback import receivers
 from worker.feedback.departures import PAST_BLOCKS, PAST_INTERVAL_S
 from worker.feedback.readings import Reading, Scene, scene_of
 from worker.feedback.receivers import BLOCK_JOBS, MAX_RECEIVERS, ReceiverHealth
@@ -202,36 +200,6 @@ def test_a_vanished_receiver_is_forgotten_after_a_day():
     desk.watch([scene("abc", rng) for _ in range(BLOCK_JOBS)])
     assert list(desk.health.figures()) == list("abc")
     assert b'receiver="d"' not in desk.metrics.render()
-
-
-def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
-    """A worker with 1,000 jobs per second measures 10 of them at 1 ms each. One with few jobs measures nearly all."""
-    desk, (answer,) = Desk(), answers("network", jobs(1, 0))
-    measured = []
-    monkeypatch.setattr(desk.health, "_measure", measured.append)
-    monkeypatch.setattr(receivers, "time", SimpleNamespace(thread_time=lambda: len(measured) / 1000))
-
-    def count(seconds, per_second):
-        before = len(measured)
-        for _ in range(seconds * per_second // 10):
-            desk.now += 10 / per_second
-            desk.health.offer([answer] * 10)
-        return len(measured) - before
-
-    assert count(1000, 1) > 950
-    count(10, 1000)
-    assert count(10, 1000) == pytest.approx(100, rel=0.1)
-
-
-def test_a_backlog_does_not_spend_the_saved_time(monkeypatch):
-    """Of each full batch, one job is measured, even if a rest has saved up time for more."""
-    desk, (answer,) = Desk(), answers("network", jobs(1, 0))
-    measured = []
-    monkeypatch.setattr(desk.health, "_measure", measured.append)
-    monkeypatch.setattr(receivers, "time", SimpleNamespace(thread_time=lambda: 0.0))
-    for _ in range(10):
-        desk.health.offer([answer] * 32)
-    assert len(measured) == 10
 
 
 def test_the_warning_names_the_receiver_that_makes_a_job_unfamiliar():

@@ -208,6 +208,7 @@ class Sources:
         problems += [f"{name} refuses: {answers[name].detail}" for name in refused]
         problems += [f"{name}: {SHARED_NAME}" for name in sorted(filter(is_duplicate, answers))]
         problems += [f"{name}: {found}" for name, reply in sorted(answers.items()) if (found := difference(reply))]
+        problems += [f"{name}: {reply.slow}" for name, reply in sorted(answers.items()) if reply.slow]
         problems += _split_stores(answers)
         return answers
 

@@ -1,0 +1,74 @@
+"""Which answered jobs are measured, and when."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.waiting import until
+from worker.feedback import sampling
+from worker.feedback.sampling import Sampler
+
+
+def answer(size=1000):
+    """Return what the sampler reads of an answer."""
+    return SimpleNamespace(computed=SimpleNamespace(job=SimpleNamespace(delivery=SimpleNamespace(dataset=bytes(size)))))
+
+
+class Desk:
+    """A sampler on a clock that the test sets."""
+
+    def __init__(self, monkeypatch, measuring_s):
+        self.now, self.callers_wait, self.measured = 0.0, False, []
+        self.sampler = Sampler(self.measured.append, lambda: self.callers_wait, lambda: self.now)
+        monkeypatch.setattr(sampling, "time", SimpleNamespace(thread_time=lambda: len(self.measured) * measuring_s))
+
+
+def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
+    """A worker with 1,000 jobs per second measures 10 of them at 1 ms each. One with few jobs measures nearly all."""
+    desk = Desk(monkeypatch, 0.001)
+
+    def count(seconds, per_second):
+        before = len(desk.measured)
+        for _ in range(seconds * per_second // 10):
+            desk.now += 10 / per_second
+            desk.sampler.offer([answer()] * 10)
+        return len(desk.measured) - before
+
+    assert count(1000, 1) > 950
+    count(10, 1000)
+    assert count(10, 1000) == pytest.approx(100, rel=0.1)
+
+
+def test_a_backlog_does_not_spend_the_saved_time(monkeypatch):
+    """Of each full batch, one job is measured, even if a rest has saved up time for more."""
+    desk = Desk(monkeypatch, 0.0)
+    for _ in range(10):
+        desk.sampler.offer([answer()] * 32)
+    assert len(desk.measured) == 10
+
+
+async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch):
+    """The jobs keep their order, and only 16 MiB of them are held."""
+    desk, burst = Desk(monkeypatch, 0.001), [answer(1 << 20) for _ in range(20)]
+    running = asyncio.create_task(desk.sampler.run())
+    desk.callers_wait = True
+    desk.sampler.offer(burst)
+    await asyncio.sleep(0.05)
+    assert not desk.measured
+    desk.callers_wait = False
+    await until(lambda: len(desk.measured) == 16, "the measurements")
+    assert [id(job) for job in desk.measured] == [id(each.computed) for each in burst[:16]]
+    running.cancel()
+
+
+async def test_a_worker_that_always_has_callers_still_measures_a_little(monkeypatch):
+    """It does not spend the saved time on them."""
+    desk = Desk(monkeypatch, 0.004)
+    running = asyncio.create_task(desk.sampler.run())
+    desk.callers_wait = True
+    desk.sampler.offer([answer()] * 20)
+    desk.now += 3
+    await until(lambda: not desk.sampler._put_off, "the end of the wait")
+    assert len(desk.measured) == 3
+    running.cancel()

@@ -70,7 +70,7 @@ nav:
       - Diagnose a bad fix: docs/bad-fix.md
       - Deploy: docs/deployment.md
       - Scaling and high availability: docs/scaling.md
-      - Tune batching: docs/batching.md
+      - Batching and overload: docs/batching.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
       - Receiver health: docs/receiver-health.md

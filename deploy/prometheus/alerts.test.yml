@@ -202,13 +202,13 @@ tests:
       - eval_time: 40m
         alertname: HeimdallSlow
         exp_alerts:
-          - exp_labels: { severity: warning, priority: urgent }
+          - exp_labels: { severity: warning, instance: "w:8080", priority: urgent }
             exp_annotations:
-              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile) on w:8080.
               runbook: docs/runbook.md#heimdallslow
-          - exp_labels: { severity: warning, priority: normal }
+          - exp_labels: { severity: warning, instance: "w:8080", priority: normal }
             exp_annotations:
-              summary: Jobs with the priority normal take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority normal take more than 0.5 s (95th percentile) on w:8080.
               runbook: docs/runbook.md#heimdallslow
   - name: HeimdallSlow, in a backlog that urgent jobs overtake
     interval: 1m
@@ -260,10 +260,44 @@ tests:
       - eval_time: 40m
         alertname: HeimdallSlow
         exp_alerts:
-          - exp_labels: { severity: warning, priority: urgent }
+          - exp_labels: { severity: warning, instance: "w:8080", priority: urgent }
             exp_annotations:
-              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile).
+              summary: Jobs with the priority urgent take more than 0.5 s (95th percentile) on w:8080.
               runbook: docs/runbook.md#heimdallslow
+  - name: HeimdallWorkerSlow
+    interval: 15s
+    input_series:
+      - series: 'heimdall_standing_aside{instance="slow:8080"}'
+        values: 0x40 1x9 0 1x9 0 1x19
+      - series: 'heimdall_standing_aside{instance="briefly:8080"}'
+        values: 0x60 1x3 0x20
+    alert_rule_test:
+      - { eval_time: 10m, alertname: HeimdallWorkerSlow, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: HeimdallWorkerSlow
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "slow:8080" }
+            exp_annotations:
+              summary: slow:8080 is much slower than the other workers of its queue, and leaves its share to them.
+              runbook: docs/runbook.md#heimdallworkerslow
+  - name: HeimdallOverloaded
+    interval: 15s
+    input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_deliveries_total{instance="w:8080"}'
+        values: 0+150x200
+      - series: 'heimdall_shed_jobs_total{instance="w:8080"}'
+        values: 0x20 80x40 130+50x100
+    alert_rule_test:
+      - { eval_time: 8m, alertname: HeimdallOverloaded, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: HeimdallOverloaded
+        exp_alerts:
+          - exp_labels: { severity: critical, queue: heimdall.inference }
+            exp_annotations:
+              summary: The workers of heimdall.inference give up over 1 % of the jobs, because they cannot answer in time. Add workers.
+              runbook: docs/runbook.md#heimdalloverloaded
   - name: HeimdallEventLoopLags
     interval: 1m
     input_series:

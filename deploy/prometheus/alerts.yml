@@ -89,17 +89,34 @@ groups:
         # Urgent jobs are also late if they wait in the queue; its age is known only to the second. Normal jobs are slow
         # in any backlog, which HeimdallJobsWait reports.
         expr: >-
-          histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[2m])
+          histogram_quantile(0.95, sum by (le, name, instance, priority) (rate(heimdall_priority_queue_age_seconds_bucket{priority="urgent"}[2m])
           * on (instance) group_left (name) heimdall:worker:info)) > 2
-          or histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_job_seconds_bucket[2m])
+          or histogram_quantile(0.95, sum by (le, name, instance, priority) (rate(heimdall_priority_job_seconds_bucket[2m])
           * on (instance) group_left (name) heimdall:worker:info)) > 0.5
-          unless histogram_quantile(0.95, sum by (le, name, priority) (rate(heimdall_priority_queue_age_seconds_bucket[2m])
+          unless histogram_quantile(0.95, sum by (le, name, instance, priority) (rate(heimdall_priority_queue_age_seconds_bucket[2m])
           * on (instance) group_left (name) heimdall:worker:info)) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile){{ with $labels.name }} (model {{ . }}){{ end }}."
+          summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile) on {{ $labels.instance }}{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallslow
+      - alert: HeimdallWorkerSlow
+        # The worker tries its full share again about once a minute, which interrupts the gauge.
+        expr: max by (instance) (avg_over_time(heimdall_standing_aside[2m])) > 0.5
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than the other workers of its queue, and leaves its share to them."
+          runbook: docs/runbook.md#heimdallworkerslow
+      - alert: HeimdallOverloaded
+        expr: >-
+          sum by (queue) (rate(heimdall_shed_jobs_total[1m]) * on (instance) group_left (queue) heimdall:worker:info)
+          / sum by (queue) (rate(heimdall_deliveries_total[1m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The workers of {{ $labels.queue }} give up over 1 % of the jobs, because they cannot answer in time. Add workers."
+          runbook: docs/runbook.md#heimdalloverloaded
       - alert: HeimdallEventLoopLags
         expr: >-
           histogram_quantile(0.99, sum by (le, instance) (rate(heimdall_event_loop_lag_seconds_bucket[2m]))) > 0.5

@@ -34,12 +34,15 @@ CLOCK: Final = "HEIMDALL_CHAOS_CLOCK"
 
 The monotonic clock is unaffected, just as when the real system clock is set.
 """
+SLOW: Final = "HEIMDALL_CHAOS_SLOW"
+"""Environment variable naming a file with the seconds that each job of an inference run takes in addition."""
 BROKEN: Final = "HEIMDALL_CHAOS_BROKEN"
 """Environment variable that enables a deliberate bug. `ack-first` acknowledges jobs before storing them."""
 ACK_FIRST: Final = "ack-first"
 
 _ACK_FLUSHED_S: Final = 0.05
 _CLOCK_READ_S: Final = 0.2
+_NOT_QUICK_S: Final = 0.003
 _NS_PER_S: Final = 1_000_000_000
 _QUEUE: Final = "heimdall.inference"
 _STORE: Final = b"heimdall:result:"
@@ -94,6 +97,8 @@ def install(environ: Mapping[str, str]) -> None:
         _shift_clock(Path(environ[CLOCK]))
     if environ.get(ITEMS):
         _watch_runs(environ[ITEMS], death, float(environ.get(DEADLY, "inf")))
+    if environ.get(SLOW):
+        _slow_runs(Path(environ[SLOW]))
     if environ.get(ARMED):
         _watch_store(death)
         _watch_sockets(death)
@@ -130,6 +135,19 @@ def _watch_runs(path: str, death: Death, deadly_above: float) -> None:
         return answers
 
     InferenceSession.run = watched
+
+
+def _slow_runs(path: Path) -> None:
+    """Make the model slower, without using the processor. It is never fast enough to be run on the event loop."""
+    from onnxruntime import InferenceSession  # noqa: PLC0415 - only in a worker
+
+    run = InferenceSession.run
+
+    def slowed(self: Any, names: Any, feed: Feed, *rest: Any) -> Any:
+        time.sleep(_NOT_QUICK_S + float(path.read_text() or 0) * job_items(feed))
+        return run(self, names, feed, *rest)
+
+    InferenceSession.run = slowed
 
 
 def _watch_store(death: Death) -> None:

@@ -21,6 +21,7 @@ from tests.chaos.scenarios import (
     replies,
     siege,
     silent_hosts,
+    slow_parts,
     soak,
     store_faults,
     surroundings,
@@ -45,6 +46,7 @@ class Scenario:
 
 
 _SILENCE: Final = "On the other hosts, answers pause for at most 20 s, and no call fails"
+_ASIDE: Final = "After 10 s, the P95 is at most twice the usual one plus 100 ms; the worker returns by itself"
 
 SCENARIOS: Final[dict[int, Scenario]] = {
     1: Scenario(
@@ -217,6 +219,15 @@ SCENARIOS: Final[dict[int, Scenario]] = {
     52: Scenario(
         "Redis Cluster: one of three hosts loses power", _SILENCE, silent_hosts.host_of_a_redis_cluster_loses_power
     ),
+    53: Scenario(
+        "Callers offer up to 300 % of a worker's capacity",
+        "80 % of the capacity is answered in time; one timeout later, the P95 is under 500 ms",
+        slow_parts.overload,
+    ),
+    54: Scenario("One of three workers becomes 20 times slower", _ASIDE, slow_parts.slow_worker),
+    55: Scenario("One of three workers has a link of 5 Mbit/s", _ASIDE, slow_parts.worker_behind_a_thin_link),
+    56: Scenario("One program keeps 40 calls going", "Another caller's P95 is under 1.5 s", slow_parts.greedy_caller),
+    57: Scenario("A job of 4 MB is sent over 0.5 Mbit/s", "It arrives once, and is answered", slow_parts.thin_uplink),
 }
 
 QUICK: Final = (1, 2, 5, 7, 12, 14)

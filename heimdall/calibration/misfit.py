@@ -12,10 +12,7 @@ from heimdall.calibration.references import Reference
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
-from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import coordinates_of
-from heimdall.model.altitudes import missing_altitude_error_m
-from heimdall.model.propagation import has_altitude
 from heimdall.receivers.clock import Clock
 from heimdall.wire.geo import Point, Receiver
 
@@ -192,18 +189,6 @@ def _wrapping(references: Sequence[Reference]) -> str:
                 "around: give --counter-period"
             )
     return ""
-
-
-def missing_altitudes(place: Point, receivers: Sequence[Receiver], range_sigma_m: float) -> str | None:
-    """Return a warning if putting the receivers without an altitude at 0 m can spoil the calibration."""
-    error_m = missing_altitude_error_m(receivers, (place.latitude, place.longitude, place.altitude_m))
-    if not place.altitude_m or error_m <= HARMFUL_SIGMAS * range_sigma_m:
-        return None
-    names = ", ".join(receiver.id for receiver in receivers if not has_altitude(receiver))
-    return (
-        f"no altitude is given for {names}, so 0 m was assumed, while the reference is at {place.altitude_m:,.0f} m. "
-        "A wrong altitude biases the clock offsets: give every receiver's altitude above the ellipsoid"
-    )
 
 
 def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> str:

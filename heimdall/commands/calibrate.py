@@ -15,7 +15,7 @@ import typer
 from rich.table import Table
 
 from heimdall.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
-from heimdall.calibration.misfit import FittedClock, doubts, missing_altitudes, out_of_reach, refuse_uneven
+from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
@@ -32,6 +32,7 @@ from heimdall.files.notes import UNREADABLE, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sidecars import expanded
+from heimdall.model.altitudes import Place, missing_altitudes
 from heimdall.omissions import InputReport
 from heimdall.receivers.assumptions import Assumptions, clock_sigma_m
 from heimdall.receivers.clock import UNCALIBRATED
@@ -162,7 +163,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
         sigma_m = clock_sigma_m(heard.receivers, sigma_ns)
         for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
             _warn(doubt)
-        if assumed := missing_altitudes(heard.place, heard.receivers, sigma_m):
+        reference = Place(heard.place.latitude, heard.place.longitude, heard.place.altitude_m)
+        if heard.place.is_3d and (assumed := missing_altitudes(heard.receivers, reference, sigma_m)):
             _warn(assumed)
         on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(

@@ -3,23 +3,27 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, range_sigma_m, unit_vectors
+from heimdall.geo.receiver_geometry import range_sigma_m, unit_vectors
 from heimdall.jobs.recording import JobDataset
-from heimdall.model.altitudes import missing_altitude_error_m
+from heimdall.model.altitudes import Place, missing_altitudes, raised_altitudes
 from heimdall.model.hops import hop_counts
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.propagation import PathPrior, has_altitude, is_short_wave, stated_propagation
+from heimdall.receivers.assumptions import clock_sigma_m
 from heimdall.wire.geo import Receiver
 
 PATH_WARNING_FLAGS: Final = {
     "sky_wave": "poor_geometry",
     "several_hops": "poor_geometry",
-    "altitudes_assumed": "poor_geometry",
+    "altitudes_assumed": None,
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
-"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags.
+
+A warning that correct input can cause sets no flag.
+"""
 _BEYOND_HORIZON_M: Final = 500e3
 """Distance between receivers beyond which both are unlikely to detect the same ground-based transmitter.
 
@@ -37,8 +41,6 @@ def path_warnings(
     """Yield (code, message) warnings about the propagation assumed for a fix. This runs for every fix."""
     frequency_hz = recording.center_frequency_hz
     uses_path = model.plan.uses_path
-    if uses_path and prior.height_m and prior.propagation != "sky":
-        yield from _missing_altitudes(prior, fix, used)
     if prior.stated and prior.propagation != "sky":
         return
     apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
@@ -80,23 +82,20 @@ def path_warnings(
         )
 
 
-def _missing_altitudes(prior: PathPrior, fix: Estimate, used: Sequence[Receiver]) -> Iterator[tuple[str, str]]:
-    """Yield a warning if receivers without an altitude, which are put at 0 m, can spoil the fix."""
-    error_m = missing_altitude_error_m(used, (fix.latitude_deg, fix.longitude_deg, prior.height_m))
-    if not error_m:
+def altitude_warnings(
+    prior: PathPrior, fix: Estimate, used: Sequence[Receiver], *, is_inconsistent: bool
+) -> Iterator[tuple[str, str]]:
+    """Yield a warning if what was assumed about the receivers' altitudes can spoil the fix."""
+    known = sum(map(has_altitude, used))
+    if prior.propagation == "sky" or known == len(used) or not (prior.height_m or known):
         return
     places = [receiver.geolocation.coordinates[1::-1] for receiver in used]
     sigma_m = range_sigma_m(unit_vectors(fix.latitude_deg, fix.longitude_deg, places), fix.covariance_m2)
-    if error_m > HARMFUL_SIGMAS * sigma_m:
-        names = ", ".join(receiver.id for receiver in used if not has_altitude(receiver))
-        yield (
-            "altitudes_assumed",
-            (
-                f"no altitude is given for {names}, so 0 m was assumed, while the transmitter is at "
-                f"{prior.height_m:,.0f} m. The ellipse does not include the resulting error: give every receiver's "
-                "altitude (in a table, as the column altitude_m)"
-            ),
-        )
+    if is_inconsistent:  # The ellipse may have grown by the very error in question.
+        sigma_m = min(sigma_m, clock_sigma_m(used) or sigma_m)
+    check = raised_altitudes if prior.propagation == "ground" else missing_altitudes
+    if warning := check(used, Place(fix.latitude_deg, fix.longitude_deg, prior.height_m), sigma_m):
+        yield "altitudes_assumed", warning
 
 
 def _may_be_short_wave(recording: JobDataset, prior: PathPrior) -> bool:

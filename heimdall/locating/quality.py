@@ -27,7 +27,7 @@ from heimdall.geo.sites import (
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
 from heimdall.locating.members import Members
-from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
+from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, altitude_warnings, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
 from heimdall.locating.signal_warnings import (
     SIGNAL_WARNING_FLAGS,
@@ -49,7 +49,7 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 NOTHING_TO_CHECK: Final = "detected by three receivers or fewer, which is too few to check the fix for consistency"
-WARNING_FLAGS: Final = {
+WARNING_FLAGS: Final[Mapping[str, str | None]] = {
     **{flag: flag for flag in get_args(CheckFlag)},
     "second_position": "poor_geometry",
     "receiver_left_out": "inconsistent",
@@ -58,7 +58,7 @@ WARNING_FLAGS: Final = {
     **SIGNAL_WARNING_FLAGS,
     **WITHIN_WARNING_FLAGS,
 }
-"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
+"""Maps each warning code to the flag that is set with it, if any, for older clients that only read flags."""
 _UNHEARD: Final = "it does not hear the signal"
 _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
@@ -147,7 +147,7 @@ def assess(  # noqa: PLR0913, PLR0917
 def _assessment(warnings: Mapping[str, str], members: Members, fix: Estimate | None = None) -> Assessment:
     if not warnings:
         return Assessment((), (), members, fix)
-    raised = list(dict.fromkeys(WARNING_FLAGS[code] for code in warnings))
+    raised = list(dict.fromkeys(flag for code in warnings if (flag := WARNING_FLAGS[code])))
     return Assessment(raised, [{"code": code, "detail": detail} for code, detail in warnings.items()], members, fix)
 
 
@@ -302,7 +302,18 @@ class _Evidence:
             yield "receiver_left_out", left_out
         if self._recording.arrivals is None:
             yield from signal_warnings(self._row, self._names_by_row())
-        yield from path_warnings(self._model, self._recording, self._prior, fix, self._in_use)
+        prior = self._prior
+        if self._model.plan.uses_path:
+            # A receiver may have been left out because of its altitude.
+            heard = self._receivers if all(self._heard) else tuple(compress(self._receivers, self._heard))
+            yield from altitude_warnings(prior, fix, heard, is_inconsistent=self._is_inconsistent(fix))
+        yield from path_warnings(self._model, self._recording, prior, fix, self._in_use)
+
+    def _is_inconsistent(self, fix: Estimate) -> bool:
+        for check in self._contract.checks:
+            if check.flag == "inconsistent" and check.output:
+                return check.raised(_value(check, self._row, fix, {}))
+        return False
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
         """Run the model contract's checks. Return their warnings by code, and the result's `quality` field."""

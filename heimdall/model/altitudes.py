@@ -1,42 +1,93 @@
-"""Estimate the error that results from putting receivers without an altitude at 0 m."""
+"""Name the assumptions about altitudes and heights that can move a fix beyond its ellipse.
+
+Each function compares the path lengths under the assumption with those under its plausible alternative. Correct input
+can cause all of these warnings, so none of them raises a flag.
+"""
 
 import math
 from collections.abc import Sequence
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
+from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.model.propagation import has_altitude
 from heimdall.wire.geo import Receiver
 
 _HIGH_GROUND_M: Final = 500.0
 """Altitude that is plausible for receivers about which nothing is known. Many inland towns lie this high."""
-_ROOM_HEIGHT_M: Final = 10.0
-"""Beside receivers that are no higher than this, a stated altitude of 0 m is the floor, and not a placeholder."""
 
 
-def missing_altitude_error_m(receivers: Sequence[Receiver], transmitter: tuple[float, float, float]) -> float:
-    """Return the norm of the range errors, less their mean, if the receivers without an altitude are not at 0 m.
+class Place(NamedTuple):
+    """A transmitter's position, and its height above the ellipsoid."""
 
-    They are taken to be as high as the other receivers. If none has an altitude, they are taken to be as high as the
-    transmitter, but not above high ground.
+    latitude_deg: float
+    longitude_deg: float
+    height_m: float
+
+
+def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Return a warning if putting the receivers without an altitude at 0 m can spoil a line-of-sight fix.
+
+    They may be as high as the other receivers. If none has an altitude, they may be as high as the transmitter, but not
+    above high ground.
 
     Args:
-        transmitter: its latitude and longitude in degrees, and its height in metres.
+        sigma_m: the standard deviation of a range.
     """
-    latitude, longitude, height_m = transmitter
-    known_m = [receiver.geolocation.altitude_m for receiver in receivers if has_altitude(receiver)]
-    likely_m = median(known_m) if known_m else min(height_m, _HIGH_GROUND_M)
-    if len(known_m) == len(receivers) or not likely_m:
-        return 0.0
-    are_all_stated = all(receiver.geolocation.coordinates[2:] for receiver in receivers)
-    if known_m and are_all_stated and abs(likely_m) <= _ROOM_HEIGHT_M:
-        return 0.0
+    given_m = [receiver.geolocation.altitude_m for receiver in receivers if receiver.geolocation.is_3d]
+    if len(given_m) == len(receivers):
+        return None
+    likely_m = median(given_m) if given_m else min(transmitter.height_m, _HIGH_GROUND_M)
+    assumed_m = [transmitter.height_m - receiver.geolocation.altitude_m for receiver in receivers]
+    possible_m = [
+        rise_m if receiver.geolocation.is_3d else rise_m - likely_m
+        for receiver, rise_m in zip(receivers, assumed_m, strict=True)
+    ]
+    if not _is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
+        return None
+    names = ", ".join(receiver.id for receiver in receivers if not receiver.geolocation.is_3d)
+    return (
+        f"no altitude is given for {names}, so 0 m was assumed, while the transmitter is at "
+        f"{transmitter.height_m:,.0f} m. If that is wrong, it biases the result: give every receiver's altitude (in a "
+        "table, as the column altitude_m)"
+    )
+
+
+def raised_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Return a warning if a ground wave's receivers at 0 m were put as high as the others, and that matters.
+
+    Many programs write 0 for an unknown altitude. Beside higher receivers, the solver therefore puts such a receiver,
+    and the transmitter, as high as the lowest of them.
+    """
+    raised = [receiver.id for receiver in receivers if receiver.geolocation.is_3d and not has_altitude(receiver)]
+    if not raised:
+        return None
+    altitudes_m = [receiver.geolocation.altitude_m for receiver in receivers]
+    assumed_m = [transmitter.height_m - altitude_m if altitude_m else 0.0 for altitude_m in altitudes_m]
+    if not _is_harmful(receivers, transmitter, assumed_m, altitudes_m, sigma_m):
+        return None
+    return (
+        f"the altitude of {', '.join(raised)} is exactly 0, which often means unknown, so the lowest other altitude "
+        f"({transmitter.height_m:,.0f} m) was used instead. If 0 is right, give the transmitter's height, or write 0.1"
+    )
+
+
+def _is_harmful(
+    receivers: Sequence[Receiver],
+    transmitter: Place,
+    assumed_m: Sequence[float],
+    possible_m: Sequence[float],
+    sigma_m: float,
+) -> bool:
+    """Return whether it matters if the paths rise by `possible_m` instead of `assumed_m`.
+
+    An error that all paths share does not move a fix, so the mean is subtracted.
+    """
     errors_m = []
-    for receiver in receivers:
+    for receiver, assumed, possible in zip(receivers, assumed_m, possible_m, strict=True):
         place = receiver.geolocation
-        level_m = flat_distance_m(latitude, longitude, place.latitude, place.longitude)
-        error_m = math.hypot(level_m, height_m) - math.hypot(level_m, height_m - likely_m)
-        errors_m.append(0.0 if has_altitude(receiver) else error_m)
+        level_m = flat_distance_m(*transmitter[:2], place.latitude, place.longitude)
+        errors_m.append(math.hypot(level_m, assumed) - math.hypot(level_m, possible))
     mean_m = sum(errors_m) / len(errors_m)
-    return math.hypot(*(error_m - mean_m for error_m in errors_m))
+    return math.hypot(*(error_m - mean_m for error_m in errors_m)) > HARMFUL_SIGMAS * sigma_m

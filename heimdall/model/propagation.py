@@ -177,9 +177,9 @@ def _lowest_m(receivers: Sequence[Receiver]) -> float:
 
 
 def has_altitude(receiver: Receiver) -> bool:
-    """Return whether a receiver's altitude is known.
+    """Return whether a receiver's altitude says how high the ground is.
 
-    With geographic coordinates, an altitude of 0 means "unknown". With local coordinates, 0 is a valid height: floor
+    With geographic coordinates, an altitude of 0 may mean "unknown". With local coordinates, 0 is a valid height: floor
     level.
     """
     longitude, latitude, *stated = receiver.geolocation.coordinates

@@ -12,6 +12,7 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.receivers.listed import frame_of
+from heimdall.support.pickles import reads_older_pickles
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.time import NANOSECONDS
 
@@ -24,6 +25,7 @@ _MARKED_SHARE: Final = 0.75
 """Share of the located signal that must lie within annotations. The edges of both are only approximate."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Assumptions:
     """The assumptions behind one input. Receivers are given by their ids.
@@ -34,15 +36,17 @@ class Assumptions:
             has been neither measured nor calibrated.
         marked_s: the parts of the recording that annotations mark as signals, if the user has not chosen a part.
         suspects: warnings, as {code: message}, that apply only if the receivers turn out to disagree.
+        without_altitude: the receivers that report no altitude, although their job states 0 m.
     """
 
     overridden_m: Mapping[str, float] = field(default_factory=dict, hash=False)
     free_running_s: Mapping[str, float] = field(default_factory=dict, hash=False)
     marked_s: tuple[SpanS, ...] = ()
     suspects: Mapping[str, str] = field(default_factory=dict, hash=False)
+    without_altitude: frozenset[str] = frozenset()
 
     def __bool__(self) -> bool:
-        return bool(self.overridden_m or self.free_running_s or self.marked_s or self.suspects)
+        return bool(self.overridden_m or self.free_running_s or self.marked_s or self.suspects or self.without_altitude)
 
     def about_positions(self, range_sigma_m: float) -> Iterator[tuple[str, str]]:
         """Yield a (code, message) warning if the table moves a receiver by clearly more than a range's sigma."""

@@ -176,18 +176,26 @@ class JsonReader:
             "center_frequency": self._given.center_frequency,
         }
         job = self._network.prepared(job_of(receptions, ignored, where, fields), ignored)
-        assumed = self._overrides(uplink.gateways, job) if self._given.receivers else None
+        assumed = self._assumptions(uplink.gateways, job)
         return Transmission(name, job, ignored=tuple(ignored), source=uplink.device, assumed=assumed)
 
-    def _overrides(self, gateways: Sequence[_Gateway], job: Arrivals) -> Assumptions | None:
-        """Return how far the receivers' table has moved gateways from the locations that they report, if at all."""
+    def _assumptions(self, gateways: Sequence[_Gateway], job: Arrivals) -> Assumptions | None:
+        """Return what was assumed about the gateways' locations, if anything."""
+        moved_m = self._overrides_m(gateways, job) if self._given.receivers else {}
+        without_altitude: frozenset[str] = frozenset()
+        if job.transmitter:  # Along the ground, the model allows for unknown altitudes.
+            at_zero = (arrival.id for arrival in job.receivers if not arrival.geolocation.altitude_m)
+            without_altitude = frozenset(name for name in at_zero if name not in self._network.by_id)
+        return Assumptions(moved_m, without_altitude=without_altitude) or None
+
+    def _overrides_m(self, gateways: Sequence[_Gateway], job: Arrivals) -> dict[str, float]:
+        """Return how far the receivers' table has moved gateways from the locations that they report."""
         used = {arrival.id: arrival for arrival in job.receivers}
-        pairs = [
+        return overridden_m(
             (used[listed["id"]], place)
             for gateway in gateways
             if (listed := self._listed(gateway)) and listed["id"] in used and (place := _place(gateway.location))
-        ]
-        return Assumptions(overridden_m(pairs)) or None
+        )
 
     def _listed(self, gateway: _Gateway) -> Reception | None:
         return next(filter(None, map(self._network.find, gateway.names)), None)

@@ -3,7 +3,7 @@
 See "Assumptions" in docs/methods.md.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,7 +14,9 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, Floats, directions, range_sigma_m
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.locating.members import encode_members
+from heimdall.model.altitudes import Place, missing_altitudes
 from heimdall.receivers.assumptions import Assumptions
+from heimdall.wire.geo import Point, Receiver
 
 Fix = Mapping[str, Any]
 """The JSON fields of a fix."""
@@ -22,10 +24,10 @@ Fix = Mapping[str, Any]
 ASSUMPTION_CODES: Final = frozenset(
     {"altitudes_assumed", "position_overridden", "clock_drift", "outside_annotation", "start_rounded", "order_assumed"}
 )
-"""The codes of the warnings that name an assumption about the input."""
-UNFLAGGED_CODES: Final = frozenset({"position_overridden", "outside_annotation"})
-"""The warnings that raise no flag. They also arise from correct input, such as a table that corrects a bad GNSS
-position, and programs drop flagged fixes."""
+"""The codes of the warnings that name an assumption about the input.
+
+They raise no flag, because correct input causes them too, and programs drop flagged fixes.
+"""
 
 _CHOOSE_PART: Final = (
     "locate only the marked part. In Python, use a Window; on the command line, give --start {start} --duration "
@@ -51,6 +53,8 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
     took_part = used.keys() | {arrival["id"] for arrival in fix.get("arrivals", ()) if arrival["heard"]}
     moved_m = {name: apart_m for name, apart_m in assumed.overridden_m.items() if name in took_part}
     warnings = dict(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
+    if assumed.without_altitude:
+        warnings.update(_placeholder_altitudes(fix, used, assumed.without_altitude, sigma_m))
     if signal := fix.get("signal"):
         first_s = start_s + signal["start_s"]
         warnings.update(assumed.about_span((first_s, first_s + signal["duration_s"]), _CHOOSE_PART))
@@ -67,6 +71,22 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
 def _directions(fix: Fix, places: list[Any]) -> Floats:
     position = fix["position"]
     return directions(position["latitude"], position["longitude"], [place["coordinates"][1::-1] for place in places])
+
+
+def _placeholder_altitudes(
+    fix: Fix, used: Mapping[str, Any], without_altitude: Collection[str], sigma_m: float
+) -> Iterator[tuple[str, str]]:
+    """Yield the warning that the model would give, if it knew that these receivers' altitudes were not given."""
+    path = fix.get("path") or {}
+    if path.get("propagation") != "line_of_sight" or path["height_m"] is None:
+        return
+    receivers = []
+    for name, place in used.items():
+        coordinates = place["coordinates"][:2] if name in without_altitude else place["coordinates"]
+        receivers.append(Receiver(id=name, geolocation=Point(coordinates=tuple(coordinates))))
+    transmitter = Place(fix["position"]["latitude"], fix["position"]["longitude"], path["height_m"])
+    if warning := missing_altitudes(receivers, transmitter, sigma_m):
+        yield "altitudes_assumed", warning
 
 
 def _clock_drift(

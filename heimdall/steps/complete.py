@@ -8,7 +8,7 @@ from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.locating.members import Members, encode_members, parse_members
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
-from heimdall.steps.assumptions import ASSUMPTION_CODES, UNFLAGGED_CODES, assumption_warnings
+from heimdall.steps.assumptions import ASSUMPTION_CODES, assumption_warnings
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -92,6 +92,7 @@ class Outcome:
     def doubt(self, doubts: Mapping[str, str]) -> None:
         """Add warnings, given as {code: message}, to a single fix, and flag it as `inconsistent`."""
         fix = self.members
+        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
         _add_warnings(fix, doubts)
         self._keep(fix)
 
@@ -136,18 +137,15 @@ class Outcome:
 
 
 def _add_warnings(fix: Members, warnings: Mapping[str, str]) -> None:
-    if warnings.keys() - UNFLAGGED_CODES:
-        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
     fix["warnings"] = [*fix.get("warnings", ()), *({"code": code, "detail": text} for code, text in warnings.items())]
 
 
 def _explain(fix: Members, warnings: Mapping[str, str]) -> None:
-    """Add any warnings to a fix, and to its quality notes, which give the reasons for its flags."""
+    """Add any warnings to a fix and to its quality notes, without a flag."""
     if warnings:
         _add_warnings(fix, warnings)
         if quality := fix.get("quality"):
-            reasons = [text for code, text in warnings.items() if code not in UNFLAGGED_CODES]
-            fix["quality"] = {**quality, "notes": [*quality["notes"], *reasons]}
+            fix["quality"] = {**quality, "notes": [*quality["notes"], *warnings.values()]}
 
 
 def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:

@@ -59,7 +59,13 @@ def test_drift_since_the_timestamps_is_named(leads_s, options):
     """Free-running sample clocks drift apart before the located part, whether by staggered starts or by `--start`."""
     (fix,), ran = locate("--capture=0", *options, *crystals(leads_s, drift=True))
     assert "heimdall calibrate" in warnings(fix)["clock_drift"]
-    assert ("inconsistent" in fix["flags"], "ppm" in ran.stderr) == (True, True)
+    assert "ppm" in ran.stderr
+
+
+def test_possible_drift_raises_no_flag():
+    """Three mistuned receivers with disciplined sample clocks cannot rule out drift, but their fix is right."""
+    (fix,), _ = locate("--capture=0", *crystals((3, 1, 0), drift=False))
+    assert (error_m(fix, PLACE_M) < 100, list(warnings(fix)), fix["flags"]) == (True, ["clock_drift"], ["stale"])
 
 
 @pytest.mark.parametrize(("leads_s", "drift"), [((0, 0, 0), True), ((3, 1, 0, 2, 1), False)])
@@ -203,9 +209,9 @@ def write_hill_town(altitudes, ground_m, height):
     Path("log.csv").write_text("\n".join(rows))
 
 
-@pytest.mark.parametrize(("altitudes", "height"), [([""] * 4, True), (["", 510, 510, 510], False)])
+@pytest.mark.parametrize(("altitudes", "height"), [([""] * 4, True), (["", 510, 510, 510], True)])
 def test_missing_altitudes_are_named_instead_of_the_sigma(altitudes, height):
-    """Receivers at 0 m spoil the fix if the transmitter's height, or the other receivers' altitude, is 500 m."""
+    """Receivers at 0 m spoil the fix if the transmitter's height is 500 m."""
     write_hill_town(altitudes, 500, height)
     fixes, ran = locate("--arrivals", "log.csv", table="town.csv")
     assert {"no altitude is given for r0" in warnings(fix)["altitudes_assumed"] for fix in fixes} == {True}
@@ -215,13 +221,51 @@ def test_missing_altitudes_are_named_instead_of_the_sigma(altitudes, height):
 
 
 @pytest.mark.parametrize(
-    ("altitudes", "ground_m", "height"), [([""] * 4, 0, True), ([""] * 4, 500, False), ([510] * 4, 500, True)]
+    ("altitudes", "ground_m", "height"),
+    [([""] * 4, 0, True), ([""] * 4, 500, False), ([510] * 4, 500, True), (["", 510, 510, 510], 500, False)],
 )
 def test_harmless_or_complete_altitudes_stay_quiet(altitudes, ground_m, height):
-    """Altitudes may be missing at sea level, or if no height at all is given."""
+    """Altitudes may be missing at sea level, or if no height is given."""
     write_hill_town(altitudes, ground_m, height)
     fixes, ran = locate("--arrivals", "log.csv", table="town.csv")
     assert ({"altitudes_assumed" in warnings(fix) for fix in fixes}, ran.stderr) == ({False}, "")
+
+
+def coastal_job(altitudes_m, height_m, **fields):
+    """Return exact times of arrival from the given height. An altitude of None is not stated, and is really 0."""
+    sites = [(52.013 + 0.02 * math.cos(angle), 4.507 + 0.03 * math.sin(angle)) for angle in (0, 1.4, 2.5, 3.7, 4.9)]
+    receivers = []
+    for index, (site, altitude_m) in enumerate(zip(sites, altitudes_m, strict=True)):
+        flight_s = travel_time_s((52.021, 4.51, height_m), (*site, altitude_m or 0), "line_of_sight")
+        known = heimdall.receiver(f"r{index}", latitude=site[0], longitude=site[1], altitude_m=altitude_m)
+        receivers.append(dict(known) | {"arrival_ns": 1e9 * float(flight_s), "time_sigma_ns": 20})
+    return heimdall.Arrivals(receivers=receivers, **fields)
+
+
+@pytest.mark.parametrize(
+    ("altitudes_m", "codes"), [([None] * 5, ["altitudes_assumed"]), ([0] * 5, []), ([0, 0, 400, 450, 500], [])]
+)
+def test_drone_over_receivers_at_sea_level_is_not_flagged(altitudes_m, codes):
+    """A missing altitude gives a warning only, and an altitude of 0 is a given altitude."""
+    fix = heimdall.locate(coastal_job(altitudes_m, 1200, transmitter={"height_m": 1200}))
+    assert ([warning.code for warning in fix.warnings], fix.flags) == (codes, [])
+
+
+def test_altitude_of_zero_that_a_ground_wave_does_not_use_is_named():
+    """Without a height, 0 beside receivers on hills is taken for unknown, and the advice in the warning helps."""
+    fix = heimdall.locate(coastal_job([0, 400, 400, 450, 500], 0))
+    assert "write 0.1" in {warning.code: warning.detail for warning in fix.warnings}["altitudes_assumed"]
+    assert heimdall.locate(coastal_job([0.1, 400, 400, 450, 500], 0)).warnings == []
+
+
+def test_gateways_that_report_no_altitude_are_named_if_a_height_is_given():
+    """Network servers omit an unknown altitude, which the job then states as 0."""
+    event = stamps.chirpstack(stamps.stamps())
+    for reception in event["rxInfo"]:
+        reception["location"].pop("altitude", None)
+    Path("up.json").write_text(stamps.lines(event))
+    ran = run("locate", "--local", "--time-sigma=1ns", "--height=500m", "--arrivals=up.json")
+    assert "no altitude is given for" in ran.stderr
 
 
 @pytest.mark.parametrize("offset_db", [24, 35])

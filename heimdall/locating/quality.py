@@ -210,10 +210,13 @@ class _Evidence:
         """Raise `ReceiverMismatch` if the model needs more receiver sites. Co-located receivers count as one site."""
         if not self._shared_sites:
             return
-        sites = count_sites(len(self._in_use), self._shared_sites)
+        # A receiver that the model did not believe still has a site.
+        heard = tuple(compress(self._receivers, self._heard))
+        shared = shared_sites(heard)
+        sites = count_sites(len(heard), shared)
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
-                f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
+                f"{describe_sites(heard, shared)}. The model needs receivers at {needed} sites, "
                 f"but the job has {sites}. Check the receivers' positions. Receivers within {LARGEST_SITE_M:g} m of "
                 "each other also count as one site if their time_sigma_ns is far above the signal's travel time "
                 "between them: check that value too"

@@ -26,6 +26,7 @@ from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.solver import BUILTIN
 from heimdall.solver.fields import COLUMNS, NS_PER_KM
+from heimdall.solver.graph import compact
 from heimdall.solver.solver import INCONSISTENT, INPUT, Noise, build
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
@@ -112,7 +113,9 @@ def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
     contract = ModelContract.model_validate(document)
     assert contract.timing is not None
     jobs = [_golden_recording(contract.timing, receivers), *_golden_arrivals(receivers)]
-    return write_model(path, build(receivers, Noise()), document, jobs)
+    solver = build(receivers, Noise(), reflections=True)
+    compact(solver.graph)
+    return write_model(path, solver, document, jobs)
 
 
 def solver_contract(origin: str | dict[str, float]) -> dict[str, Any]:

@@ -126,6 +126,9 @@ class Symbol:
     def __and__(self, other: "Symbol") -> "Symbol":
         return self.op("And", other)
 
+    def __or__(self, other: "Symbol") -> "Symbol":
+        return self.op("Or", other)
+
     def __invert__(self) -> "Symbol":
         return self.op("Not")
 
@@ -252,3 +255,39 @@ def loop(
     names = [graph.name() for _ in state]
     graph.nodes.append(helper.make_node("Loop", [*arguments, *(symbol.name for symbol in state)], names, body=inner))
     return [Symbol(graph, name) for name in names]
+
+
+def compact(graph: onnx.GraphProto) -> None:
+    """Remove repeated and unused nodes, and shorten the tensors' names. The graph is then smaller, and loads faster."""
+    _merge_equal_nodes(graph, {})
+    _remove_unused_nodes(graph)
+
+
+def _bodies(node: onnx.NodeProto) -> list[onnx.GraphProto]:
+    return [attribute.g for attribute in node.attribute if attribute.HasField("g")]
+
+
+def _merge_equal_nodes(graph: onnx.GraphProto, renamed: dict[str, str]) -> None:
+    """Let every node read the first of several equal results. `renamed` maps each tensor to its new name."""
+    first: dict[tuple[Any, ...], Sequence[str]] = {}
+    outputs = {output.name for output in graph.output}
+    for node in graph.node:
+        node.input[:] = [renamed.get(name, name) for name in node.input]
+        for body in _bodies(node):
+            _merge_equal_nodes(body, renamed)
+        key = (node.op_type, *node.input, *(attribute.SerializeToString() for attribute in node.attribute))
+        for index, name in enumerate(node.output):
+            node.output[index] = name if name in outputs else np.base_repr(len(renamed), 36)
+            renamed[name] = first.setdefault(key, node.output)[index]
+
+
+def _remove_unused_nodes(graph: onnx.GraphProto) -> set[str]:
+    """Remove the nodes that no output depends on, and return the names that the others read."""
+    needed = {output.name for output in graph.output}
+    for index in reversed(range(len(graph.node))):
+        node = graph.node[index]
+        if needed.isdisjoint(node.output):
+            del graph.node[index]
+        else:
+            needed.update(node.input, *map(_remove_unused_nodes, _bodies(node)))
+    return needed

@@ -68,6 +68,7 @@ class Transmission:
         assumed: what was assumed while reading. It becomes a warning in the result if it matters to the fix.
         pooled: the number of transmissions whose times of arrival `job` combines, once `stationary` has been applied.
         has_moved: whether pooling began anew with this transmission, because its source has moved.
+        unpooled: the transmission's own times of arrival, if `job` has pooled ones.
     """
 
     name: str
@@ -88,6 +89,7 @@ class Transmission:
     assumed: Assumptions | None = None
     pooled: int | None = None
     has_moved: bool = False
+    unpooled: Arrivals | None = None
 
     def __repr__(self) -> str:
         source = "" if self.source is None else f" of {self.source!r}"

@@ -40,7 +40,7 @@ The limit is about the size of a roof. For receivers further apart, clock errors
 def separations_m(receivers: tuple[Receiver, ...]) -> tuple[float, ...]:
     """Return the straight-line distance of each pair of receivers, in the order of `itertools.combinations`."""
     return tuple(
-        starmap(math.dist, combinations([_point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
+        starmap(math.dist, combinations([point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
     )
 
 
@@ -112,6 +112,7 @@ def describe_sites(receivers: Sequence[Receiver], shared: Sequence[Sequence[int]
 
 
 @lru_cache(maxsize=4096)
-def _point_m(coordinates: tuple[float, ...]) -> tuple[float, ...]:
+def point_m(coordinates: tuple[float, ...]) -> tuple[float, ...]:
+    """Convert GeoJSON coordinates to Earth-centred metres."""
     longitude, latitude, *height = coordinates
     return tuple(earth_centred_m(latitude, longitude, *height).tolist())

@@ -58,6 +58,14 @@ class Outcome:
         """The result as a dict of JSON fields, which avoids parsing it. GeoJSON values may be pre-encoded."""
         return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
 
+    @property
+    def flags(self) -> Sequence[str]:
+        """The flags of a single fix. Anything else has none."""
+        flags: Sequence[str] = (
+            self._answer.get("flags", ()) if isinstance(self._answer, dict) else getattr(self._answer, "flags", ())
+        )
+        return flags
+
     def rejected(self) -> list[tuple[str, str]]:
         """Return (receiver id, reason) for each receiver that the model excluded from the fix.
 

@@ -69,4 +69,11 @@ def _pooled(transmission: Transmission, pool: Pool, session: str | None, report:
     if source is None and result.has_moved:
         report.warn("source_unnamed", _UNNAMED)
     ignored = (*transmission.ignored, *(IgnoredReceiver(id=name, reason=_SURPLUS) for name in result.surplus))
-    return replace(transmission, job=result.job, ignored=ignored, pooled=result.packets, has_moved=result.has_moved)
+    return replace(
+        transmission,
+        job=result.job,
+        ignored=ignored,
+        pooled=result.packets,
+        has_moved=result.has_moved,
+        unpooled=job if result.packets > 1 else None,
+    )

@@ -1,18 +1,24 @@
-"""Detect arrival timestamps that are rounded, or whose scatter does not match their specified uncertainty."""
+"""Review many timestamps together: their rounding, their residuals, and whether their fixes leave the network."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from heimdall.errors import CaptureError, LocalizationError
+from heimdall.geo.sites import centroid
+from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.omissions import InputReport
-from heimdall.stamps.resolution import Rounding, duration
+from heimdall.stamps.advice import advice_on
+from heimdall.stamps.residuals import Residuals
+from heimdall.stamps.resolution import Rounding
 from heimdall.stamps.scatter import Contradiction, Scatter
 from heimdall.steps.complete import Outcome
+from heimdall.support import option
 from heimdall.support.job_errors import FaultyRow
+from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import LocalizationResult
 
 _MISLEADING: Final = 3.0
 """Ratio of observed timing scatter to specified timing sigma above which every fix gets a warning.
@@ -20,6 +26,15 @@ _MISLEADING: Final = 3.0
 At this ratio, a 95 % error ellipse contains the true position only 28 % of the time. At lower ratios the fixes are not
 all flagged, so that the `inconsistent` flag can still single out the fixes with bad timestamps.
 """
+_JUDGED_FOR_AREA: Final = 200
+"""Number of fixes at the start of the input that decide whether to suggest a search area."""
+_MANY_OUTSIDE: Final = (10, 0.1)
+"""The least number and share of fixes outside the network for which a search area is suggested."""
+_WITHIN_ADVICE: Final = Message(
+    "many fixes lie outside the network, where they are imprecise: if you know the area that the transmitters are in, "
+    "give it with ",
+    option.WITHIN,
+)
 
 
 def as_faulty_row(transmission: Transmission, error: CaptureError) -> Transmission:
@@ -32,14 +47,15 @@ class Review:
     """Accumulates statistics on the timestamps of one input, batch by batch. Recordings pass through unchanged.
 
     Args:
-        report: gets the warning about the sigma.
+        report: gets the warnings and the advice.
         by_option: whether the clock sigma came from `--time-sigma`, so that warnings should name that option.
     """
 
     def __init__(self, report: InputReport, *, by_option: bool = False) -> None:
         self._report, self._by_option = report, by_option
         self._rounding, self._scatter = Rounding(), Scatter()
-        self._contradiction: Contradiction | None = None
+        self._contradictions: Sequence[Contradiction] = ()
+        self._judged = self._outside = 0
 
     def before(self, batch: list[Transmission]) -> list[Transmission]:
         """Return the transmissions, with increased timing uncertainty if their timestamps appear to be rounded."""
@@ -47,32 +63,45 @@ class Review:
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
     def after(self, outcomes: list[Outcome]) -> list[Outcome]:
-        """Update the estimate of timing scatter from a batch of fixes.
-
-        If the scatter far exceeds the specified timing sigma, add a warning to each fix in the batch.
-        """
+        """Update the diagnosis from a batch of fixes. If the residuals far exceed the sigma, warn in each fix."""
         fixes = [
-            outcome for outcome in outcomes if outcome.error is None and isinstance(outcome.transmission.job, Arrivals)
+            (outcome, job)
+            for outcome in outcomes
+            if outcome.error is None and isinstance(job := outcome.transmission.job, Arrivals)
         ]
+        self._diagnose(fixes)
+        self._suggest_area(fixes[: _JUDGED_FOR_AREA - self._judged])
+        for contradiction in self._contradictions:
+            if contradiction.ratio > _MISLEADING:
+                code = "steady_error" if contradiction.steady else "sigma_too_small"
+                warnings = {code: advice_on(contradiction, by_option=self._by_option)}
+                for outcome, job in fixes:
+                    if not contradiction.steady or contradiction.steady.concerns(job):
+                        outcome.doubt(warnings)
+        return outcomes
+
+    def _diagnose(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
         sampled = False
-        for outcome in fixes:
-            job = outcome.transmission.job
-            assert isinstance(job, Arrivals)
-            # Pooled stamps have another sigma, and the residuals that missing altitudes cause say nothing about it.
-            is_single = (outcome.transmission.pooled or 1) == 1
-            if is_single and "altitudes_assumed" not in outcome.warnings() and self._scatter.wants(job):
-                assert isinstance(outcome.result, LocalizationResult)
-                self._scatter.add(job, outcome.result)
+        for outcome, job in fixes:
+            # Pooled timestamps have another sigma, so each transmission's own are judged.
+            own = outcome.transmission.unpooled or job
+            if self._scatter.wants(own) and (found := Residuals.of(own, outcome.members, None if own is job else job)):
+                self._scatter.add(found)
                 sampled = True
         if sampled:
-            self._contradiction = self._scatter.contradiction()
-            advice = self._sigma_warning(self._contradiction) if self._contradiction else None
-            self._report.warn("sigma_mismatch", advice)
-        if self._contradiction and self._contradiction.ratio > _MISLEADING:
-            warnings = {"sigma_too_small": self._sigma_warning(self._contradiction)}
-            for outcome in fixes:
-                outcome.doubt(warnings)
-        return outcomes
+            self._contradictions = self._scatter.contradictions()
+            advice = {each.steady is None: advice_on(each, by_option=self._by_option) for each in self._contradictions}
+            self._report.warn("steady_error", advice.get(False))
+            self._report.warn("sigma_mismatch", advice.get(True))
+
+    def _suggest_area(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
+        """Suggest a search area if many fixes lie outside their network, unless something else explains that."""
+        self._judged += len(fixes)
+        self._outside += sum(_is_astray(outcome, job) for outcome, job in fixes)
+        are_many = self._outside >= max(_MANY_OUTSIDE[0], _MANY_OUTSIDE[1] * self._judged)
+        if are_many or fixes:
+            is_explained = any(contradiction.steady for contradiction in self._contradictions)
+            self._report.warn("outside_network", _WITHIN_ADVICE if are_many and not is_explained else None)
 
     def _allowing_for_rounding(self, transmission: Transmission) -> Transmission:
         if not isinstance(transmission.job, Arrivals):
@@ -82,17 +111,14 @@ class Review:
         except CaptureError as error:
             return as_faulty_row(transmission, error)
 
-    def _sigma_warning(self, mismatch: Contradiction) -> str:
-        sigma = duration(mismatch.time_sigma_ns, 2)
-        size = (
-            f"{mismatch.ratio:.1f} times too small"
-            if mismatch.ratio > 1
-            else f"{1 / mismatch.ratio:.1f} times too large"
-        )
-        remedy = f"give --time-sigma {sigma.replace(' ', '').replace('µ', 'u')}"
-        if not self._by_option:
-            remedy = "correct the receivers' time_sigma_ns"
-        return (
-            f"the ellipses are {size}: in {mismatch.transmissions} transmissions with redundant receivers, the "
-            f"timestamps scatter by about {sigma}; {remedy}"
-        )
+
+def _is_astray(outcome: Outcome, job: Arrivals) -> bool:
+    """Return whether a fix without a search area has a poor geometry, and lies beyond all of its receivers."""
+    if "poor_geometry" not in outcome.flags:
+        return False
+    fix, places = outcome.members, [arrival.geolocation for arrival in job.receivers]
+    if fix.get("within") or (fix.get("path") or {}).get("propagation") == "sky":
+        return False
+    middle = centroid(places)
+    radius_m = max(flat_distance_m(*middle, place.latitude, place.longitude) for place in places)
+    return flat_distance_m(*middle, fix["position"]["latitude"], fix["position"]["longitude"]) > radius_m

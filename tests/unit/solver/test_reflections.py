@@ -72,7 +72,7 @@ def test_far_transmitters_keep_their_coverage(plain, radii):
 
 @pytest.mark.slow
 def test_understated_sigma_is_not_explained_by_outliers(plain):
-    """If every timestamp is twenty times as noisy as stated, three that happen to agree must not give a small ellipse."""
+    """If all timestamps are 20 times as noisy as stated, three that happen to agree must not give a small ellipse."""
     rng = np.random.default_rng(3)
     layouts = [Layout.random(rng, 6, 5e3) for _ in range(100)]
     jobs = [layout.arrivals(layout.ground_m() + rng.normal(0, 300, 6), 50.0) for layout in layouts]
@@ -93,6 +93,6 @@ def test_real_office_is_located_to_ten_metres():
         offset_m = np.array([getattr(fix.local_position, axis) - float(truth[axis]) for axis in ("x_m", "y_m")])
         errors_m.append(np.hypot(*offset_m))
         covered.append(offset_m @ np.linalg.solve(fix.covariance_m2, offset_m) < 5.991)
-    print(f"{np.median(errors_m):.1f} / {np.percentile(errors_m, 90):.1f} m; coverage {np.mean(covered):.0%}")
+    assert np.median(errors_m) <= 1.4
     assert np.percentile(errors_m, 90) <= 10
     assert np.mean(covered) >= 0.9

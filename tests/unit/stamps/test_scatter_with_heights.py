@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from heimdall.stamps.residuals import Residuals
 from heimdall.stamps.scatter import Scatter
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import Layout, builtin
@@ -22,7 +23,7 @@ def test_time_sigma_estimate_is_unbiased_when_the_height_has_a_prior(true_ns, co
         layout.arrivals(m, transmitter=Transmitter(height_m=8e3)) for layout, m in zip(layouts, lengths_m, strict=True)
     ]
     for job, result in zip(jobs, builtin().locate_many(jobs), strict=True):
-        scatter.add(job, result)
-    found = scatter.contradiction()
+        scatter.add(Residuals.of(job, result.model_dump(mode="json")))
+    found = next(iter(scatter.contradictions()), None)
     assert (found is not None) == contradicted
     assert found is None or found.time_sigma_ns == pytest.approx(true_ns, rel=0.12)

@@ -1,0 +1,151 @@
+"""Fit the positions of many transmissions, together with a correction of the network that they all share.
+
+Transmission k, sent from x_k at an unknown time t_k, reaches receiver r at
+
+    range_kr = t_k + |x_k - (site_r + shifts_r·θ)| + delays_kr·θ
+
+Times are lengths, in metres. Gauss-Newton steps eliminate each transmission's own unknowns from the equations for the
+shared parameters θ (the Schur complement), so the work grows only linearly with the number of transmissions.
+"""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.paths import earth_centred_m
+
+Floats = NDArray[np.float64]
+
+OWN_UNKNOWNS: Final = 3
+"""Degrees of freedom that each transmission uses: east, north and time. Its height has a prior."""
+_MOST_STEPS: Final = 16
+"""Fits that can explain the ranges converge in about eight steps."""
+_SETTLED: Final = 0.01
+"""Relative change of the median misfit at which a fit ends."""
+_STEP_SHARE: Final = 0.5
+"""Longest step, as a share of the distance to the farthest receiver. The linearisation is not valid beyond that."""
+_OUTLIER_MISFIT: Final = 9.0
+"""Misfit, as a multiple of the median, at which a transmission has half its weight: three times the usual residual."""
+_RIDGE: Final = 1e-6
+"""Relative diagonal loading, for the combinations of parameters that the ranges do not determine."""
+_TINY: Final = 1e-12
+
+
+@dataclass(frozen=True, slots=True)
+class Ranges:
+    """K transmissions at N receivers, in metres east, north and up.
+
+    Attributes:
+        sites_m: the receivers' positions, (N, 3).
+        ranges_m: the times of arrival, (K, N).
+        precision: their inverse variances, or 0 where a receiver has none, (K, N).
+        expected_m: the mean of the prior on each transmission's position, (K, 3).
+        prior_sigmas_m: its standard deviations, (K, 3) or (3,).
+    """
+
+    sites_m: Floats
+    ranges_m: Floats
+    precision: Floats
+    expected_m: Floats
+    prior_sigmas_m: Floats
+
+    @property
+    def degrees(self) -> Floats:
+        """Each transmission's degrees of freedom."""
+        return np.asarray(np.count_nonzero(self.precision, axis=1) - OWN_UNKNOWNS, np.float64)
+
+
+class Correction(NamedTuple):
+    """How P shared parameters change the network.
+
+    Attributes:
+        delays: their effect on the ranges, (N, P) or (K, N, P).
+        shifts: their effect on the sites, (N, 3, P).
+    """
+
+    delays: Floats
+    shifts: Floats
+
+    @classmethod
+    def of_delays(cls, delays: Floats) -> "Correction":
+        """Return a correction that moves no receiver."""
+        return cls(delays, np.zeros((delays.shape[-2], 3, delays.shape[-1])))
+
+
+class JointFit(NamedTuple):
+    """The result of a fit.
+
+    Attributes:
+        squares: each transmission's χ².
+        spent: the degrees of freedom that the shared parameters have used.
+    """
+
+    parameters: Floats
+    positions_m: Floats
+    squares: Floats
+    spent: float
+
+
+def local_axes(latitude_deg: float, longitude_deg: float) -> tuple[Floats, Floats]:
+    """Return a position's Earth-centred coordinates, and a matrix whose columns point east, north and up from it."""
+    latitude, longitude = np.radians([latitude_deg, longitude_deg])
+    up = np.array([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
+    east = np.array([-np.sin(longitude), np.cos(longitude), 0.0])
+    return earth_centred_m(latitude_deg, longitude_deg), np.column_stack([east, np.cross(up, east), up])
+
+
+def fit_jointly(ranges: Ranges, correction: Correction, starts_m: Floats, parameters: Floats | None = None) -> JointFit:
+    """Fit from the given positions and parameters, which default to zeros. Return the best state that was reached."""
+    positions_m = starts_m
+    parameters = np.zeros(correction.delays.shape[-1]) if parameters is None else parameters
+    reached: list[tuple[float, JointFit]] = []
+    for _ in range(_MOST_STEPS):
+        fit, positions_m, parameters = _step(ranges, correction, positions_m, parameters)
+        misfit = float(np.median(fit.squares / ranges.degrees))
+        reached.append((misfit, fit))
+        if len(reached) > 1 and abs(reached[-2][0] - misfit) <= _SETTLED * misfit:
+            break
+    return min(reached, key=lambda state: state[0])[1]
+
+
+def _step(
+    ranges: Ranges, correction: Correction, positions_m: Floats, parameters: Floats
+) -> tuple[JointFit, Floats, Floats]:
+    """Return the fit at the given state, and the positions and parameters after one Gauss-Newton step."""
+    away_m = positions_m[:, np.newaxis] - (ranges.sites_m + correction.shifts @ parameters)
+    lengths_m = np.maximum(np.linalg.norm(away_m, axis=2), _TINY)
+    own = away_m / lengths_m[..., np.newaxis]
+    shared = correction.delays - (own.transpose(1, 0, 2) @ correction.shifts).transpose(1, 0, 2)
+    errors_m = ranges.ranges_m - lengths_m - correction.delays @ parameters
+
+    # Subtracting each transmission's weighted mean eliminates its time. Its prior adds three rows.
+    rows = np.concatenate([own, shared, errors_m[..., np.newaxis]], axis=2)
+    rows -= (ranges.precision / ranges.precision.sum(axis=1, keepdims=True))[:, np.newaxis] @ rows
+    rows *= np.sqrt(ranges.precision)[..., np.newaxis]
+    priors = np.zeros((len(rows), 3, rows.shape[2]))
+    priors[..., :3], priors[..., -1] = np.eye(3), ranges.expected_m - positions_m
+    rows = np.concatenate([rows, priors / ranges.prior_sigmas_m[..., np.newaxis]], axis=1)
+    squares = np.square(rows[..., -1]).sum(axis=1)
+
+    # What remains of the other columns once each position has absorbed what it can.
+    own, others = rows[..., :3], rows[..., 3:]
+    information = own.mT @ own * (1 + _TINY * np.eye(3))
+    absorbed = np.linalg.solve(information, own.mT @ others)
+    remaining = others - own @ absorbed
+    misfits = np.square(remaining[..., -1]).sum(axis=1) / ranges.degrees
+    weights = 1 / (1 + misfits / (_OUTLIER_MISFIT * np.median(misfits) + _TINY))
+    remaining = (remaining * np.sqrt(weights)[:, np.newaxis, np.newaxis]).reshape(-1, remaining.shape[2])
+    products = remaining.T @ remaining
+    normal, gradient = products[:-1, :-1], products[:-1, -1]
+    # The loading is relative to the columns before the elimination, of which only rounding errors may remain.
+    inverse = np.linalg.inv(normal + np.diag(_RIDGE * np.square(others[..., :-1]).sum(axis=(0, 1)) + _TINY))
+
+    longest_m = _STEP_SHARE * np.where(ranges.precision > 0, lengths_m, 0.0).max(axis=1)
+    change = inverse @ gradient
+    change /= max(1.0, float(np.abs(correction.shifts @ change).max() / np.median(longest_m)))
+    steps_m = absorbed[..., -1] - absorbed[..., :-1] @ change
+    steps_m /= np.maximum(1.0, np.linalg.norm(steps_m, axis=1) / longest_m)[:, np.newaxis]
+    fit = JointFit(parameters, positions_m, squares, float(np.vdot(inverse, normal)))
+    return fit, positions_m + steps_m, parameters + change

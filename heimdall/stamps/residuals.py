@@ -1,0 +1,160 @@
+"""The residuals of one fix from timestamps, and the size of many such residuals in units of their sigma.
+
+A transmission with more timestamps than unknowns leaves residuals. In units of the specified sigma, their sum of
+squares is k² times a χ² variable, where k is the ratio of the true sigma to the specified one. The estimate of k caps
+each sum at its 95 % quantile (Huber's "proposal 2"), so that a few outliers do not dominate.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, Self
+
+import numpy as np
+
+from heimdall.geo.joint_fit import Floats
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.sites import longest_baseline_ns, point_m
+from heimdall.model.propagation import PathPrior, path_prior
+from heimdall.stamps.receptions import FEWEST_STAMPS
+from heimdall.wire.job import Arrival, Arrivals
+from heimdall.wire.time import NANOSECONDS
+
+METRES_PER_NS: Final = SPEED_IN_AIR_M_S / NANOSECONDS
+_NORMAL_95: Final = 1.645
+_LOST_BY_CAP: Final = 0.1
+"""Bias correction for χ² values that have been capped at their 95 % quantile.
+
+Capping lowers their mean by 0.09 for one degree of freedom, and by 0.13 for five. One value is close enough for all.
+"""
+_STEPS: Final = 100
+"""Maximum number of iterations for estimating the ratio of the true timing sigma to the specified one.
+
+The estimate gains one digit of accuracy every few iterations.
+"""
+
+
+class Misfit(NamedTuple):
+    """One fix's sum of squared residuals, in units of the specified variance, and its degrees of freedom."""
+
+    squares: float
+    degrees: float
+
+
+@dataclass(frozen=True, slots=True)
+class Residuals:
+    """The residuals of one transmission.
+
+    Attributes:
+        arrivals: the timestamps that some position could explain.
+        residuals_ns: their residuals at the fix.
+        fix: the fix's longitude, latitude and height.
+        prior: the path that the job describes.
+        left_out: the receivers that the model did not believe.
+        of_all: the misfit of all `arrivals`.
+        of_used: the misfit without those that were left out.
+    """
+
+    arrivals: Sequence[Arrival]
+    residuals_ns: Sequence[float]
+    fix: tuple[float, float, float]
+    prior: PathPrior
+    left_out: frozenset[str]
+    of_all: Misfit
+    of_used: Misfit
+
+    @classmethod
+    def of(cls, job: Arrivals, fix: Mapping[str, Any], pooled: Arrivals | None = None) -> Self | None:
+        """Return a transmission's residuals, or None if a timestamp has no sigma.
+
+        Args:
+            fix: the JSON fields of the result.
+            pooled: the job that was located in its place, if any.
+        """
+        if any(arrival.time_sigma_ns is None or not sigma_ns(arrival) for arrival in job.receivers):
+            return None
+        measured = {entry["id"]: entry["residual_ns"] for entry in fix.get("arrivals") or ()}
+        measured = {name: residual_ns for name, residual_ns in measured.items() if residual_ns is not None}
+        left_out = frozenset(entry["id"] for entry in fix["receivers_ignored"]).intersection(measured)
+        if pooled is not None:
+            measured = _before_pooling(measured, job, pooled)
+        if left_out or pooled is not None:
+            # Moving the transmitter changes a difference of arrivals by at most twice the time between the receivers.
+            possible_ns = 2 * longest_baseline_ns(job.receivers)
+            suspects = left_out if pooled is None else measured.keys()
+            measured = {name: ns for name, ns in measured.items() if abs(ns) <= possible_ns or name not in suspects}
+        arrivals = [arrival for arrival in job.receivers if arrival.id in measured]
+        used = [arrival for arrival in arrivals if arrival.id not in left_out]
+
+        prior = path_prior(
+            tuple(job.receivers), tuple(range(len(job.receivers))), job.center_frequency, job.transmitter, None
+        )
+        path = fix.get("path") or {}
+        height_m = prior.height_m if path.get("height_m") is None else path["height_m"]
+        place = fix["position"]["longitude"], fix["position"]["latitude"], height_m
+        spent = _spent_on_height(prior, path)
+        of_all = _misfit(arrivals, measured, place, spent)
+        of_used = of_all if len(used) == len(arrivals) else _misfit(used, measured, place, spent)
+        residuals_ns = [measured[arrival.id] for arrival in arrivals]
+        return cls(arrivals, residuals_ns, place, prior, left_out.intersection(measured), of_all, of_used)
+
+
+def sigma_ns(arrival: Arrival) -> float:
+    """Return a timestamp's specified standard deviation, with its clock's."""
+    return math.hypot(arrival.time_sigma_ns or 0.0, arrival.arrival_sigma_ns or 0.0)
+
+
+def sigma_ratio(squares: Floats, degrees: Floats) -> float:
+    """Estimate the ratio of the true sigma to the specified one from the misfits of several fixes."""
+    # Wilson and Hilferty: the cube root of χ²/n is nearly normal.
+    variance = 2 / (9 * degrees)
+    cap = degrees * (1 - variance + _NORMAL_95 * np.sqrt(variance)) ** 3
+    expected = (degrees - _LOST_BY_CAP).sum()
+    squared_ratio = float(np.median(squares / degrees))
+    for _ in range(_STEPS):
+        before, squared_ratio = squared_ratio, float(np.minimum(squares, cap * squared_ratio).sum() / expected)
+        if math.isclose(before, squared_ratio, rel_tol=1e-6):
+            break
+    return math.sqrt(squared_ratio)
+
+
+def _before_pooling(residuals_ns: Mapping[str, float], job: Arrivals, pooled: Arrivals) -> dict[str, float]:
+    """Convert the residuals of pooled timestamps to those of one transmission's own, at the same position."""
+    theirs = {arrival.id: arrival for arrival in pooled.receivers}
+    return {
+        own.id: residuals_ns[own.id]
+        + (own.arrival_ns - theirs[own.id].arrival_ns)
+        - ((own.time_error_ns or 0.0) - (theirs[own.id].time_error_ns or 0.0))
+        for own in job.receivers
+        if own.id in residuals_ns
+    }
+
+
+def _misfit(
+    arrivals: Sequence[Arrival], residuals_ns: Mapping[str, float], fix: tuple[float, float, float], spent: float
+) -> Misfit:
+    """Return the misfit after a linearised refit of the position and the time of transmission."""
+    if len(arrivals) <= FEWEST_STAMPS:
+        return Misfit(0.0, 0.0)
+    longitude, latitude = map(math.radians, fix[:2])
+    east = -math.sin(longitude), math.cos(longitude), 0.0
+    north = -math.sin(latitude) * east[1], math.sin(latitude) * east[0], math.cos(latitude)
+    towards = np.subtract([point_m(arrival.geolocation.coordinates) for arrival in arrivals], point_m(fix))
+    towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
+    sigmas_ns = np.array(list(map(sigma_ns, arrivals)))
+    slopes = np.column_stack([towards @ east, towards @ north, np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
+    errors = np.array([residuals_ns[arrival.id] for arrival in arrivals]) / sigmas_ns
+    remaining = errors - slopes @ np.linalg.lstsq(slopes, errors)[0]
+    return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)
+
+
+def _spent_on_height(prior: PathPrior, path: Mapping[str, Any]) -> float:
+    """Return the degrees of freedom, from 0 to 1, that a fix used to estimate the transmitter's height.
+
+    This equals the fraction by which the fit reduced the height's prior variance.
+    """
+    if not path.get("height_sigma_m") or path["propagation"] == "ground":
+        return 0.0
+    if prior.propagation != path["propagation"]:  # The model has a prior of its own.
+        return 1.0
+    return max(0.0, 1 - float(path["height_sigma_m"] / prior.height_sigma_m) ** 2)

@@ -179,7 +179,8 @@ class _RobustFit(Fit):
         weight = precision * new_trust
         tried, planned, residual = self._gauss_newton(at, weight, as_averaging(weight))
         # The cost keeps its priors, but the loss replaces the weighted squares.
-        reached = tried.packed + (loss - weight * residual.squared()).sum() * Candidate.marks("cost")
+        in_place_of_squares = (self._weight > 0.0).where(loss - weight * residual.squared(), 0.0).sum()
+        reached = tried.packed + in_place_of_squares * Candidate.marks("cost")
 
         is_blurred = (self._weight - precision).sum() > 0.0
         is_changing = (planned.sigmas > CONVERGED_SIGMAS) | ((new_trust - trust).squared().sum() > CONVERGED_SIGMAS**2)

@@ -24,6 +24,13 @@ _NEW_IF_MOVED: Final = 0.7
 """Probability that a reception is at a new receiver, if the transmitter has been carried far away."""
 _FEWEST_SHARED: Final = 3
 """Number of known receivers from which their timestamps alone decide."""
+_RESTING_WINDOWS: Final = 3
+"""Number of windows within which a second move shows that a source keeps moving, and after which it has come to rest.
+
+The slowest harmful drift takes two windows to show.
+"""
+_ANCHOR_WINDOWS: Final = 2
+"""Age at which an anchor is replaced. A drift that takes longer to show hardly biases the fix of one window."""
 
 
 class OutlierShare:
@@ -77,3 +84,54 @@ def _of_new_receivers(before: PooledTimes, new: int, known: int) -> float:
     if if_still >= _NEW_IF_MOVED:
         return 0.0
     return max(0.0, new * math.log(_NEW_IF_MOVED / if_still) + known * math.log((1 - _NEW_IF_MOVED) / (1 - if_still)))
+
+
+class Wandering:
+    """Notices a source that keeps moving, also one that is too slow for any single packet to show it.
+
+    Args:
+        window: the number of packets that are pooled.
+    """
+
+    __slots__ = ("_anchor", "_log_odds", "_since_anchor", "_since_move", "_window", "keeps_moving")
+
+    def __init__(self, window: int) -> None:
+        self._window = window
+        self._anchor: PooledTimes | None = None
+        self._since_anchor, self._since_move, self._log_odds = 0, math.inf, 0.0
+        self.keeps_moving = False
+
+    def log_odds_of_drift(self, times: PooledTimes, outlier_share: float) -> float:
+        """Take the pooled times after a packet, and return the log odds that they have left an earlier position.
+
+        The first full window is the anchor. Each later one that shares no packet with the one before adds its evidence.
+        """
+        self._since_anchor += 1
+        if self._anchor is None:
+            if times.packets == self._window:
+                self._anchor, self._since_anchor, self._log_odds = times, 0, 0.0
+            return 0.0
+        if self._since_anchor % self._window == 0:
+            known = {name for name, count in zip(self._anchor.ids, self._anchor.counts, strict=True) if count > 1}
+            sure = [index for index, name in enumerate(times.ids) if times.counts[index] > 1 and name in known]
+            if len(sure) >= _FEWEST_SHARED:
+                sigmas_ns = (times.single_ns / np.sqrt(times.counts))[sure]
+                window = Packet(tuple(times.ids[index] for index in sure), times.times_ns[sure], sigmas_ns)
+                log_odds = log_odds_of_move(self._anchor, window, outlier_share)
+                self._log_odds = max(0.0, self._log_odds + log_odds)
+            if not self._log_odds and self._since_anchor >= _ANCHOR_WINDOWS * self._window:
+                self._anchor, self._since_anchor = times, 0
+        return self._log_odds
+
+    def note(self, *, has_moved: bool) -> None:
+        """Count a packet, and decide whether the source keeps moving."""
+        self._since_move += 1
+        is_recent = self._since_move <= _RESTING_WINDOWS * self._window
+        if has_moved:
+            self.keeps_moving, self._since_move, self._anchor = is_recent, 0, None
+        elif not is_recent:
+            self.keeps_moving = False
+
+    def forget_anchor(self) -> None:
+        """Drop the earlier position, because a receiver has moved."""
+        self._anchor = None

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
-from heimdall.geo.sites import separations_m, well_placed
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, separations_m, well_placed
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
-from heimdall.pooling.motion import OutlierShare, log_odds_of_move
+from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival, Arrivals
 from heimdall.wire.time import NANOSECONDS
@@ -21,6 +21,8 @@ PACKETS: Final = 8
 """Number of packets that are pooled. The variance that they can average out has then fallen by 7/8."""
 MOST_SOURCES: Final = 50_000
 """Default number of sources to remember. Each takes a few kilobytes."""
+_REMEMBERED_JOBS: Final = 2_000
+"""Number of latest jobs whose retry is recognised by its id. Each takes about ten kilobytes."""
 _MOST_RECEIVERS: Final = 32
 """Number of receivers that the built-in model takes. Older workers refuse a job with more."""
 _FINEST_SIGMA_NS: Final = 1e-3
@@ -45,18 +47,21 @@ class Pooled(NamedTuple):
         packets: the number of transmissions in the job, including this one.
         has_moved: whether the source's earlier transmissions were dropped, because it has moved.
         surplus: the ids of receivers for which the job has no room.
+        keeps_moving: whether the source has moved again and again, so that its transmissions are not pooled.
     """
 
     job: Arrivals
     packets: int = 1
     has_moved: bool = False
     surplus: tuple[str, ...] = ()
+    keeps_moving: bool = False
 
 
 class Pool:
     """Remembers the latest transmissions of sources that stand still. Pass it as `stationary=` to pool across calls.
 
-    Threads may share a pool. A transmission is pooled with those of its source that were passed before it.
+    Threads may share a pool. A transmission is pooled with those of its source that were passed before it. A retry
+    of one of the last 2,000 jobs, with the same `job_id`, sends the same pooled job again.
 
     Args:
         most_sources: the number of sources to remember. Beyond that, the one that was silent longest is forgotten.
@@ -80,28 +85,42 @@ class Pool:
             raise ValueError(f"most_sources must be at least 1, not {most_sources}")
         self._most_sources = most_sources
         self._sources: OrderedDict[str | None, _Source] = OrderedDict()
+        self._by_job_id: OrderedDict[tuple[str, int], Pooled] = OrderedDict()
         self._outliers, self._lock = OutlierShare(), Lock()
         self.forgotten = 0
 
     def __repr__(self) -> str:
         return f"<Pool of {len(self._sources)} source(s)>"
 
-    def _add(self, name: str | None, job: Arrivals) -> Pooled:
+    def _add(self, name: str | None, job: Arrivals, job_id: str | None) -> Pooled:
         with self._lock:
-            source = self._sources.setdefault(name, _Source())
-            self._sources.move_to_end(name)
-            if len(self._sources) > self._most_sources:
-                self._sources.popitem(last=False)
-                self.forgotten += 1
-            return source.add(job, self._outliers)
+            if job_id is None:
+                return self._source(name).add(job, self._outliers)
+            key = job_id, hash((name, job.model_dump_json()))
+            if key not in self._by_job_id:
+                self._by_job_id[key] = self._source(name).add(job, self._outliers)
+                if len(self._by_job_id) > _REMEMBERED_JOBS:
+                    self._by_job_id.popitem(last=False)
+            return self._by_job_id[key]
+
+    def _source(self, name: str | None) -> "_Source":
+        source = self._sources.setdefault(name, _Source())
+        self._sources.move_to_end(name)
+        if len(self._sources) > self._most_sources:
+            self._sources.popitem(last=False)
+            self.forgotten += 1
+        return source
 
 
-def add_to(pool: Pool, name: str | None, job: Arrivals) -> Pooled:
-    """Add a transmission of the named source to a pool, and return the job that replaces it."""
+def add_to(pool: Pool, name: str | None, job: Arrivals, job_id: str | None = None) -> Pooled:
+    """Add a transmission of the named source to a pool, and return the job that replaces it.
+
+    The same transmission with the same `job_id` is a retry. It is not added again, and gets the same job.
+    """
     # A lone stamp says nothing about the position, and weights need sigmas.
     if len(job.receivers) <= 1 or any(arrival.time_sigma_ns is None for arrival in job.receivers):
         return Pooled(job)
-    return pool._add(name, job)  # noqa: SLF001 - it is kept out of the public class
+    return pool._add(name, job, job_id)  # noqa: SLF001 - it is kept out of the public class
 
 
 class _Suspicion(NamedTuple):
@@ -122,12 +141,13 @@ class _Suspicion(NamedTuple):
 class _Source:
     """One source's latest packets. Each new packet tests whether the source moved before any of the last few."""
 
-    __slots__ = ("_packets", "_places", "_suspicions")
+    __slots__ = ("_packets", "_places", "_suspicions", "_wandering")
 
     def __init__(self) -> None:
         self._packets: list[Packet] = []
         self._places: dict[str, Point] = {}
         self._suspicions: list[_Suspicion] = []
+        self._wandering = Wandering(PACKETS)
 
     def add(self, job: Arrivals, outliers: OutlierShare) -> Pooled:
         origin_ns = median_low([int(arrival.arrival_ns) - int(arrival.time_error_ns or 0) for arrival in job.receivers])
@@ -141,13 +161,17 @@ class _Source:
             is_alike = log_odds_of_move(pooled_times([packet]), self._packets[-1], outliers.value) < 0
             self._packets, suspicions = self._packets[-1:] if is_alike else [], []
         self._packets = [*self._packets[1 - PACKETS :], packet]
-        self._places = {name: self._places[name] for earlier in self._packets for name in earlier.ids}
         times = pooled_times(self._packets)
         outliers.add(times)
+        if not has_moved and self._wandering.log_odds_of_drift(times, outliers.value) >= _MOVED:
+            has_moved, self._packets, suspicions, times = True, [packet], [], pooled_times([packet])
+        self._wandering.note(has_moved=has_moved)
+        self._places = {name: self._places[name] for earlier in self._packets for name in earlier.ids}
         remaining = [suspicion for suspicion in suspicions if suspicion.log_odds > _REFUTED]
         self._suspicions = [*remaining[1 - _LATEST_MOVES :], _Suspicion(times)]
-        if times.packets == 1 or (has_risen and _DOUBTFUL <= log_odds < _MOVED):
-            return Pooled(job, has_moved=has_moved)
+        keeps_moving = self._wandering.keeps_moving
+        if times.packets == 1 or keeps_moving or (has_risen and _DOUBTFUL <= log_odds < _MOVED):
+            return Pooled(job, has_moved=has_moved, keeps_moving=keeps_moving)
         return self._as_job(job, times, origin_ns)._replace(has_moved=has_moved)
 
     def _place_receivers(self, job: Arrivals, packet: Packet) -> None:
@@ -168,10 +192,18 @@ class _Source:
                 ids = tuple(packet.ids[index] for index in kept)
                 packets.append(Packet(ids, packet.times_ns[kept], packet.sigmas_ns[kept]))
         self._packets, self._suspicions = packets, [_Suspicion(pooled_times(packets))] if packets else []
+        self._wandering.forget_anchor()
 
     def _as_job(self, latest: Arrivals, times: PooledTimes, origin_ns: int) -> Pooled:
         places, times_ns = [self._places[name] for name in times.ids], times.times_ns.tolist()
-        kept = well_placed(places, times_ns, _MOST_RECEIVERS)
+        # Nothing confirms a receiver that was heard only once. A bad reception would spoil every fix of its window.
+        usable = [
+            index for index, name in enumerate(times.ids) if times.counts[index] > 1 or name in self._packets[-1].ids
+        ]
+        if len(usable) < UNAMBIGUOUS_RECEIVERS:
+            usable = list(range(len(times.ids)))
+        chosen = well_placed([places[at] for at in usable], [times_ns[at] for at in usable], _MOST_RECEIVERS)
+        kept = [usable[index] for index in chosen]
         receivers = [
             Arrival(
                 id=times.ids[index],
@@ -183,7 +215,7 @@ class _Source:
             )
             for index in kept
         ]
-        surplus = tuple(name for index, name in enumerate(times.ids) if index not in kept)
+        surplus = tuple(times.ids[index] for index in usable if index not in kept)
         return Pooled(latest.model_copy(update={"receivers": receivers}), times.packets, surplus=surplus)
 
 

@@ -4,6 +4,7 @@ Each explanation is a correction of the network with a few parameters, which is 
 "Steady errors" in docs/methods.md.
 """
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -159,9 +160,12 @@ class _Network:
         return kept
 
     def is_narrow(self) -> bool:
-        """Return whether most fixes lie close together."""
-        apart_m = np.linalg.norm(self._fixes_m - np.median(self._fixes_m, axis=0), axis=1)
-        return bool(np.median(apart_m) < _NEAR_RADII * self._radius_m)
+        """Return whether the fixes gather around a few positions."""
+        centres_m: list[Floats] = []
+        for fix_m in self._fixes_m:
+            if all(math.dist(fix_m, centre_m) > _NEAR_RADII * self._radius_m for centre_m in centres_m):
+                centres_m.append(fix_m)
+        return len(centres_m) <= min(_FEW_PLACES, len(self._fixes_m) / 2)
 
     def neighbours_agree(self) -> bool:
         """Return whether fixes that lie near each other have much the same residuals, whatever their cause."""

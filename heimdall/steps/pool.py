@@ -30,6 +30,7 @@ _UNNAMED: Final = (
     "transmissions without a source were assumed to come from one transmitter, and pooled: if there are several "
     "transmitters, name them in the column `source`"
 )
+_KEEPS_MOVING: Final = "{} keeps moving, so its transmissions are located one by one until it comes to rest"
 _CROWDED: Final = "too many sources are active at once, so pooling has restarted for some of them"
 
 
@@ -51,23 +52,25 @@ def pooled(batch: list[Transmission], options: Mapping[str, Any]) -> list[Transm
     if not isinstance(pool, Pool):
         raise CaptureError(NOT_FOR_IQ if any(isinstance(given.job, Capture) for given in batch) else _NEEDS_POOL)
     report = options.get("report") or InputReport()
-    batch = [_pooled(transmission, pool, options.get("session_id"), report) for transmission in batch]
+    batch = [_pooled(transmission, pool, options, report) for transmission in batch]
     if pool.forgotten:
         report.warn("too_many_sources", _CROWDED)
     return batch
 
 
-def _pooled(transmission: Transmission, pool: Pool, session: str | None, report: InputReport) -> Transmission:
+def _pooled(transmission: Transmission, pool: Pool, options: Mapping[str, Any], report: InputReport) -> Transmission:
     job = transmission.job
     if not isinstance(job, Arrivals):
         return replace(transmission, job=CaptureError(NOT_FOR_IQ)) if isinstance(job, Capture) else transmission
-    source = transmission.source or job.session_id or session
+    source = transmission.source or job.session_id or options.get("session_id")
     try:
-        result = add_to(pool, source, job)
+        result = add_to(pool, source, job, transmission.job_id or options.get("job_id"))
     except ValidationError as error:  # Absurd stamps can add up to more than a job can hold.
         return as_faulty_row(transmission, CaptureError(f"the pooled timestamps are not valid: {explain(error)}"))
     if source is None and result.has_moved:
         report.warn("source_unnamed", _UNNAMED)
+    if result.keeps_moving:
+        report.warn("source_keeps_moving", _KEEPS_MOVING.format(source or "the transmitter"))
     ignored = (*transmission.ignored, *(IgnoredReceiver(id=name, reason=_SURPLUS) for name in result.surplus))
     return replace(
         transmission,

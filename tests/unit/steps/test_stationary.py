@@ -183,3 +183,45 @@ def test_pooling_halves_the_large_errors_of_a_lorawan_network():
 def test_device_that_is_carried_away_is_noticed_within_three_packets():
     """Each device is carried 5 km, to other gateways and other multipath."""
     assert max(packets_to_notice(Network(), devices=20, distance_m=5000, seed=5)) <= 3
+
+
+def noisy(times, rng, sigma_ns=50):
+    """Return the stamps with Gaussian noise."""
+    return {name: time_ns + round(rng.normal(0, sigma_ns)) for name, time_ns in times.items()}
+
+
+def test_sigma_is_judged_by_all_packets():
+    """Garbled packets, which are located alone, must not make the right sigma look too small. A wrong one is found."""
+    for true_ns, codes in (50, set()), (120, {"sigma_mismatch"}):
+        rng, report = np.random.default_rng(0), heimdall.InputReport()
+        jobs = [job(noisy(heard(number), rng, 3000 if number % 20 == 19 else true_ns)) for number in range(120)]
+        list(heimdall.Locator().locate_many(jobs, stationary=True, report=report))
+        assert report.warnings.keys() & {"sigma_mismatch", "steady_error"} == codes
+
+
+def test_bad_reception_of_a_rare_gateway_spoils_only_its_own_fix():
+    """A gateway that was heard once has nothing to outvote it, so it does not stay in the pool."""
+    packets = [heard(number, names=HEARD_BY[0]) for number in range(8)]
+    packets[3]["g4"] = heard(3)["g4"] + 25_000
+    fixes = list(heimdall.Locator().locate_many(map(job, packets), stationary=True))
+    np.testing.assert_allclose(list(map(place_of, fixes[4:])), [stamps.DEVICE] * 4, atol=1e-4)
+    assert [("inconsistent" in fix.flags, fix.pooled) for fix in fixes[4:]] == [(False, n) for n in range(5, 9)]
+
+
+@pytest.mark.parametrize("step_m", [6, 15])
+def test_source_that_keeps_moving_is_not_pooled_until_it_rests(step_m):
+    """Pooling would lag behind it, even if it moves by less than a sigma per packet."""
+    rng, pool = np.random.default_rng(1), heimdall.Pool()
+    places = [(stamps.DEVICE[0] + step_m * min(number, 90) / 111e3, stamps.DEVICE[1]) for number in range(140)]
+    counts = [add_to(pool, "tag", job(noisy(heard(n, place), rng))).packets for n, place in enumerate(places)]
+    assert (set(counts[40:90]), counts[-1]) == ({1}, 8)
+
+
+def test_retry_with_the_same_job_id_is_not_pooled_twice():
+    """It gets the first result again, even after a later packet, and leaves the pool as it was."""
+
+    async def calls():
+        client, pool = heimdall.testing.LocalClient(), heimdall.Pool()
+        return [await client.locate(job(heard(n)), job_id=f"j{n}", stationary=pool) for n in (0, 1, 1, 2, 1, 3)]
+
+    assert [fix.pooled for fix in asyncio.run(calls())] == [1, 2, 2, 3, 2, 4]

@@ -9,6 +9,7 @@ shared parameters θ (the Schur complement), so the work grows only linearly wit
 """
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -88,6 +89,7 @@ class JointFit(NamedTuple):
     spent: float
 
 
+@lru_cache(maxsize=256)
 def local_axes(latitude_deg: float, longitude_deg: float) -> tuple[Floats, Floats]:
     """Return a position's Earth-centred coordinates, and a matrix whose columns point east, north and up from it."""
     latitude, longitude = np.radians([latitude_deg, longitude_deg])

@@ -1,9 +1,10 @@
 """Diagnose from a sample of fixes whether their residuals match the specified sigma, and if not, why."""
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 import numpy as np
@@ -27,7 +28,7 @@ _FEWEST_DEGREES: Final = 0.5
 With fewer, the residuals mostly reflect the assumed height of the transmitter.
 """
 _CULPRIT_SHARE: Final = 0.8
-"""Fraction of all rejected timestamps that must come from one receiver for it to count as faulty.
+"""Fraction of the rejected timestamps' summed residuals that must come from one receiver for it to count as faulty.
 
 If the cause were an underestimated timing sigma, the rejections would be spread over all receivers.
 """
@@ -74,7 +75,7 @@ class Scatter:
         self._sample: list[Residuals] = []
         self._heard: Counter[str] = Counter()
         self._steady: SteadyError | None = None
-        self._diagnosed = 0
+        self._diagnosed, self._is_rest_scatter = 0, True
 
     def wants(self, job: Arrivals) -> bool:
         """Return whether this job is selected for the sample. If so, pass its residuals to `add()`.
@@ -93,24 +94,34 @@ class Scatter:
 
     def contradictions(self) -> list[Contradiction]:
         """Return the significant mismatches between the residuals and the sigma: a steady error first, then scatter."""
-        # With too small a sigma, good stamps are left out too. They count, unless their receiver is the usual culprit.
-        left_out = Counter(name for residuals in self._sample for name in residuals.left_out)
-        most = max(_FEWEST_TRANSMISSIONS, _CULPRIT_SHARE * left_out.total())
-        faulty = {name for name, count in left_out.items() if 2 * count > self._heard[name] or count >= most}
+        faulty = self._faulty()
         scatter = self._scatter(each.of_used if each.left_out & faulty else each.of_all for each in self._sample)
         whole = _mismatch(residuals.of_all for residuals in self._sample) if faulty or scatter else None
-        if whole is None or whole.ratio < 1 or (steady := self._steady_error()) is None:
+        if whole is None or whole.ratio < 1:
             return [scatter] if scatter else []
-        # What remains is true scatter only if the receivers to blame are those that were left out.
-        blamed = {explanation.receiver for explanation in steady.explanations}
-        found = [Contradiction(whole.ratio, whole.transmissions, steady=steady)]
-        return [*found, scatter] if scatter and blamed and blamed == faulty else found
-
-    def _steady_error(self) -> SteadyError | None:
-        """Diagnose the sample again whenever it has doubled, because that takes many fits."""
-        if len(self._sample) >= 2 * self._diagnosed:
+        if len(self._sample) >= 2 * self._diagnosed:  # It takes many fits, so it waits until the sample has doubled.
             self._diagnosed, self._steady = len(self._sample), steady_error(self._sample)
-        return self._steady
+            self._is_rest_scatter = self._steady is None or bool(
+                scatter and faulty and not steady_error(self._sample, faulty)
+            )
+        found = [Contradiction(whole.ratio, whole.transmissions, steady=self._steady)] if self._steady else []
+        return [*found, scatter] if scatter and self._is_rest_scatter else found
+
+    def _faulty(self) -> set[str]:
+        """Return the receivers that are usually to blame. With too small a sigma, good ones are left out too."""
+        counts: Counter[str] = Counter()
+        sizes_ns: defaultdict[str, float] = defaultdict(float)
+        for residuals in filter(attrgetter("left_out"), self._sample):
+            for arrival, residual_ns in zip(residuals.arrivals, residuals.residuals_ns, strict=True):
+                if arrival.id in residuals.left_out:
+                    counts[arrival.id] += 1
+                    sizes_ns[arrival.id] += abs(residual_ns)
+        most_ns = _CULPRIT_SHARE * sum(sizes_ns.values())
+        return {
+            name
+            for name, count in counts.items()
+            if 2 * count > self._heard[name] or (count >= _FEWEST_TRANSMISSIONS and sizes_ns[name] >= most_ns)
+        }
 
     def _scatter(self, misfits: Iterable[Misfit]) -> Contradiction | None:
         if (mismatch := _mismatch(misfits)) is None:

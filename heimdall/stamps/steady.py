@@ -6,7 +6,7 @@ Each explanation is a correction of the network with a few parameters, which is 
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Final, Literal, NamedTuple
@@ -89,9 +89,9 @@ class _Tried(NamedTuple):
     degrees: float
 
 
-def steady_error(sample: Sequence[Residuals]) -> SteadyError | None:
-    """Return what is steady in the residuals, or None if they are mostly scatter."""
-    heard = Counter(arrival.id for residuals in sample for arrival in residuals.arrivals)
+def steady_error(sample: Sequence[Residuals], without: Collection[str] = ()) -> SteadyError | None:
+    """Return what is steady in the residuals, or None if they are mostly scatter. Receivers can be left out."""
+    heard = Counter(arrival.id for residuals in sample for arrival in residuals.arrivals if arrival.id not in without)
     names = [name for name, _ in heard.most_common(_MOST_RECEIVERS)]
     sample = [
         residuals

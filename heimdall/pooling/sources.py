@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, separations_m, well_placed
+from heimdall.geo.sites import separations_m, well_placed
+from heimdall.pooling.confirmation import usable
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
 from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
@@ -196,14 +197,9 @@ class _Source:
 
     def _as_job(self, latest: Arrivals, times: PooledTimes, origin_ns: int) -> Pooled:
         places, times_ns = [self._places[name] for name in times.ids], times.times_ns.tolist()
-        # Nothing confirms a receiver that was heard only once. A bad reception would spoil every fix of its window.
-        usable = [
-            index for index, name in enumerate(times.ids) if times.counts[index] > 1 or name in self._packets[-1].ids
-        ]
-        if len(usable) < UNAMBIGUOUS_RECEIVERS:
-            usable = list(range(len(times.ids)))
-        chosen = well_placed([places[at] for at in usable], [times_ns[at] for at in usable], _MOST_RECEIVERS)
-        kept = [usable[index] for index in chosen]
+        trusted = usable(times, places, self._packets[-1].ids)
+        chosen = well_placed([places[at] for at in trusted], [times_ns[at] for at in trusted], _MOST_RECEIVERS)
+        kept = [trusted[index] for index in chosen]
         receivers = [
             Arrival(
                 id=times.ids[index],
@@ -215,7 +211,7 @@ class _Source:
             )
             for index in kept
         ]
-        surplus = tuple(times.ids[index] for index in usable if index not in kept)
+        surplus = tuple(times.ids[index] for index in trusted if index not in kept)
         return Pooled(latest.model_copy(update={"receivers": receivers}), times.packets, surplus=surplus)
 
 

@@ -27,6 +27,7 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
 from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of
+from heimdall.receivers.rounding import rounded_starts
 from heimdall.support import option
 from heimdall.support.message import Message
 from heimdall.text.instants import write_instant
@@ -122,7 +123,8 @@ class Aligned:
         if rounded and len({start_of(stream) for stream in self.streams}) > 1:
             suspects["start_rounded"] = _ROUNDED.format(", ".join(rounded))
         inside_s = tuple(sorted((start_s, end_s) for start_s, end_s in marked_s if start_s < end_s))
-        return Assumptions(overridden_m, free_running_s, inside_s, suspects)
+        starts_ns = {stream.receivers[0]: start_of(stream) for stream in self.streams if _id(stream) in free_running_s}
+        return Assumptions(overridden_m, free_running_s, inside_s, suspects, rounded=rounded_starts(starts_ns))
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same time range from every stream.

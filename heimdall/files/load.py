@@ -24,6 +24,7 @@ from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
 from heimdall.omissions import InputReport
 from heimdall.receivers.assumptions import clock_sigma_m
+from heimdall.receivers.rounding import rounded_positions
 from heimdall.support import option
 from heimdall.support.message import Message
 from heimdall.wire.text import printable
@@ -235,7 +236,7 @@ def _load(
         notes = [choice, *sources[0].notes, *notes]
     if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
-    assumed = source.assumed
+    assumed = replace(source.assumed, rounded=(*source.assumed.rounded, *rounded_positions(capture.receivers)))
     if options.window != Window() or options.band_hz or capture.windows:  # The user has chosen what to locate.
         assumed = replace(assumed, marked_s=())
     return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)), assumed=assumed or None)

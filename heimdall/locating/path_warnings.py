@@ -5,7 +5,13 @@ from typing import Final
 
 from heimdall.geo.receiver_geometry import range_sigma_m, unit_vectors
 from heimdall.jobs.recording import JobDataset
-from heimdall.model.altitudes import Place, missing_altitudes, raised_altitudes
+from heimdall.model.altitudes import (
+    Place,
+    height_below_receivers,
+    missing_altitudes,
+    raised_altitudes,
+    seems_above_ground,
+)
 from heimdall.model.hops import hop_counts
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
@@ -17,6 +23,7 @@ PATH_WARNING_FLAGS: Final = {
     "sky_wave": "poor_geometry",
     "several_hops": "poor_geometry",
     "altitudes_assumed": None,
+    "height_below_receivers": None,
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
@@ -85,17 +92,20 @@ def path_warnings(
 def altitude_warnings(
     prior: PathPrior, fix: Estimate, used: Sequence[Receiver], *, is_inconsistent: bool
 ) -> Iterator[tuple[str, str]]:
-    """Yield a warning if what was assumed about the receivers' altitudes can spoil the fix."""
-    known = sum(map(has_altitude, used))
-    if prior.propagation == "sky" or known == len(used) or not (prior.height_m or known):
+    """Yield a warning if what was assumed about the altitudes or the height can spoil the fix."""
+    known, is_straight = sum(map(has_altitude, used)), prior.propagation == "line_of_sight"
+    if known == len(used) and is_straight and seems_above_ground(used, prior.height_m):
+        code, check = "height_below_receivers", height_below_receivers
+    elif known < len(used) and (prior.height_m or known) and prior.propagation != "sky":
+        code, check = "altitudes_assumed", missing_altitudes if is_straight else raised_altitudes
+    else:
         return
     places = [receiver.geolocation.coordinates[1::-1] for receiver in used]
     sigma_m = range_sigma_m(unit_vectors(fix.latitude_deg, fix.longitude_deg, places), fix.covariance_m2)
     if is_inconsistent:  # The ellipse may have grown by the very error in question.
         sigma_m = min(sigma_m, clock_sigma_m(used) or sigma_m)
-    check = raised_altitudes if prior.propagation == "ground" else missing_altitudes
     if warning := check(used, Place(fix.latitude_deg, fix.longitude_deg, prior.height_m), sigma_m):
-        yield "altitudes_assumed", warning
+        yield code, warning
 
 
 def _may_be_short_wave(recording: JobDataset, prior: PathPrior) -> bool:

@@ -16,6 +16,8 @@ from heimdall.wire.geo import Receiver
 
 _HIGH_GROUND_M: Final = 500.0
 """Altitude that is plausible for receivers about which nothing is known. Many inland towns lie this high."""
+_MAST_M: Final = 50.0
+"""Height above the ground at which the lowest receiver of a network may well be mounted."""
 
 
 class Place(NamedTuple):
@@ -44,7 +46,7 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
         rise_m if receiver.geolocation.is_3d else rise_m - likely_m
         for receiver, rise_m in zip(receivers, assumed_m, strict=True)
     ]
-    if not _is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
+    if not is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
         return None
     names = ", ".join(receiver.id for receiver in receivers if not receiver.geolocation.is_3d)
     return (
@@ -65,7 +67,7 @@ def raised_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m:
         return None
     altitudes_m = [receiver.geolocation.altitude_m for receiver in receivers]
     assumed_m = [transmitter.height_m - altitude_m if altitude_m else 0.0 for altitude_m in altitudes_m]
-    if not _is_harmful(receivers, transmitter, assumed_m, altitudes_m, sigma_m):
+    if not is_harmful(receivers, transmitter, assumed_m, altitudes_m, sigma_m):
         return None
     return (
         f"the altitude of {', '.join(raised)} is exactly 0, which often means unknown, so the lowest other altitude "
@@ -73,7 +75,27 @@ def raised_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m:
     )
 
 
-def _is_harmful(
+def height_below_receivers(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Return a warning if a stated height looks like one above the ground, and not above the ellipsoid."""
+    altitudes_m = [receiver.geolocation.altitude_m for receiver in receivers]
+    lowest_m = min(altitudes_m)
+    assumed_m = [transmitter.height_m - altitude_m for altitude_m in altitudes_m]
+    if not is_harmful(receivers, transmitter, assumed_m, [rise_m + lowest_m for rise_m in assumed_m], sigma_m):
+        return None
+    return (
+        f"the transmitter's height of {transmitter.height_m:,.0f} m is far below the lowest receiver's altitude of "
+        f"{lowest_m:,.0f} m. If it is meant above the ground, that biases the fix: give it above the ellipsoid"
+    )
+
+
+def seems_above_ground(receivers: Sequence[Receiver], height_m: float) -> bool:
+    """Return whether a height is nearer to 0 than to the lowest receiver, and no mast explains that."""
+    return height_m >= 0 and all(
+        receiver.geolocation.altitude_m > max(2 * height_m, height_m + _MAST_M) for receiver in receivers
+    )
+
+
+def is_harmful(
     receivers: Sequence[Receiver],
     transmitter: Place,
     assumed_m: Sequence[float],

@@ -12,6 +12,7 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.receivers.listed import frame_of
+from heimdall.receivers.rounding import Rounded
 from heimdall.support.pickles import reads_older_pickles
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.time import NANOSECONDS
@@ -37,6 +38,7 @@ class Assumptions:
         marked_s: the parts of the recording that annotations mark as signals, if the user has not chosen a part.
         suspects: warnings, as {code: message}, that apply only if the receivers turn out to disagree.
         without_altitude: the receivers that report no altitude, although their job states 0 m.
+        rounded: the quantities that look rounded, but were treated as exact.
     """
 
     overridden_m: Mapping[str, float] = field(default_factory=dict, hash=False)
@@ -44,8 +46,14 @@ class Assumptions:
     marked_s: tuple[SpanS, ...] = ()
     suspects: Mapping[str, str] = field(default_factory=dict, hash=False)
     without_altitude: frozenset[str] = frozenset()
+    rounded: tuple[Rounded, ...] = ()
 
     def __bool__(self) -> bool:
+        return bool(self.rounded) or self.needs_geometry
+
+    @property
+    def needs_geometry(self) -> bool:
+        """Whether anything but rounding was assumed. Judging that needs the directions to the receivers."""
         return bool(self.overridden_m or self.free_running_s or self.marked_s or self.suspects or self.without_altitude)
 
     def about_positions(self, range_sigma_m: float) -> Iterator[tuple[str, str]]:

@@ -14,7 +14,7 @@ from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.stamps.counters import NO_VALUE, STAMP_COLUMNS, Exact, are_hexadecimal, parse_stamp
 from heimdall.stamps.dates import read_time
-from heimdall.text.tables import Header, TableRow
+from heimdall.text.tables import Header, TableRow, with_plain_spaces
 from heimdall.wire.geo import Point
 from heimdall.wire.text import printable
 from heimdall.wire.transmitter import Transmitter
@@ -213,7 +213,7 @@ class Columns:
         """Return the transmitter's name from the first row with a `source` cell, or None."""
         if (at := self.at.get("source")) is None:
             return None
-        return next((printable(name) for _, cells in rows if (name := cells[at].strip())), None)
+        return next((printable(name) for _, cells in rows if (name := with_plain_spaces(cells[at].strip()))), None)
 
     def time_ns(self, row: Row) -> int | None:
         """Parse a row's `time` cell, a date or a number of seconds, into nanoseconds. Return None if it is unusable."""

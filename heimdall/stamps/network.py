@@ -10,8 +10,11 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.calibration.lapses import calibrated_arrivals
 from heimdall.errors import CaptureError
 from heimdall.geo.sites import centroid
+from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of, frame_of, names_of
+from heimdall.receivers.rounding import rounded_positions
 from heimdall.stamps.receptions import Reception
+from heimdall.text.tables import with_plain_spaces
 from heimdall.transmission import LocalArrivals
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrivals
@@ -46,6 +49,9 @@ class Network:
             receiver.id: _fields(receiver.with_time_sigma(time_sigma_ns)) for receiver in receivers
         }
         """Maps each receiver id to the fields that are copied into all of that receiver's arrivals."""
+        rounded = rounded_positions(receiver.with_time_sigma(time_sigma_ns) for receiver in receivers)
+        self.assumed = Assumptions(rounded=rounded) or None
+        """What is assumed about the receivers, in all of their jobs."""
         spellings = {(plain_name(name), receiver.id) for receiver in receivers for name in names_of(receiver)}
         counts = Counter(name for name, _ in spellings)
         self._by_spelling = {name: self.by_id[receiver_id] for name, receiver_id in spellings if counts[name] == 1}
@@ -82,4 +88,4 @@ def _fields(receiver: Receiver) -> Reception:
 
 def plain_name(name: str) -> str:
     """Normalise a name for matching, ignoring case, full-width letters, a final full stop and redundant zeros."""
-    return _WHOLE_NUMBER.sub(r"\1", unicodedata.normalize("NFKC", name).casefold().removesuffix("."))
+    return _WHOLE_NUMBER.sub(r"\1", unicodedata.normalize("NFKC", with_plain_spaces(name)).casefold().removesuffix("."))

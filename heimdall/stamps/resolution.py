@@ -13,6 +13,7 @@ import numpy as np
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.geo.sites import coordinates_of
+from heimdall.receivers.rounding import STEPS_PER_SIGMA
 from heimdall.stamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
 from heimdall.stamps.receptions import FEWEST_STAMPS, Reception
 from heimdall.wire.job import Arrival, Arrivals
@@ -28,8 +29,6 @@ Listed = Mapping[str, Reception]
 
 SURVEYED: Final = 300
 """Number of transmissions examined for rounding. It gives several timestamps per receiver, and takes about 10 ms."""
-STEPS_PER_SIGMA: Final = math.sqrt(12)
-"""Ratio of a quantisation step to the standard deviation of its uniformly distributed error."""
 _BY_CHANCE: Final = 1e-4
 """False-alarm probability of the test for rounding. It is lenient, since a false alarm only widens the ellipses."""
 _NEGLIGIBLE: Final = 0.1

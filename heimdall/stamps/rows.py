@@ -10,6 +10,7 @@ from typing import Any
 
 from heimdall.errors import CaptureError
 from heimdall.omissions import InputReport
+from heimdall.receivers.rounding import STEPS_PER_SIGMA
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire
 from heimdall.stamps.dates import is_date, stamp_ns
@@ -17,7 +18,7 @@ from heimdall.stamps.grouping import Grouping
 from heimdall.stamps.network import Network
 from heimdall.stamps.pair_rows import MOST_PAIRS, PairReader, Remarks
 from heimdall.stamps.receptions import MOST_ROWS, Reception, job_of
-from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
+from heimdall.stamps.resolution import SURVEYED, Resolution, Stamps, resolution_of
 from heimdall.stamps.timeline import Timeline
 from heimdall.support import option
 from heimdall.support.message import Message
@@ -65,9 +66,10 @@ class RowReader:
 
     def __init__(self, lines: Iterable[str], where: str, given: Given) -> None:
         if not given.receivers:
-            raise CaptureError(
-                Message(f"{where}: the receivers' positions are missing: give them with ", option.RECEIVERS)
-            )
+            missing = Message(f"{where}: the receivers' positions are missing: give them with ", option.RECEIVERS)
+            if given.time_sigma_ns is None and given.is_synchronised:
+                missing = Message(missing, ". Unless they have the column time_sigma_ns, also give ", option.TIME_SIGMA)
+            raise CaptureError(missing)
         self._where, self._given = where, given
         self._network = Network(given.receivers, given.time_sigma_ns, where)
         self.columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)
@@ -167,6 +169,7 @@ class RowReader:
         if time_ns is not None and is_date(time_ns):
             job, time_ns = job.model_copy(update={"capture_time": format_datetime_ns(time_ns)}), None
         transmission = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
+        transmission.assumed = self._network.assumed
         transmission.middle, transmission.doubts = self._network.middle, self.resolution.doubts
         if remarks.doubts:
             transmission.doubts = {**(transmission.doubts or {}), **remarks.doubts}

@@ -15,6 +15,7 @@ from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
 from heimdall.receivers.assumptions import Assumptions, overridden_m
+from heimdall.receivers.rounding import rounded_positions
 from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
 from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
@@ -51,6 +52,12 @@ _COARSE: Final = "a timestamp in whole milliseconds, which is too coarse for loc
 _MILLISECOND_NS: Final = NANOSECONDS // 1000
 _FAR_NS: Final = 100_000
 """The largest plausible difference between two gateways' timestamps. It equals 30 km, about LoRa's range."""
+_GHOST_DB: Final = 30.0
+"""Difference in level from which a gateway's second reception is a ghost, such as leakage into another channel.
+
+Fading rarely separates two antennas by that much, and the stronger one then has the better timestamp anyway.
+"""
+_GHOST: Final = "it has a second, far weaker reception, which is not used"
 _NO_PLACE: Final = "no location; state it in the network server, or in a receiver table"
 
 
@@ -62,6 +69,7 @@ class _Gateway(NamedTuple):
     location: Any
     encrypted: bool = False
     is_relayed: bool = False
+    rssi_dbm: float | None = None
 
 
 class _Uplink(NamedTuple):
@@ -159,7 +167,8 @@ class JsonReader:
         self._uplinks += 1
         if len(uplink.gateways) > MOST_ROWS:
             raise CaptureError(f"{where}: more than {MOST_ROWS} receptions")
-        receptions, lacking = self._receptions(uplink.gateways)
+        ghosts = _ghosts(uplink.gateways)
+        receptions, lacking = self._receptions([gateway for gateway in uplink.gateways if gateway not in ghosts])
         if uplink.is_relayed or len({reception["id"] for reception in receptions}) < FEWEST_STAMPS:
             self._skip(uplink, list(lacking.values()), where)
             return None
@@ -169,6 +178,7 @@ class JsonReader:
         for reception in receptions:
             reception["arrival_ns"] = _nearest(reception["arrival_ns"], origin_ns)
         ignored = [IgnoredReceiver(id=gateway, reason=f"it has {what}") for gateway, what in lacking.items()]
+        ignored += [IgnoredReceiver(id=self._name_of(ghost), reason=_GHOST) for ghost in ghosts]
         fields = {
             "transmitter": self._given.transmitter,
             "capture_time": None if time_ns is None else format_datetime_ns(time_ns),
@@ -186,7 +196,7 @@ class JsonReader:
         if job.transmitter:  # Along the ground, the model allows for unknown altitudes.
             at_zero = (arrival.id for arrival in job.receivers if not arrival.geolocation.altitude_m)
             without_altitude = frozenset(name for name in at_zero if name not in self._network.by_id)
-        return Assumptions(moved_m, without_altitude=without_altitude) or None
+        return Assumptions(moved_m, without_altitude=without_altitude, rounded=rounded_positions(job.receivers)) or None
 
     def _overrides_m(self, gateways: Sequence[_Gateway], job: Arrivals) -> dict[str, float]:
         """Return how far the receivers' table has moved gateways from the locations that they report."""
@@ -196,6 +206,10 @@ class JsonReader:
             for gateway in gateways
             if (listed := self._listed(gateway)) and listed["id"] in used and (place := _place(gateway.location))
         )
+
+    def _name_of(self, gateway: _Gateway) -> str:
+        listed = self._listed(gateway)
+        return str(listed["id"]) if listed else gateway.names[0]
 
     def _listed(self, gateway: _Gateway) -> Reception | None:
         return next(filter(None, map(self._network.find, gateway.names)), None)
@@ -276,7 +290,7 @@ def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
         names, location = _names(_member(reception, "gatewayId")), _member(reception, "location")
         # Gateway Mesh marks only the receptions that it has relayed. One uplink can have both kinds.
         by_mesh = bool(_member(reception, "metadata", "relay_id"))
-        gateways.append(_Gateway(names, fine_ns, location, is_relayed=by_mesh))
+        gateways.append(_Gateway(names, fine_ns, location, is_relayed=by_mesh, rssi_dbm=_rssi_dbm(reception)))
     device = _names(_member(event, "deviceInfo", "devEui"))
     named = [gateway for gateway in gateways if gateway.names]
     is_relayed = event.get("relayRxInfo") is not None
@@ -298,7 +312,8 @@ def _things_stack(event: dict[str, Any]) -> _Uplink | None:
         stamp = str(_member(reception, "fine_timestamp"))
         fine_ns = int(stamp) % NANOSECONDS if re.fullmatch(r"[0-9]{1,20}", stamp) else None
         encrypted = bool(_member(reception, "encrypted_fine_timestamp"))
-        gateways.append(_Gateway(roaming or _names(*gateway_ids), fine_ns, _member(reception, "location"), encrypted))
+        names, location = roaming or _names(*gateway_ids), _member(reception, "location")
+        gateways.append(_Gateway(names, fine_ns, location, encrypted, rssi_dbm=_rssi_dbm(reception)))
     device = _names(*(_member(event, "end_device_ids", key) for key in ("dev_eui", "device_id")))
     time = message.get("received_at") or event.get("received_at")
     named = [gateway for gateway in gateways if gateway.names]
@@ -330,6 +345,20 @@ def _roaming_names(receptions: Sequence[Any]) -> list[list[str]]:
             place = _place(_member(reception, "location"))
             names.append([f"packetbroker@{place.latitude:.5f},{place.longitude:.5f}" if place else "packetbroker"])
     return names
+
+
+def _rssi_dbm(reception: Any) -> float | None:
+    levels = (_member(reception, key) for key in ("rssi", "channel_rssi"))
+    return next((level for level in levels if type(level) in {int, float} and level), None)
+
+
+def _ghosts(gateways: Sequence[_Gateway]) -> list[_Gateway]:
+    """Return the receptions that are far weaker than another one of the same gateway."""
+    direct = [(gateway, gateway.rssi_dbm) for gateway in gateways if gateway.rssi_dbm and not gateway.is_relayed]
+    strongest_dbm: dict[str, float] = {}
+    for gateway, rssi_dbm in direct:
+        strongest_dbm[gateway.names[0]] = max(rssi_dbm, strongest_dbm.get(gateway.names[0], rssi_dbm))
+    return [gateway for gateway, rssi_dbm in direct if rssi_dbm < strongest_dbm[gateway.names[0]] - _GHOST_DB]
 
 
 def _member(value: Any, *keys: str) -> Any:

@@ -3,6 +3,7 @@
 See "Assumptions" in docs/methods.md.
 """
 
+import math
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -22,7 +23,16 @@ Fix = Mapping[str, Any]
 """The JSON fields of a fix."""
 
 ASSUMPTION_CODES: Final = frozenset(
-    {"altitudes_assumed", "position_overridden", "clock_drift", "outside_annotation", "start_rounded", "order_assumed"}
+    {
+        "altitudes_assumed",
+        "position_overridden",
+        "clock_drift",
+        "outside_annotation",
+        "start_rounded",
+        "position_rounded",
+        "height_below_receivers",
+        "order_assumed",
+    }
 )
 """The codes of the warnings that name an assumption about the input.
 
@@ -46,13 +56,16 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
         start_s: seconds of the recording before the job's first sample.
         frequency_hz: the job's centre frequency.
     """
+    warnings = dict(_roundings(fix, assumed))
+    if not assumed.needs_geometry:
+        return warnings
     fix = orjson.loads(encode_members({**fix, "geojson": None}))  # Positions may be encoded already.
     used = {receiver["id"]: receiver["geolocation"] for receiver in fix["receivers_used"] if receiver["geolocation"]}
     sigma_m = range_sigma_m(_directions(fix, list(used.values())), fix["covariance_m2"])
     is_inconsistent = "inconsistent" in fix["flags"]
     took_part = used.keys() | {arrival["id"] for arrival in fix.get("arrivals", ()) if arrival["heard"]}
     moved_m = {name: apart_m for name, apart_m in assumed.overridden_m.items() if name in took_part}
-    warnings = dict(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
+    warnings.update(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
     if assumed.without_altitude:
         warnings.update(_placeholder_altitudes(fix, used, assumed.without_altitude, sigma_m))
     if signal := fix.get("signal"):
@@ -66,6 +79,18 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
     if is_inconsistent:
         warnings.update(assumed.suspects)
     return warnings
+
+
+def _roundings(fix: Fix, assumed: Assumptions) -> Iterator[tuple[str, str]]:
+    """Yield the warnings about rounding. This runs for every fix of a table, so it takes the sigma from the DOP."""
+    if not (assumed.rounded and (dop := (fix.get("quality") or {}).get("dop"))):
+        return
+    (east_m2, _), (_, north_m2) = fix["covariance_m2"]
+    sigma_m, is_inconsistent = math.sqrt(east_m2 + north_m2) / dop, "inconsistent" in fix["flags"]
+    heard = [arrival["id"] for arrival in fix.get("arrivals") or () if arrival["heard"]]
+    for rounded in assumed.rounded:
+        if warning := rounded.warning(heard, sigma_m, is_inconsistent=is_inconsistent):
+            yield rounded.code, warning
 
 
 def _directions(fix: Fix, places: list[Any]) -> Floats:

@@ -31,6 +31,9 @@ _SMALL_UNIT: Final = re.compile(r"_(cm|mm)$")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
 _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
+_OTHER_SPACE: Final = re.compile(r"[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
+_INVISIBLE: Final = re.compile(r"[\u00ad\u200b\u200e\u200f\u2060\ufeff]")
+"""Matches the soft hyphen, and the spaces and direction marks without a width, which copying leaves behind."""
 _PIPES: Final[dict[Path, bytes]] = {}
 """Cached contents of pipes. A pipe can be read only once, but a table may be parsed several times."""
 _DEGREES: Final[tuple[Axis, Axis]] = ("latitude", "longitude")
@@ -243,6 +246,11 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
     for written in parsed(reader, where):
         if row := header.row(written, header.line + reader.line_num):
             yield row
+
+
+def with_plain_spaces(name: str) -> str:
+    """Return a name without invisible characters, and with ordinary spaces in place of no-break and other ones."""
+    return name if name.isascii() else _OTHER_SPACE.sub(" ", _INVISIBLE.sub("", name)).strip()
 
 
 def lines_of(text: str) -> Iterator[str]:

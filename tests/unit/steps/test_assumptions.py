@@ -11,7 +11,9 @@ import pytest
 
 import heimdall
 from heimdall.geo.local_frame import LocalFrame
+from heimdall.geo.maidenhead import locator
 from heimdall.geo.paths import travel_time_s
+from heimdall.geo.wgs84 import wgs84_to_enu
 from tests.support import rooftops, stamps
 from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
 from tests.support.room import error_m
@@ -197,7 +199,7 @@ def test_rounded_start_time_is_named_if_the_receivers_disagree():
 def write_hill_town(altitudes, ground_m, height):
     """Write a table of stamps from a transmitter 2 m above the ground, and receivers 10 m above it."""
     rng = np.random.default_rng(0)
-    sites = [(47 + 0.008 * math.cos(angle), 9 + 0.012 * math.sin(angle)) for angle in (0, 1.4, 3.2, 4.6)]
+    sites = [(47.000013 + 0.008 * math.cos(angle), 9 + 0.012 * math.sin(angle)) for angle in (0, 1.4, 3.2, 4.6)]
     rows = [f"r{index},{a},{b},{altitudes[index]}" for index, (a, b) in enumerate(sites)]
     Path("town.csv").write_text("\n".join(["name,latitude,longitude,altitude", *rows]))
     rows = ["transmission,receiver,arrival_ns" + ",height_m" * height]
@@ -289,3 +291,113 @@ def test_weak_dc_offset_that_all_receivers_share_is_not_taken_for_a_second_trans
     capture = heimdall.load(Path(heimdall.__file__).parents[1] / "examples/scene.sigmf-meta").capture
     shifted = replace(capture, samples=capture.array() + np.complex64(offset), datatype="cf32_le", channels=None)
     assert heimdall.locate(shifted).warnings == []
+
+
+RING = [(46.20373, 6.10418), (46.19644, 6.24312), (46.29318, 6.16794), (46.14281, 6.17736)]
+INSIDE = (46.20717, 6.12029)
+
+
+def survey(cell="{:.5f},{:.5f},400".format, header="latitude,longitude,altitude", count=3, options=(), **truth):
+    """Locate a table of timestamps. Return all that is said, and whether the first ellipse contains the transmitter.
+
+    `cell` writes a receiver's position. `truth` may change the transmitter's `height_m`, the first receiver's
+    `late_ns`, the `noise_ns`, the number of `transmissions`, or how a stamp is `written`.
+    """
+    rng, written = np.random.default_rng(0), truth.get("written", round)
+    Path("ring.csv").write_text(f"name,{header}\n" + "".join(f"r{n},{cell(*RING[n])}\n" for n in range(count)))
+    rows = ["transmission,receiver,arrival_ns"]
+    for number in range(truth.get("transmissions", 1)):
+        place = np.mean(RING, axis=0) + rng.uniform(-0.03, 0.03, 2) if number else INSIDE
+        for index, site in enumerate(RING[:count]):
+            flight_s = travel_time_s((*place, truth.get("height_m", 400)), (*site, 400), "line_of_sight")
+            error_ns = truth.get("late_ns", 0) * (index == 0) + rng.normal(0, truth.get("noise_ns", 5))
+            rows.append(f"{number},r{index},{written(1e9 * (number + float(flight_s)) + error_ns)}")
+    Path("log.csv").write_text("\n".join(rows))
+    fixes, ran = locate("--arrivals=log.csv", "--time-sigma=10ns", *options, table="ring.csv")
+    offset_m = np.ravel(wgs84_to_enu(*INSIDE, fixes[0]["position"]["latitude"], fixes[0]["position"]["longitude"]))
+    is_covered = offset_m @ np.linalg.solve(fixes[0]["covariance_m2"], offset_m) < 5.991
+    return " ".join(warnings(fixes[-1])) + ran.stderr, is_covered
+
+
+def recorded(*line, **table):
+    """Locate recordings, and return the codes of the warnings."""
+    return " ".join(warnings(locate(*line, **table)[0][0])), False
+
+
+def started_at(*times):
+    """Write three recordings, and change their start times."""
+    files = record(0, NAMES[:3])
+    for file, time in zip(files, times, strict=True):
+        amend(file, lambda meta, time=time: meta["captures"][0].update({"core:datetime": f"2026-01-01T12:00:{time}Z"}))
+    return files
+
+
+def calibrated(at):
+    """Calibrate with a reference at `at`, and return what is said."""
+    survey(transmissions=1)
+    ran = run(
+        "calibrate", "--arrivals=log.csv", "--receivers=ring.csv", "--time-sigma=10ns", f"--at={at}", "--out=c.csv"
+    )
+    return ran.stderr, False
+
+
+VARIANCE = None
+MANY = {"count": 4, "transmissions": 30}
+COVERS = {
+    # Defaults.
+    "receivers are at 0 m": ("altitudes_assumed", lambda: survey("{},{}".format, "lat,lon", options=["--height=400m"])),
+    "a height is above the ellipsoid": ("height_below_receivers", lambda: survey(options=["--height=2m"])),
+    "a height is exact": (VARIANCE, lambda: survey(options=["--height=2km"], height_m=2200)),
+    "the transmitter is on the ground": ("the height is wrong", lambda: survey(height_m=2500, **MANY)),
+    "short waves follow the ground": ("ground_wave_assumed", lambda: survey(options=["--freq=7M"])),
+    "a sky wave makes one hop": ("sky_wave", lambda: survey(options=["--propagation=sky"])),
+    "clocks have no offset": ("the clock of r0", lambda: survey(late_ns=400, **MANY)),
+    "the sigma is right": ("sigma_too_small", lambda: survey(noise_ns=80, **MANY)),
+    "timestamps are in their column's unit": ("stamp_unit", lambda: survey(written=lambda ns: f"{ns / 1000:.3f}")),
+    "sample clocks do not drift": ("clock_drift", lambda: recorded("--capture=0", *crystals((3, 1, 0), drift=True))),
+    "the table's position is right": ("position_overridden", lambda: recorded(*with_positions(600), table="old.csv")),
+    "all of a recording is wanted": ("outside_annotation", lambda: recorded(*annotated(6000))),
+    "files are in the table's order": (
+        "order_assumed",
+        lambda: recorded(*(rooftops.write(f"f{n}", 0, rooftops.samples(0, NAMES[n])) for n in (1, 0, 2, 3, 4))),
+    ),
+    "a reference is as high as the receivers": ("has no height", lambda: calibrated("46.20717,6.12029")),
+    # Rounded quantities.
+    "timestamps": (VARIANCE, lambda: survey(written=lambda ns: round(ns / 1000) * 1000, transmissions=9)),
+    "positions as locators": (VARIANCE, lambda: survey(locator, "locator")),
+    "positions in degrees": ("position_rounded", lambda: survey("{:.2f},{:.2f},400".format)),
+    "positions in local metres": (
+        "steady_error",
+        lambda: survey(
+            lambda *site: "{:.0f},{:.0f}".format(*np.round(wgs84_to_enu(*INSIDE, *site), -3)), "x_m,y_m", **MANY
+        ),
+    ),
+    "a reference's position": ("few decimals", lambda: calibrated("46.21,6.12,400")),
+    "start times in microseconds": (
+        "start_rounded",
+        lambda: recorded(*started_at("00.000001", "00.000002", "00.000001")),
+    ),
+    "start times in milliseconds": (
+        "start_rounded",
+        lambda: recorded(*started_at("00.000", "00.000035001", "00.000000001")),
+    ),
+}
+
+
+@pytest.mark.parametrize("assumption", COVERS)
+def test_every_default_and_rounded_quantity_is_covered_by_a_warning_or_a_variance(assumption):
+    """Each input breaks one assumption. Either a warning names it, or the ellipse still contains the transmitter."""
+    cover, broken = COVERS[assumption]
+    said, is_covered = broken()
+    assert is_covered if cover is VARIANCE else cover in said, said
+
+
+@pytest.mark.parametrize(("count", "codes"), [(3, ["position_rounded"]), (4, [])])
+def test_exact_positions_on_a_grid_are_not_flagged(count, codes):
+    """They only look rounded. A spare receiver shows that they are exact, and then nothing is said."""
+    sites = [(46.2, 6.1), (46.2, 6.25), (46.3, 6.25), (46.3, 6.1)][:count]
+    Path("grid.csv").write_text("name,lat,lon\n" + "".join(f"r{n},{a},{b}\n" for n, (a, b) in enumerate(sites)))
+    rows = (f"0,r{n},{1e9 * float(travel_time_s((*INSIDE, 0), (*site, 0))):.1f}\n" for n, site in enumerate(sites))
+    Path("log.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
+    (fix,), _ = locate("--arrivals=log.csv", table="grid.csv")
+    assert (list(warnings(fix)), fix["flags"], fix["ellipse"]["semi_major_m"] < 50) == (codes, [], True)

@@ -26,6 +26,7 @@ from heimdall.geo.sites import (
 )
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
+from heimdall.locating.local_positions import SECOND_POSITION
 from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, altitude_warnings, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
@@ -134,9 +135,7 @@ def assess(  # noqa: PLR0913, PLR0917
             second = None if second and circle.beyond_m(fix) <= 0 < circle.beyond_m(second) else second
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
-            warnings["second_position"] = "the times of arrival also fit a second position, at {:.4f}, {:.4f}".format(
-                *second
-            )
+            warnings["second_position"] = SECOND_POSITION.format("{:.4f}, {:.4f}".format(*second))
         warnings |= dict(sample.warnings(fix))
     if model.contract.checks:
         failed, members["quality"] = sample.checked(fix, list(warnings.values()))

@@ -12,6 +12,7 @@ from heimdall.geo.local_frame import LocalFrame
 from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
+from heimdall.locating.local_positions import add_local_positions
 from heimdall.locating.members import Members, encode_members
 from heimdall.locating.receivers import receiver_json
 from heimdall.support.job_errors import JobError
@@ -205,7 +206,7 @@ def _fix(
     for detail in job.headers.warnings:  # No flag is raised: the fix is as good as without the header.
         members["warnings"] = [*members.get("warnings", ()), {"code": "header_ignored", "detail": detail}]
     if job.headers.frame is not None:
-        members["local_position"] = LocalFrame(*job.headers.frame).position_of(members)
+        add_local_positions(members, LocalFrame(*job.headers.frame))
     return members
 
 

@@ -5,6 +5,7 @@ from copy import copy
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.locating.local_positions import add_local_positions
 from heimdall.locating.members import Members, encode_members, parse_members
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
@@ -129,7 +130,7 @@ class Outcome:
                 ignored = [receiver.model_dump() for receiver in transmission.ignored]
                 fix["receivers_ignored"] = [*fix["receivers_ignored"], *ignored]
             if "position" in fix and frame:
-                fix["local_position"] = frame.position_of(fix)
+                add_local_positions(fix, frame)
             if "position" in fix and transmission.assumed:
                 frequency_hz = members["center_frequency_hz"]
                 _explain(fix, assumption_warnings(fix, transmission.assumed, transmission.start_s, frequency_hz))

@@ -191,6 +191,9 @@ class SecondPosition(WireModel):
     ellipses: list[Ellipse] = Field(
         min_length=1, description="The error ellipses of this position, one per requested confidence level."
     )
+    local_position: LocalPosition | None = Field(
+        None, description="This position in metres, if the receivers were given in local coordinates."
+    )
 
 
 class Fix(WireModel):

@@ -27,6 +27,7 @@ from heimdall.commands.common.report import Report
 from heimdall.commands.common.stamp_options import StampOptions, Stationary
 from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
+from heimdall.files.missing import also_missing, naming_all_missing
 from heimdall.files.notes import UNREADABLE
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
@@ -40,7 +41,7 @@ from heimdall.steps.prepare import check_within, job_of, prepared
 from heimdall.steps.read import Recordings, Stamps, usable
 from heimdall.steps.review import Review
 from heimdall.steps.search import Monitor, Search
-from heimdall.support.message import Message
+from heimdall.support.message import Message, for_command
 from heimdall.text.quantities import parse_rate
 from heimdall.transmission import Transmission
 from heimdall.watching.journal import Journal
@@ -175,7 +176,7 @@ def locate(  # noqa: PLR0913 - a command's options
         run = _Run(backend, options | {"resample": True, "report": input_report}, output, part, messages, input_report)
         if stamps.arrivals is not None:
             given = replace(stamps.given(described), report=input_report)
-            output.check(receivers=given.receivers)
+            output.check(receivers=given.receivers, arrivals=stamps.arrivals)
             review = Review(input_report, by_option=all(receiver.time_sigma_ns is None for receiver in given.receivers))
             raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), review))
         reading = part.reading(described)
@@ -185,7 +186,8 @@ def locate(  # noqa: PLR0913 - a command's options
         recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
-        code = run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings)
+        with naming_all_missing(recordings.files, reading, needs_sigma=backend.model is None):
+            code = run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings)
         raise typer.Exit(max(code, ExitCode.USAGE) if UNREADABLE in input_report.left_out else code)
 
 
@@ -219,7 +221,10 @@ class _Run:
             and not recordings.reading.receivers
             and report.causes == {ErrorCode.RECEIVER_MISMATCH}
         ):
-            self.messages.print(_NO_RECEIVERS, soft_wrap=True)
+            more = also_missing(
+                recordings.files, recordings.reading, _NO_RECEIVERS, needs_sigma=self.backend.model is None
+            )
+            self.messages.print(f"{_NO_RECEIVERS}. {for_command(more)}" if more else _NO_RECEIVERS, soft_wrap=True)
         return report.exit_code
 
     def folders(self, recordings: Recordings, watching: WatchOptions, band: BandOptions) -> ExitCode:

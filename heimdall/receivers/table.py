@@ -16,6 +16,7 @@
 import csv
 import io
 import logging
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -28,6 +29,7 @@ from pydantic import ValidationError
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.maidenhead import cell_of
+from heimdall.geo.paths import geographic_of
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.clock_cells import CLOCK_COLUMNS, as_text, clock_cells, clock_in
 from heimdall.receivers.listed import ListedReceiver, frame_of, listed, names_of, receiver
@@ -42,6 +44,10 @@ logger = logging.getLogger(__name__)
 
 _STATED: Final = ("time_error_ns", "time_sigma_ns", "full_scale_dbm")
 _LOCAL: Final = ("x_m", "y_m", "z_m")
+_EARTH_RADII_M: Final = (6.34e6, 6.4e6)
+"""The range of distances from the Earth's centre to a receiver, from the poles to above the equator's mountains."""
+_HIGHEST_LOCAL_M: Final = 20e3
+"""Largest z that may be a height. A national grid's x and y alone can be as large as the Earth's radius."""
 RECEIVER_COLUMNS: Final = {
     **dict.fromkeys(("id", "name", "receiver", "station"), "name"),
     **dict.fromkeys(("latitude", "lat", "latitude_deg", "lat_deg"), "latitude"),
@@ -196,6 +202,11 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
             row.require(_LOCAL[:2])
         x_m, y_m = zip(*(row.numbers(_LOCAL[:2]).values() for row in rows), strict=True)
         frame = LocalFrame.around(x_m, y_m)
+        if geographic := _from_earth_centred(rows):
+            logger.warning(
+                "%s: x_m, y_m and z_m are read as Earth-centred coordinates (ECEF), not as local ones", where
+            )
+            rows, frame = geographic, None
     receivers = tuple(_row(row, frame) for row in rows)
     coarse = {
         entry.id: entry.position_sigma_m
@@ -211,6 +222,23 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
             max(coarse.values()),
         )
     return receivers
+
+
+def _from_earth_centred(rows: Sequence[TableRow]) -> list[TableRow] | None:
+    """Return the rows with geographic positions, if their x, y and z lie on the Earth as seen from its centre."""
+    points_m = [[row.numbers(_LOCAL).get(axis, 0.0) for axis in _LOCAL] for row in rows]
+    is_on_earth = all(_EARTH_RADII_M[0] < math.hypot(*point_m) < _EARTH_RADII_M[1] for point_m in points_m)
+    if not is_on_earth or max(abs(z_m) for *_, z_m in points_m) < _HIGHEST_LOCAL_M:
+        return None
+    converted = []
+    for row, point_m in zip(rows, points_m, strict=True):
+        latitude, longitude, altitude_m = geographic_of(*point_m)
+        # The other numbers of a row must keep their decimal mark.
+        mark = "," if any("," in row.cells.get(field, "") for field in (*_LOCAL, *_STATED)) else "."
+        cells = {"latitude": f"{latitude:.10f}", "longitude": f"{longitude:.10f}", "altitude_m": f"{altitude_m:.4f}"}
+        cells = {field: cell.replace(".", mark) for field, cell in cells.items()}
+        converted.append(replace(row, cells={**_without(row, _LOCAL).cells, **cells}, units={}))
+    return converted
 
 
 def _names(row: TableRow) -> list[str]:

@@ -15,6 +15,7 @@ from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
 from heimdall.files.folders import POLL_S, identity, slug
 from heimdall.files.load import load_scenes, load_sources
+from heimdall.files.missing import naming_all_missing
 from heimdall.files.notes import LeftOut, NotChosen, Routine, count_notes, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, options_or_default
@@ -175,7 +176,8 @@ def read_recording(
         options_or_default(reading), **{name: value for name, value in overrides.items() if value is not None}
     )
     scenes = load_scenes([Path(path) for path in paths], options, limit_bytes=None, as_one=True)
-    loaded = next(scenes)
+    with naming_all_missing(list(map(Path, paths)), options, needs_sigma=True):
+        loaded = next(scenes)
     if (other := next(scenes, None)) is not None:
         remedy = (
             "locate them one at a time" if options.receivers else "to combine one file per receiver, give `receivers`"

@@ -11,6 +11,7 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.messages import begins_a_file
 from heimdall.errors import CaptureError
 from heimdall.exports.export import DEFAULT_STALE_S, ExportOptions
+from heimdall.files.overwriting import refuse_overwriting
 from heimdall.receivers.listed import frame_of
 from heimdall.steps.write import EXPORTS, Writing
 from heimdall.text.quantities import MAY_BE_METRES, parse_mark
@@ -85,12 +86,15 @@ class OutputOptions:
             page=self.map_file,
         )
 
-    def check(self, files: Sequence[str] = (), receivers: Sequence[Receiver] | None = None) -> None:
+    def check(
+        self, files: Sequence[str] = (), receivers: Sequence[Receiver] | None = None, arrivals: Path | None = None
+    ) -> None:
         """Raise CaptureError if the output options conflict, or the path of the HTML report is unusable.
 
         Args:
             files: the positional arguments, which are checked for an output file given by mistake.
             receivers: the receivers, which define the coordinate frame of `--mark`, or None if they are not known yet.
+            arrivals: the table of timestamps that the command reads.
         """
         form = self.form
         for name in (name for name in files if name.lower().endswith(f".{form}")):
@@ -111,3 +115,4 @@ class OutputOptions:
             raise CaptureError(f"--map {self.map_file}: the file name must end in .html")
         if not self.map_file.parent.is_dir():
             raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")
+        refuse_overwriting(self.map_file, [arrivals] if arrivals else files, "--map")

@@ -38,6 +38,8 @@ _VRT_DATA: Final = range(4)
 _VRT_TYPES: Final = range(8)
 _TEXT_BYTES: Final = 256
 """Number of leading bytes to inspect. If they are lines of UTF-8, the file is text rather than IQ."""
+_CUT_BYTES: Final = 32
+"""Number of bytes among `_TEXT_BYTES` that text may fail to decode, because it is cut or has a legacy encoding."""
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 """Matches the control characters that text does not contain."""
 
@@ -74,15 +76,24 @@ def refuse_container(data: Bytes, name: str) -> None:
             f"{name}: it is {what}, not raw IQ: extract the samples first or, if `heimdall formats` lists the format, "
             "give it as a file with its usual ending"
         )
-    if _is_text(data.read(0, min(_TEXT_BYTES, data.size))):
+    start = data.read(0, min(_TEXT_BYTES, data.size))
+    if not _is_text(start):
+        return
+    middle = data.read(data.size // 2, min(_TEXT_BYTES, data.size - data.size // 2))
+    if _CONTROL.search(middle.decode(errors="ignore")) or middle.decode(errors="replace").count("\ufffd") > _CUT_BYTES:
+        header = "an XML header" if start.lstrip(codecs.BOM_UTF8).lstrip().startswith(b"<") else "a text header"
         raise CaptureError(
-            Message(
-                f"{name}: it is text, not raw IQ; for a receiver table, use ",
-                option.RECEIVERS,
-                ", and for a table of times of arrival, use ",
-                option.ARRIVALS,
-            )
+            f"{name}: its binary data follow {header}, which cannot be read: remove the header, and give the sample "
+            "rate and the datatype that it states"
         )
+    raise CaptureError(
+        Message(
+            f"{name}: it is text, not raw IQ; for a receiver table, use ",
+            option.RECEIVERS,
+            ", and for a table of times of arrival, use ",
+            option.ARRIVALS,
+        )
+    )
 
 
 def _is_text(first: bytes) -> bool:

@@ -1,20 +1,19 @@
 """Check a clock calibration: reject implausible fits, warn about suspicious ones, and name the likely cause."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
 
+from heimdall.calibration.motion import excursion_m
 from heimdall.calibration.references import Reference
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.errors import CaptureError
-from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
-from heimdall.geo.sites import coordinates_of
 from heimdall.receivers.clock import Clock
-from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.geo import Receiver
+from heimdall.wire.time import NANOSECONDS
 
 _UNEVEN_SIGMAS: Final = 8.0
 """The timing residual, in standard deviations, above which a clock's rate is judged to vary within a recording.
@@ -56,20 +55,15 @@ _MOSTLY_RISING: Final = 0.75
 
 In a shuffled table, the fraction is about one half.
 """
-_SKY_WAVE_BELOW_HZ: Final = 30e6
-"""The upper edge of the HF band. Higher frequencies rarely propagate beyond the horizon."""
-_RADIO_EARTH_M: Final = 4 / 3 * MEAN_RADIUS_M
-"""The effective Earth radius (4/3 of the true one), which accounts for atmospheric refraction."""
-_DOUBTFUL_BEYOND_M: Final = 130_000.0
-"""Distance beyond the radio horizon at which a reference transmitter's position causes a warning.
-
-The value is the horizon of a mast on a 1,000 m mountain, since the user may have omitted the height.
-"""
-_MOST_BEYOND_M: Final = 300_000.0
-"""Distance beyond the radio horizon at which a reference transmitter's position is rejected as impossible.
-
-The value is the distance to the radio horizon from an altitude of 5,000 m.
-"""
+_FEWEST_FOR_WANDER: Final = 10
+"""Number of references from which a wandering clock can be told from one that jumps."""
+_JUMP_BENDS: Final = 8.0
+"""Ratio of the largest second difference to the median that shows a jump. It is 5.4 sigmas of Gaussian wander."""
+_LISTED: Final = 4
+_CHOOSE_REFERENCES: Final = (
+    "--at applies to every transmission without a position of its own. Keep only those sent from there (in recordings, "
+    "with --part or --capture), or give each its position in the columns latitude and longitude"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +101,9 @@ def refuse_misfit(
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
     outliers = sum(fit.outliers for fit in fitted.values()) / sum(fit.references for fit in fitted.values())
     cause = (
-        "Check the positions of the references and receivers (latitude first). Other causes are a clock that "
-        "restarted, lost samples, or another transmitter in the recording. If your timestamps really are this "
-        "imprecise, say so with --time-sigma"
+        "Check the positions of the references and receivers (latitude first), and keep only the "
+        "reference's transmissions. Other causes are a clock that restarted, lost samples, or another transmitter in "
+        "the recording. If your timestamps really are this imprecise, say so with --time-sigma"
     )
     if fitted[worst].residual_ns > _MOST_SCATTER * sigma_ns:
         fault = f"the references do not fit: {_scatters(worst, fitted[worst], sigma_ns)}"
@@ -144,18 +138,60 @@ def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
         )
 
 
+def misplaced(
+    fitted: Mapping[str, FittedClock],
+    references: Sequence[Reference],
+    receivers: Sequence[Receiver],
+    sigma_ns: float,
+    sources: Collection[str],
+) -> str | None:
+    """Return an objection if the references were evidently not all sent from the positions that are given for them.
+
+    Args:
+        sources: the names of the transmitters that were all taken to be at one position.
+    """
+    scatters = sigma_ns and max(fit.residual_ns for fit in fitted.values()) > _DOUBTFUL_SCATTER * sigma_ns
+    if len(sources) > 1 and (scatters or _uneven(fitted)):
+        evidence = f"the references come from several sources ({', '.join(sorted(sources)[:_LISTED])}), and disagree"
+    elif apart_m := excursion_m(references, receivers, sigma_ns):
+        evidence = f"the reference seems to move: its transmissions fit positions {apart_m:,.1f} m apart"
+    elif 2 * len(_uneven(fitted)) > len(fitted) and not _is_wander(fitted, references):
+        evidence = f"most clocks seem to jump ({', '.join(_uneven(fitted))}), although clocks fail one at a time"
+    else:
+        return None
+    return f"{evidence}. {_wrapping(references) or _CHOOSE_REFERENCES}"
+
+
+def _uneven(fitted: Mapping[str, FittedClock]) -> list[str]:
+    return [name for name, fit in fitted.items() if fit.jump_ns or fit.wander_ppb >= MOST_WANDER_PPB]
+
+
+def _is_wander(fitted: Mapping[str, FittedClock], references: Sequence[Reference]) -> bool:
+    """Return whether the clocks differ smoothly over time, as poor ones do, and not in jumps.
+
+    The second differences of a random walk in frequency are all of one size. A jump makes two of them stand out.
+    """
+    first, *others = sorted(fitted, key=lambda name: -fitted[name].references)
+    ordered = sorted(references, key=lambda reference: reference.time_ns)
+    smooth = 0
+    for name in others:
+        shared = [reference for reference in ordered if {first, name} <= reference.sent_ns.keys()]
+        if len(shared) < _FEWEST_FOR_WANDER:
+            continue
+        steps_s = np.maximum(np.diff([reference.time_ns - shared[0].time_ns for reference in shared]), 1) / NANOSECONDS
+        rates = np.diff([reference.sent_ns[name] - reference.sent_ns[first] for reference in shared]) / steps_s
+        bends = np.abs(np.diff(rates)) / np.sqrt(steps_s[1:] + steps_s[:-1])
+        smooth += bool(bends.max() < _JUMP_BENDS * np.median(bends))
+    return 2 * smooth > len(others)
+
+
 def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], sigma_ns: float) -> Iterator[str]:
     """Yield warning messages about anything suspicious in an accepted calibration."""
     if any(fit.outliers for fit in fitted.values()) and (advice := _wrapping(references)):
         yield f"some references do not fit. {advice}"
-    uneven = [name for name, fit in fitted.items() if fit.jump_ns or fit.wander_ppb >= MOST_WANDER_PPB]
-    if 2 * len(uneven) > len(fitted):  # Clocks fail one at a time.
-        yield (
-            f"this calibration is probably wrong, because most clocks seem to run unevenly ({', '.join(uneven)}). "
-            "Usually, some references were not sent from the position that is given for them. --at applies to every "
-            "transmission without a position of its own: remove those of other transmitters from the input, or give "
-            "each its position in the columns latitude and longitude"
-        )
+    uneven = _uneven(fitted)
+    if 2 * len(uneven) > len(fitted):
+        yield f"most clocks run very unevenly ({', '.join(uneven)}), so the fixes will be imprecise"
     else:
         yield from (
             f"the clock of {name} does not run evenly: check for a restart or lost samples, and that every reference "
@@ -189,34 +225,6 @@ def _wrapping(references: Sequence[Reference]) -> str:
                 "around: give --counter-period"
             )
     return ""
-
-
-def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> str:
-    """Return a warning if a reference transmitter is far beyond every receiver's radio horizon, otherwise "".
-
-    Frequencies below 30 MHz are exempt, because they can propagate by sky wave.
-
-    Raises:
-        CaptureError: the transmitter is too far away to have been received at its frequency.
-    """
-    if not receivers or (frequency_hz and frequency_hz < _SKY_WAVE_BELOW_HZ):
-        return ""
-    latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
-    distances_m = path_length_m((place.latitude, place.longitude, 0), (latitudes, longitudes, 0))
-    beyond_m = float(np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)))
-    if beyond_m < _DOUBTFUL_BEYOND_M:
-        return ""
-    doubt = (
-        f"the reference at {place.latitude:g},{place.longitude:g} is {distances_m.min() / 1000:,.0f} km from the "
-        "nearest receiver, far beyond the horizon: check the signs, and that latitude comes first"
-    )
-    if frequency_hz and beyond_m > _MOST_BEYOND_M:
-        raise CaptureError(f"{doubt}; for an aircraft or a balloon, give its height")
-    return doubt
-
-
-def _horizon_m(height_m: ArrayLike) -> NDArray[np.float64]:
-    return np.asarray(np.sqrt(2 * _RADIO_EARTH_M * np.maximum(height_m, 0)))
 
 
 def _scatters(name: str, fitted: FittedClock, sigma_ns: float) -> str:

@@ -15,7 +15,8 @@ import typer
 from rich.table import Table
 
 from heimdall.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
-from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
+from heimdall.calibration.misfit import FittedClock, doubts, misplaced, refuse_uneven
+from heimdall.calibration.position import height_assumed, out_of_reach, position_rounded
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
@@ -28,10 +29,12 @@ from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
 from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load_scenes
+from heimdall.files.missing import naming_all_missing
 from heimdall.files.notes import UNREADABLE, log_notes
+from heimdall.files.overwriting import refuse_overwriting
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
-from heimdall.files.sidecars import expanded
+from heimdall.files.sidecars import expanded, is_file
 from heimdall.model.altitudes import Place, missing_altitudes
 from heimdall.omissions import InputReport
 from heimdall.receivers.assumptions import Assumptions, clock_sigma_m
@@ -96,12 +99,21 @@ WanderPpb = Annotated[
     ),
 ]
 Gnss = Annotated[bool, option("--gnss", "Assume no drift for clocks that appear to be locked to GNSS.")]
+Force = Annotated[
+    bool,
+    option(
+        "--force", "Write the table even if it is probably wrong, or if it replaces one despite a skipped recording."
+    ),
+]
 
 app = command_app()
 
 
 class _References(NamedTuple):
-    """The measured reference transmissions, their receivers, and a typical transmitter position and frequency."""
+    """The measured reference transmissions, their receivers, and a typical transmitter position and frequency.
+
+    `sources` are the names of the transmitters whose position is that of `--at`.
+    """
 
     receivers: Sequence[Receiver]
     references: list[Reference]
@@ -109,13 +121,14 @@ class _References(NamedTuple):
     frequency_hz: float | None
     has_skipped_recordings: bool = False
     overridden_m: Mapping[str, float] = MappingProxyType({})
+    sources: Collection[str] = ()
 
 
 @app.command(
     epilog=(
-        "Exit codes: 0 written; 2 wrong input, no calibration is possible, or the table was written but an unusable "
-        "recording was skipped. Example: heimdall calibrate --at 45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 "
-        "--receivers receivers.csv --out clocks.csv a.wav b.wav c.wav"
+        "Exit codes: 0 written; 2 wrong input, no calibration is possible, it is probably wrong, or an unusable "
+        "recording was skipped. With 2, an existing table is kept. Example: heimdall calibrate --at 45.04,7.74,715 "
+        "--part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv a.wav b.wav c.wav"
     ),
 )
 @grouped
@@ -130,6 +143,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
     max_drift: MaxDrift = MAX_DRIFT_PPM,
     wander: WanderPpb = WANDER_PPB,
     gnss: Gnss = False,
+    force: Force = False,
     stamps: StampOptions,
     described: FileOptions,
     json: p.AsJson = False,
@@ -146,6 +160,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
                 "a reference that arrives by sky wave cannot calibrate clocks, because its path length is uncertain: "
                 "choose a nearer one"
             )
+        refuse_overwriting(out, [stamps.arrivals] if stamps.arrivals else files or [], "--out")
         # Only a receiver's own sigma says that it follows GNSS, so --time-sigma is not filled in.
         unstated = replace(described, time_sigma=None, height=None, height_sigma=None)
         reading = unstated.reading()
@@ -153,19 +168,14 @@ def calibrate(  # noqa: PLR0913 - a command's options
         reading = replace(reading, receivers=tuple(listed(receiver, clock=None) for receiver in reading.receivers))
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
-            heard = _references_from_recordings(files, _readings(reading, part, capture), place, report)
+            with naming_all_missing(files, reading, needs_sigma=False):
+                heard = _references_from_recordings(files, _readings(reading, part, capture), place, report)
         else:
             heard = _references_from_arrivals(stamps, unstated, reading, place)
-        if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
-            _warn(doubt)
+        _object(out_of_reach(heard.place, heard.receivers, heard.frequency_hz), force=force)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
         sigma_ns = usual_ns if stated_ns is None else stated_ns
-        sigma_m = clock_sigma_m(heard.receivers, sigma_ns)
-        for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
-            _warn(doubt)
-        reference = Place(heard.place.latitude, heard.place.longitude, heard.place.altitude_m)
-        if heard.place.is_3d and (assumed := missing_altitudes(heard.receivers, reference, sigma_m)):
-            _warn(assumed)
+        _warn_of_assumptions(heard, clock_sigma_m(heard.receivers, sigma_ns))
         on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,
@@ -179,13 +189,17 @@ def calibrate(  # noqa: PLR0913 - a command's options
         )
         if files:
             refuse_uneven(fitted)
+        _object(misplaced(fitted, heard.references, heard.receivers, sigma_ns or usual_ns, heard.sources), force=force)
         for doubt in doubts(fitted, heard.references, sigma_ns):
             _warn(doubt)
         _advise_on_gnss(fitted, on_gnss, is_given=gnss)
+        is_incomplete = heard.has_skipped_recordings or UNREADABLE in report.left_out
+        if is_incomplete and not force and _is_table(out):
+            raise CaptureError(f"a recording was skipped, so the existing {out} is kept: --force replaces it anyway")
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
     messages.print(f"written: {out}")
-    if heard.has_skipped_recordings or UNREADABLE in report.left_out:
+    if is_incomplete:
         raise typer.Exit(ExitCode.USAGE)
 
 
@@ -193,12 +207,39 @@ def _warn(doubt: str) -> None:
     stderr(soft_wrap=True).print(f"! {for_command(doubt)}", style="yellow")
 
 
+def _object(objection: str | None, *, force: bool) -> None:
+    """Raise CaptureError if there is a reason to think that the calibration is wrong. With `force`, only warn."""
+    if objection and not force:
+        raise CaptureError(
+            f"this calibration is probably wrong: {objection}. Nothing was written; --force writes the table anyway"
+        )
+    if objection:
+        _warn(f"this calibration is probably wrong: {objection}")
+
+
+def _warn_of_assumptions(heard: _References, sigma_m: float) -> None:
+    for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
+        _warn(doubt)
+    reference = Place(heard.place.latitude, heard.place.longitude, heard.place.altitude_m)
+    if heard.place.is_3d and (assumed := missing_altitudes(heard.receivers, reference, sigma_m)):
+        _warn(assumed)
+    for assumed in filter(
+        None, [height_assumed(heard.place, heard.receivers, sigma_m), position_rounded(heard.place, sigma_m)]
+    ):
+        _warn(assumed)
+
+
+def _is_table(out: Path) -> bool:
+    """Return whether writing to a path would replace something. A new temporary file is empty."""
+    return is_file(out) and out.stat().st_size > 0
+
+
 def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:
     """Warn about receivers to which `--gnss` could not be applied, and suggest the option if it would help."""
     if is_given and (free := [name for name, found in fitted.items() if found.free_running]):
         _warn(
             f"--gnss is not applied to {', '.join(free)}: the references do not confirm that their clock offsets are "
-            "constant"
+            "constant. A reference that moves has the same effect"
         )
     if any(found.clock and not found.free_running and name not in on_gnss for name, found in fitted.items()):
         logger.info(
@@ -225,18 +266,25 @@ def _references_from_table(
     """Collect reference transmissions from a table, skipping those that are invalid or have no known position."""
     references, places, faults, unplaced = [], [], [], 0
     overridden_m: dict[str, float] = {}
+    sources: set[str] = set()
+    has_heights = False
     for transmission in table:
-        if transmission.assumed:
-            overridden_m |= transmission.assumed.overridden_m
+        overridden_m |= transmission.assumed.overridden_m if transmission.assumed else {}
         for receiver in transmission.ignored:
             report.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
         if not isinstance(transmission.job, Arrivals):
             faults.append(transmission.job)
+        elif len(transmission.job.receivers) == 1:
+            report.add("transmissions", f"{transmission.name} (only one receiver detected it)")
         elif known := transmission.place or (place and _with_height(place, transmission.job)):
+            sources |= {transmission.source} if transmission.source and not transmission.place else set()
             references.append(from_arrivals(transmission.job.receivers, known))
             places.append((known.longitude, known.latitude, known.altitude_m))
+            has_heights |= known.is_3d
         else:
             unplaced += 1
+    if not (references or unplaced or faults) and "transmissions" in report.left_out:
+        raise CaptureError("no reference was detected by two or more receivers: check the transmissions' names")
     if not references:
         advice = f"{_NO_POSITION}, or add the columns latitude, longitude and height_m to the --arrivals table"
         raise CaptureError(advice if unplaced or not faults else str(faults[0]))
@@ -244,8 +292,10 @@ def _references_from_table(
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
     if unplaced:
         logger.info("%d transmissions are left out, because they have no position", unplaced)
-    middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
-    return _References(reading.receivers, references, middle, reading.center_frequency, overridden_m=overridden_m)
+    coordinates = [median_low(axis) for axis in zip(*places, strict=True)]
+    middle = Point.model_validate({"coordinates": coordinates if has_heights else coordinates[:2]})
+    frequency_hz = reading.center_frequency
+    return _References(reading.receivers, references, middle, frequency_hz, overridden_m=overridden_m, sources=sources)
 
 
 def _with_height(place: Point, job: Arrivals) -> Point:

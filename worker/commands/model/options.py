@@ -61,12 +61,21 @@ class RunOptions:
 
 
 def check_output(output: Path, *, force: bool) -> None:
-    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and `force` is not set."""
+    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and `force` is not set.
+
+    Raises:
+        CaptureError: the file is a recording, which not even `force` replaces.
+    """
     if output.is_dir():
         raise NoSuchModel(f"{output}: is a folder")
     if not output.absolute().parent.is_dir():
         raise NoSuchModel(f"{output}: its folder does not exist")
-    if output.exists() and not force:
+    if not output.exists():
+        return
+    from heimdall.files.overwriting import refuse_overwriting  # noqa: PLC0415 - the file readers import slowly
+
+    refuse_overwriting(output, (), "--output", own_suffix=".npz")
+    if not force:
         raise NoSuchModel(f"{output} already exists: give --force to replace it")
 
 

@@ -16,7 +16,6 @@ On a sphere that is exact. On the ellipsoid, a line of sight of 300 km is right 
 to 3 m. All arguments broadcast against each other. The module needs only numpy.
 """
 
-import math
 from typing import Final
 
 import numpy as np
@@ -66,18 +65,6 @@ def earth_centred_m(
     """Convert WGS84 positions to Earth-centred, Earth-fixed coordinates, with x, y and z on a new last axis."""
     normal = _normal(latitude_deg, longitude_deg)
     return np.asarray(_surface_m(normal) + np.asarray(height_m)[..., np.newaxis] * normal)
-
-
-def geographic_of(x_m: float, y_m: float, z_m: float) -> tuple[float, float, float]:
-    """Convert Earth-centred coordinates near the surface to latitude, longitude and height (Bowring 1976)."""
-    across_m, flattened = math.hypot(x_m, y_m), math.sqrt(1 - ECCENTRICITY_SQUARED)
-    reduced, shift_m = math.atan2(z_m, across_m * flattened), ECCENTRICITY_SQUARED * SEMI_MAJOR_AXIS_M
-    latitude = math.atan2(
-        z_m + shift_m / flattened * math.sin(reduced) ** 3, across_m - shift_m * math.cos(reduced) ** 3
-    )
-    surface_m = SEMI_MAJOR_AXIS_M * math.sqrt(1 - ECCENTRICITY_SQUARED * math.sin(latitude) ** 2)
-    height_m = across_m * math.cos(latitude) + z_m * math.sin(latitude) - surface_m
-    return math.degrees(latitude), math.degrees(math.atan2(y_m, x_m)), height_m
 
 
 def path_length_m(

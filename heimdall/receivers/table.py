@@ -29,7 +29,6 @@ from pydantic import ValidationError
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.maidenhead import cell_of
-from heimdall.geo.paths import geographic_of
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.clock_cells import CLOCK_COLUMNS, as_text, clock_cells, clock_in
 from heimdall.receivers.listed import ListedReceiver, frame_of, listed, names_of, receiver
@@ -202,11 +201,7 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
             row.require(_LOCAL[:2])
         x_m, y_m = zip(*(row.numbers(_LOCAL[:2]).values() for row in rows), strict=True)
         frame = LocalFrame.around(x_m, y_m)
-        if geographic := _from_earth_centred(rows):
-            logger.warning(
-                "%s: x_m, y_m and z_m are read as Earth-centred coordinates (ECEF), not as local ones", where
-            )
-            rows, frame = geographic, None
+        _refuse_earth_centred(rows, where)
     receivers = tuple(_row(row, frame) for row in rows)
     coarse = {
         entry.id: entry.position_sigma_m
@@ -224,21 +219,15 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
     return receivers
 
 
-def _from_earth_centred(rows: Sequence[TableRow]) -> list[TableRow] | None:
-    """Return the rows with geographic positions, if their x, y and z lie on the Earth as seen from its centre."""
+def _refuse_earth_centred(rows: Sequence[TableRow], where: str) -> None:
+    """Raise CaptureError if the rows' x, y and z lie on the Earth as seen from its centre."""
     points_m = [[row.numbers(_LOCAL).get(axis, 0.0) for axis in _LOCAL] for row in rows]
     is_on_earth = all(_EARTH_RADII_M[0] < math.hypot(*point_m) < _EARTH_RADII_M[1] for point_m in points_m)
-    if not is_on_earth or max(abs(z_m) for *_, z_m in points_m) < _HIGHEST_LOCAL_M:
-        return None
-    converted = []
-    for row, point_m in zip(rows, points_m, strict=True):
-        latitude, longitude, altitude_m = geographic_of(*point_m)
-        # The other numbers of a row must keep their decimal mark.
-        mark = "," if any("," in row.cells.get(field, "") for field in (*_LOCAL, *_STATED)) else "."
-        cells = {"latitude": f"{latitude:.10f}", "longitude": f"{longitude:.10f}", "altitude_m": f"{altitude_m:.4f}"}
-        cells = {field: cell.replace(".", mark) for field, cell in cells.items()}
-        converted.append(replace(row, cells={**_without(row, _LOCAL).cells, **cells}, units={}))
-    return converted
+    if is_on_earth and max(abs(z_m) for *_, z_m in points_m) > _HIGHEST_LOCAL_M:
+        raise CaptureError(
+            f"{where}: x_m, y_m and z_m mean east, north and up, but these are Earth-centred coordinates (ECEF): "
+            "convert them to latitude, longitude and altitude_m, for example with `cs2cs EPSG:4978 EPSG:4979`"
+        )
 
 
 def _names(row: TableRow) -> list[str]:

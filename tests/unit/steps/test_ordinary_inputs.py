@@ -50,14 +50,13 @@ def test_second_position_is_given_in_local_metres():
     )
 
 
-def test_earth_centred_coordinates_are_converted_but_a_national_grid_is_not():
+def test_earth_centred_coordinates_are_refused_but_a_national_grid_is_not():
     """A northing can be as large as the Earth's radius."""
     places = [(-33.91234, 151.20471, 85.0), (64.13512, -21.89543, 1200.0)]
     rows = (f"r{n};" + ";".join(f"{m:.4f}" for m in earth_centred_m(*place)) + "\n" for n, place in enumerate(places))
     Path("ecef.csv").write_text("name;x_m;y_m;z_m\n" + "".join(rows).replace(".", ","))
-    points = [receiver.geolocation for receiver in heimdall.read_receivers("ecef.csv")]
-    np.testing.assert_allclose([(each.latitude, each.longitude) for each in points], np.array(places)[:, :2], atol=1e-8)
-    assert [each.altitude_m for each in points] == pytest.approx([85, 1200], abs=1e-3)
+    with pytest.raises(heimdall.CaptureError, match="Earth-centred coordinates"):
+        heimdall.read_receivers("ecef.csv")
     Path("grid.csv").write_text("name,x_m,y_m,z_m\na,412000,6351000,120\nb,415000,6354000,90\n")
     assert [receiver.geolocation.altitude_m for receiver in heimdall.read_receivers("grid.csv")] == [120, 90]
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.solver.earth import horizontal, surface, to_degrees, unit
+from heimdall.solver.earth import column, horizontal, surface, to_degrees, unit
 from heimdall.solver.fields import Candidate, Inputs, Step, Summary
 from heimdall.solver.graph import Symbol, concat, loop
 from heimdall.solver.least_squares import (
@@ -124,6 +124,8 @@ class _RobustFit(Fit):
         odds, moved = _odds(candidates.cost, fix.cost), axes @ (before - point)
         spread = (_outer(axes @ (surface(candidates.normal) - point)) * odds).sum(1) / odds.sum(1)
         covariance = fix.covariance * misfit + spread + (fix.covariance * variance_factor + _outer(moved)) * understated
+        # As in the plain fit, no error is larger than the prior.
+        covariance = covariance * (self._reach.squared() * 2.0 / covariance.dot(column(1, 0, 1))).at_most(1.0)
 
         position, cholesky = to_degrees(fix.normal, covariance, self._origin)
         summary = Summary.of(

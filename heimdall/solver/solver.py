@@ -59,6 +59,11 @@ Excluding one outlier needs five receivers, excluding two needs eight, and exclu
 """
 MAX_LEFT_OUT: Final = 3
 """Maximum number of receivers to exclude as outliers, which bounds the time spent on an inconsistent fix."""
+_DOUBTFUL: Final = 0.001
+"""The p-value below which a fix inside the network is refitted.
+
+At the flag's own limit, noise alone would get a receiver blamed in one fix of a hundred.
+"""
 _SUSPECTS: Final = 6
 """Number of receivers that are tested as the outlier in each round. Those with the largest residuals are chosen."""
 
@@ -101,7 +106,8 @@ def build(receivers: int, noise: Noise, *, reflections: bool = False) -> onnx.Mo
     of_all, residual = fit.solve(MAX_STEPS)
     summary, residual, left_out = _leave_out(inputs, of_all, residual, widen @ identity, noise)
     if reflections:
-        is_doubtful = is_inconsistent(of_all.consistency) | fit.is_outside(summary)
+        has_failed = is_inconsistent(of_all.consistency) & (of_all.consistency < _DOUBTFUL)
+        is_doubtful = has_failed | is_set(left_out.sum()) | fit.is_outside(summary)
         summary, residual, left_out = refit_doubtful(inputs, is_doubtful, (summary.packed, residual, left_out), noise)
     for field in Summary.fields:
         # The flag `inconsistent` is raised even if leaving out a receiver has mended the fix.

@@ -57,4 +57,5 @@ def _causes(steady: SteadyError) -> str:
 
 def _cause(explanation: Explanation) -> str:
     amount = f"{duration(abs(explanation.late_ns), 2)} {'late' if explanation.late_ns > 0 else 'early'}"
-    return _CAUSES[explanation.cause].format(receiver=explanation.receiver, amount=amount)
+    cause = _CAUSES[explanation.cause].format(receiver=explanation.receiver, amount=amount)
+    return f"{cause}. A blocked path has the same effect" if explanation.late_ns > 0 else cause

@@ -86,9 +86,9 @@ class Residuals:
         arrivals = [arrival for arrival in job.receivers if arrival.id in measured]
         used = [arrival for arrival in arrivals if arrival.id not in left_out]
 
-        prior = path_prior(
-            tuple(job.receivers), tuple(range(len(job.receivers))), job.center_frequency, job.transmitter, None
-        )
+        # Timestamps hash like their receivers, so they would all collide in the prior's cache.
+        channels = tuple(range(len(job.receivers)))
+        prior = path_prior.__wrapped__(tuple(job.receivers), channels, job.center_frequency, job.transmitter, None)
         path = fix.get("path") or {}
         height_m = prior.height_m if path.get("height_m") is None else path["height_m"]
         place = fix["position"]["longitude"], fix["position"]["latitude"], height_m

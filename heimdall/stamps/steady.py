@@ -12,7 +12,6 @@ from itertools import combinations
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
-from scipy.special import fdtrc
 
 from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, JointFit, Ranges, fit_jointly, local_axes
 from heimdall.geo.sites import point_m
@@ -196,6 +195,8 @@ class _Network:
         before, after = self._plain.ratio**2, tried.ratio**2
         if tried.degrees < 1 or not after < (1 - _STEADY_SHARE) * before:
             return False
+        from scipy.special import fdtrc  # noqa: PLC0415 - sound timestamps never need it
+
         spent = max(tried.fit.spent, 1.0)
         explained = (before * self._plain.degrees - after * tried.degrees) / spent
         return bool(not after or fdtrc(spent, tried.degrees, explained / after) < _BY_CHANCE)

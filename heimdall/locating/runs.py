@@ -114,9 +114,11 @@ class Run:
         """Run the ONNX graph on this batch. The features of all its items must already have been computed.
 
         Raises:
-            RuntimeError: the graph failed.
+            RuntimeError: the graph failed, or its outputs have wrong shapes.
         """
-        outputs = self.model.run(self.tensors) | {name: self.tensors[name] for name in self.model.plan.measures}
+        computed = self.model.run(self.tensors)
+        self.model.check_shapes(computed, len(self.samples))
+        outputs = computed | {name: self.tensors[name] for name in self.model.plan.measures}
         return [
             RawOutput(rows, {name: values[index] for name, values in outputs.items()}, clipped)
             for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.samples))

@@ -17,7 +17,7 @@ from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
-from heimdall.model.outputs import Estimates, read_outputs
+from heimdall.model.outputs import Estimates, check_components, read_outputs
 from heimdall.model.receiver_rows import Item
 from heimdall.model.session import OnnxSession
 
@@ -85,6 +85,16 @@ class Model:
         """
         return self.session.run(self.contract.outputs, self.plan.feed(tensors))
 
+    def check_shapes(self, outputs: Outputs, count: int) -> None:
+        """Raise RuntimeError unless the outputs of a run have a position and an uncertainty for each of its items."""
+        contract = self.contract
+        try:
+            last = {name: values[count - 1] for name, values in outputs.items()}
+            last[contract.position.output].reshape(2)
+            check_components(contract, last[contract.uncertainty.output].size)
+        except (ValueError, IndexError) as error:
+            raise RuntimeError(f"the model failed: {_unreadable(outputs, count, error)}") from error
+
     def read(self, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Estimates:
         """Read positions and covariances of a batch from the outputs.
 
@@ -97,10 +107,7 @@ class Model:
         try:
             return read_outputs(self.contract, outputs, origins)
         except (ValueError, IndexError) as error:
-            shapes = ", ".join(f"{name} {list(values.shape)}" for name, values in outputs.items())
-            raise ValueError(
-                f"the outputs {shapes} cannot be read as a batch of {len(origins)} items: {error}"
-            ) from error
+            raise ValueError(_unreadable(outputs, len(origins), error)) from error
 
     def reproduce(self, golden: Golden) -> tuple[Outputs, Tensors, Item | None]:
         """Run a golden vector.
@@ -160,3 +167,8 @@ def _body(golden: Golden) -> bytes:
         return base64.b64decode(golden.body or "", validate=True)
     except binascii.Error as error:
         raise ValueError(f"body is not valid base64: {error}") from error
+
+
+def _unreadable(outputs: Outputs, count: int, error: Exception) -> str:
+    shapes = ", ".join(f"{name} {list(values.shape)}" for name, values in outputs.items())
+    return f"the outputs {shapes} cannot be read as a batch of {count} items: {error}"

@@ -11,7 +11,7 @@ from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.event_loop import run_server
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.commands.common.messages import label_library_log, showing_log, stderr
 from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
@@ -134,6 +134,7 @@ def gateway(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Serve jobs, results and events over HTTP."""
     messages = stderr()
+    label_library_log()
     with reporting_errors(messages), showing_log(messages):
         check_url(url)
         try:

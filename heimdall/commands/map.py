@@ -11,7 +11,7 @@ from heimdall.amqp.channel import check_url
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.event_loop import run_server
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.commands.common.messages import label_library_log, showing_log, stderr
 from heimdall.commands.common.parameters import URL_HELP, option
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
@@ -63,6 +63,7 @@ def map_command(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Show live results on a map in the browser."""
     messages = stderr()
+    label_library_log()
     with reporting_errors(messages), showing_log(messages):
         check_url(url)
         _check_tiles(tiles)

@@ -100,6 +100,12 @@ def progress_bar(console: Console, label: str, total: int) -> Iterator[Callable[
         console.soft_wrap = wrapping
 
 
+def label_library_log() -> None:
+    """Begin each warning or error that a library logs with its level and its origin, for a server's log."""
+    if logging.lastResort is not None:
+        logging.lastResort.setFormatter(logging.Formatter("%(levelname)s: %(name)s: %(message)s"))
+
+
 def silence_amqp() -> None:
     """Hide the AMQP library's log of broken connections, which the client handles."""
     for library in ("aio_pika", "aiormq"):

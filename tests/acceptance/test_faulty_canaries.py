@@ -53,8 +53,8 @@ FAULTS = {
     "off the globe": (giving("position", 123.0), "", "has an invalid latitude"),
     "negative variance": (giving("sigma", -1.0, kind="variance"), "", "not positive definite"),
     "infinite variance": (giving("sigma", 1.0, 0.0), "", "inference_failed"),
-    "missing row": (cutting(axis=0), "", "failed where production did not"),
-    "missing column": (cutting(axis=1), "", "failed where production did not"),
+    "missing row": (cutting(axis=0), "", "inference_failed: the model failed: the outputs position"),
+    "missing column": (cutting(axis=1), "", "inference_failed: the model failed: the outputs position"),
     "hangs": (hanging, "", "no answer within 3 s"),
     "receivers": (lacking_a_receiver, "receivers other than RX2, rx0", "receiver_mismatch"),
     "rate": (lambda path: write_model(path, sample_rate=96_000), "sample rate 48000 Hz", "sample_rate_mismatch"),
@@ -139,6 +139,7 @@ async def fail_in_one_process(operator, version):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.expects_log("model.failed")
 async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tmp_path, fault):
     """When a canary is faulty, the production model answers its jobs.
 
@@ -155,6 +156,7 @@ async def test_faulty_canary_is_rolled_back_without_failing_any_job(operator, tm
 
 
 @pytest.mark.parametrize("write", [hanging, failing_in_batches, cutting(axis=0)], ids=["hangs", "raises", "rows"])
+@pytest.mark.expects_log("model.failed")
 async def test_no_job_fails_under_load_when_the_canary_is_faulty(operator, tmp_path, write):
     """No job fails when a faulty canary's jobs share micro-batches with production jobs."""
     await operator.start_canary(write(tmp_path / "canary.onnx"), weight=50)
@@ -163,6 +165,7 @@ async def test_no_job_fails_under_load_when_the_canary_is_faulty(operator, tmp_p
     assert {answer.get("code") for answer in answers} == {None}
 
 
+@pytest.mark.expects_log("model.failed")
 async def test_no_job_fails_when_the_canary_crashes_the_worker(own_station, tmp_path):
     """A canary model that crashes the worker is rolled back, and the production model answers its jobs.
 
@@ -186,6 +189,7 @@ async def test_no_job_fails_when_the_canary_crashes_the_worker(own_station, tmp_
     await until(lambda: "crashed" in registry.get_model_version("heimdall", version).tags.get(FAILED_TAG, ""))
 
 
+@pytest.mark.expects_log("model.failed")
 async def test_status_commands_show_a_rollback_until_the_canary_is_redeployed(operator, tmp_path):
     """All status commands show when and why a canary was rolled back.
 

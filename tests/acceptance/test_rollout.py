@@ -62,6 +62,7 @@ async def test_session_is_always_routed_to_the_same_model_version(
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("model.failed")
 async def test_canary_that_fails_on_real_jobs_is_rolled_back(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
@@ -81,6 +82,7 @@ async def test_canary_that_fails_on_real_jobs_is_rolled_back(
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("model.failed")
 async def test_failing_production_model_is_rolled_back_to_the_previous_version(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:
@@ -104,6 +106,7 @@ async def test_failing_production_model_is_rolled_back_to_the_previous_version(
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("model.failed")
 async def test_worker_pauses_if_the_production_model_fails_and_there_is_no_fallback(
     own_station: Station, registry: MlflowClient, tmp_path: Path
 ) -> None:

@@ -190,6 +190,7 @@ async def test_ground_truth_from_an_untrusted_publisher_is_ignored(own_station, 
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("model.failed")
 async def test_canary_with_biased_positions_is_rolled_back_within_50_jobs(own_station, tmp_path):
     """A canary model whose positions are biased is rolled back within 50 jobs.
 
@@ -212,6 +213,7 @@ async def test_canary_with_biased_positions_is_rolled_back_within_50_jobs(own_st
     await until(lambda: any(len(page(worker, "/model/versions")) == 1 for worker in workers))
 
 
+@pytest.mark.expects_log("model.failed")
 async def test_single_beacon_is_enough_to_fail_an_inaccurate_canary(own_station, tmp_path):
     """Jobs from a single beacon are enough to mark an inaccurate canary as failed.
 

@@ -20,6 +20,7 @@ from heimdall.gateway.tokens import everybody
 from heimdall.solver import BUILTIN
 from heimdall.wire.events import EXCHANGE
 from tests.support.answers import EUROPE, timed
+from tests.support.clean_logs import watching_this_process
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, STRANGER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
 from tests.support.stack import management
@@ -29,6 +30,12 @@ from tests.support.waiting import until
 from worker.stack import BrokerServer
 
 PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predict/batch", "/api/v1/results"
+
+
+@pytest.fixture(autouse=True)
+def _gateways_in_this_process_are_watched() -> Iterator[None]:
+    with watching_this_process():
+        yield
 
 
 @pytest.fixture(scope="module")

@@ -42,6 +42,7 @@ def until_gone(processes: list[psutil.Process]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("process.ended")
 async def test_killing_one_process_under_load_loses_no_job(own_station: Station) -> None:
     """All jobs are answered, counters do not go backwards, and the worker later shuts down cleanly."""
     worker = started(own_station)

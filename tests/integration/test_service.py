@@ -147,6 +147,7 @@ async def test_a_job_that_cannot_finish_in_the_grace_period_returns_to_the_queue
 
 
 @pytest.mark.parametrize("error", [KeyError("a bug"), asyncio.CancelledError()])
+@pytest.mark.expects_log("service.task_failed")
 async def test_failed_background_task_stops_the_worker(error, monkeypatch):
     """A task that raises or is unexpectedly cancelled is logged, and the worker exits with code 1."""
     monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(error))
@@ -156,6 +157,7 @@ async def test_failed_background_task_stops_the_worker(error, monkeypatch):
     assert worker.logged("service.stopped")
 
 
+@pytest.mark.expects_log("service.task_failed")
 async def test_task_failure_during_the_drain_exits_with_code_1(own_station, saving, monkeypatch):
     """If a background task fails during shutdown, the worker answers its current job and exits with code 1."""
     failing = asyncio.Event()
@@ -177,6 +179,7 @@ async def _fail(error, when=None):
     raise error
 
 
+@pytest.mark.expects_log("model.failed")
 async def test_worker_is_unready_when_the_production_and_canary_models_both_fail(by_hand):
     """A worker is not ready once both its production model and its canary model have failed.
 

@@ -86,6 +86,7 @@ class Operator:
         return self.station.registry.find(version="3").tags
 
 
+@pytest.mark.expects_log("model.failed")
 async def test_a_canary_with_swapped_axes_is_withdrawn_unless_a_change_is_expected(own_station, tmp_path):
     """There are no beacons. The verdict names the way out, and the figures outlive the rollback."""
     operator = Operator(own_station, NETWORK, swapped(tmp_path))

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.clean_logs import watch
 from tests.support.station import Station
 from tests.support.waiting import wait_until
 
@@ -68,7 +69,8 @@ class Terminal:
             line = [*_INTERPRETERS[block.language], text]
             process = subprocess.Popen(line, cwd=self.folder, env=self.environment, stdout=out, stderr=out)
         try:
-            if block.endless:
+            if block.endless:  # Such as a gateway or a map.
+                watch(log, lambda: process.poll() is None)
                 wait_until(
                     lambda: process.poll() is not None or served(log.read_text()), block.name, timeout=_PATIENCE_S
                 )

@@ -10,6 +10,7 @@ import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
+from tests.support.clean_logs import watching_this_process
 from tests.support.station import Station
 from tests.support.waiting import until
 from worker.config import ENV_PREFIX, Settings
@@ -81,7 +82,7 @@ async def running_service(station, *, ready=True, **settings):
     }
     defaults |= {"http_port": 0, "control_users": "guest", "reload_jitter_s": 0}
     threshold = gc.get_threshold()
-    with capture_logs() as log:
+    with capture_logs() as log, watching_this_process(log):
         service = Service(Settings(**defaults | settings))
         running = RunningService(service, asyncio.create_task(service.run()), log)
         try:

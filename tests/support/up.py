@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.clean_logs import watch
 from worker.stack.process import OwnedProcess
 
 _PATIENCE_S = 600.0
@@ -30,4 +31,6 @@ def heimdall_up(folder: Path, *options: str) -> Iterator[OwnedProcess]:
     log.unlink(missing_ok=True)
     process = OwnedProcess("heimdall up", ["heimdall", "up", *options], terminal(folder), log)
     with process.serving(lambda: "In another terminal" in log.read_text(), _PATIENCE_S, "its guide", stop_s=120):
+        for watched in (folder / "up/logs").glob("*.log"):
+            watch(watched, lambda: process.running)
         yield process

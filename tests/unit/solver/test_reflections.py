@@ -29,7 +29,7 @@ def plain(tmp_path_factory):
 
 def located(locator, layouts, jobs):
     """Return the fixes, their errors in metres, and the share of ellipses that contain the transmitter."""
-    fixes = list(map(locator.request, jobs))
+    fixes = list(locator.locate_many(jobs, report=heimdall.InputReport()))
     pairs = list(zip(layouts, fixes, strict=True))
     return fixes, np.array([layout.error_m(fix) for layout, fix in pairs]), np.mean([a.covered(b) for a, b in pairs])
 

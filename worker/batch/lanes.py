@@ -45,6 +45,11 @@ Otherwise, it could not tell a higher fixed cost from a higher cost per job, and
 """
 _REPLY_S: Final = 0.05
 """Time that is kept free for the reply to reach its caller."""
+_GRACE_S: Final = 0.05
+"""A job is rejected so long after its deadline, because a client starts its timer a little after it sets the deadline.
+
+Otherwise the error `expired` could reach the caller before its timeout does.
+"""
 _CAUTION: Final = 1.5
 """Under overload, a job starts only if it has this multiple of its estimated time left. Estimates err by a third."""
 _SIZE: Final = attrgetter("size")
@@ -218,11 +223,15 @@ class UrgentLane(Lane[Item]):
         """Remove all other waiting jobs."""
         self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
 
+    def due_in(self) -> float | None:
+        """Return the seconds until waiting jobs must be looked at again, or None if a running batch will cause that."""
+        return _GRACE_S if self.queues and not self.running else None
+
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch should start yet."""
         if not self.queues or not self.is_free:
             return []
-        expired = [ticket for ticket in self if ticket.deadline < now]
+        expired = [ticket for ticket in self if ticket.deadline + _GRACE_S < now]
         chosen = self._choose(now)
         if len(chosen) == 1 and not self.work_in_flight:
             self.timed_at = now

@@ -67,8 +67,10 @@ class Scheduler(Generic[Item]):
         return [lane.start(tickets, now) for lane in (self.urgent, self.normal) if (tickets := lane.cut(now))]
 
     def due_in(self, now: float) -> float | None:
-        """Return the seconds until a batching window ends, or None if only a job or a batch can make one due."""
-        return None if self._is_isolating else self.normal.due_in(now)
+        """Return the seconds until a batch may be due, or None if only a job or a batch can make one due."""
+        if self._is_isolating:
+            return None
+        return self.urgent.due_in() or self.normal.due_in(now)
 
     def busy_lanes(self) -> list[Lane[Item]]:
         """Return the lanes that have batches in progress."""

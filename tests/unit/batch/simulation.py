@@ -90,6 +90,8 @@ class Simulation:
                 self._deliver(*self._queue.popleft())
             while batches := self.scheduler.start_due(self.now):
                 self._start(*batches)
+            if not self._events and (due_s := self.scheduler.due_in(self.now)):
+                self.at(self.now + due_s, lambda: None)
 
     def goodput(self, start, end):
         """Return the answers per second that arrived in time, in this period."""

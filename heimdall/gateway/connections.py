@@ -33,6 +33,8 @@ _DISCARDED_BYTES: Final = 4 * 1024 * 1024
 
 Closing a socket with unread data would reset the connection, and the client would lose the response.
 """
+_PROGRESS_BYTES: Final = 256 * 1024
+"""So much of a body renews the time limit for receiving it. By default, that admits links from 0.1 Mbit/s."""
 _HEAD_TOO_LARGE: Final = (
     b"HTTP/1.1 431 Request Header Fields Too Large\r\n"
     b"content-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
@@ -120,6 +122,7 @@ class _Connection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self._head = 0  # Bytes received since the last head, or the last part of a body.
+        self._progress = 0  # Bytes of body received since the time limit began.
         self._in_head = self._refused = False
         self._deadline: asyncio.TimerHandle | None = None  # None between two requests.
         self._stalled: asyncio.TimerHandle | None = None
@@ -203,6 +206,10 @@ class _Connection(HttpToolsProtocol):
     def on_body(self, body: bytes) -> None:
         super().on_body(body)
         self._head = 0  # `Bodies` limits the body itself, but not the headers that may follow it.
+        self._progress += len(body)
+        is_wanted = self.cycle is not None and not self.cycle.response_complete
+        if self._progress >= _PROGRESS_BYTES and self._deadline is not None and is_wanted:
+            self._await_request()
 
     def on_message_complete(self) -> None:
         if self.parser.should_upgrade():
@@ -238,6 +245,7 @@ class _Connection(HttpToolsProtocol):
 
     def _await_request(self) -> None:
         self._stop_clock()
+        self._progress = 0
         self._deadline = self.loop.call_later(self.all.limits.receive_s, self.cut, "slow")
         self.all.mark_idle(self, between=False)
 

@@ -49,6 +49,9 @@ class JobQuery(BaseModel):
     timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
         None, description="Seconds to wait for the reply. Default: the gateway's --timeout."
     )
+    expire: bool = Field(
+        False, description="Whether workers may give the job up at the timeout, which keeps them useful under overload."
+    )
     priority: Priority = Field("urgent", description="Urgent jobs overtake normal ones. Use `normal` for bulk work.")
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
     continue_on_error: bool = Field(True, description="For batch jobs: if false, the first error fails the whole job.")

@@ -92,14 +92,15 @@ class Gateway:
         """
         caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
         with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
-            submission = Submission(request, query, caller, batch, self.pages.sample_rate)
+            timeout_s = query.timeout_s or self.options.timeout_s
+            submission = Submission(request, query, caller, batch, self.pages.sample_rate, timeout_s)
             try:
                 job = await submission.job(body)
             except JobError as error:
                 return outcome_response(orjson.dumps(error.problem(None)), PROBLEM_CONTENT_TYPE, error.code)
             except HeimdallError as error:
                 raise of_client(error) from None
-            reply = await unless_gone(request, self._ask(caller, job, query.timeout_s or self.options.timeout_s))
+            reply = await unless_gone(request, self._ask(caller, job, timeout_s))
         return _answer(submission.completed(reply))
 
     async def result(self, caller: Caller, job_id: str) -> Response:

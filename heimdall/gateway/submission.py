@@ -1,6 +1,7 @@
 """Convert an HTTP request to a job. The body is a JSON job, or a form with a SigMF recording or other IQ files."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -51,6 +52,7 @@ class Submission:
         caller: the caller, whose broker credentials are used to publish the job.
         batch: whether the request must be a batch job.
         model_rate: returns the served model's sample rate, or None if the model accepts any rate.
+        timeout_s: how long the gateway will wait for the reply.
         upload: the recording read from uploaded files, if any. It is set by `job`.
     """
 
@@ -59,6 +61,7 @@ class Submission:
     caller: Caller
     batch: bool
     model_rate: Callable[[], Awaitable[float | None]]
+    timeout_s: float
     upload: pipeline.Request | None = None
 
     async def job(self, body: Body) -> JobMessage:
@@ -198,6 +201,7 @@ class Submission:
         from_query: dict[str, Any] = {
             "session_id": query.session_id,
             "priority": query.priority,
+            "deadline_ms": int(1000 * (time.time() + self.timeout_s)) if query.expire else None,
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,
             "continue_on_error": None if query.continue_on_error else False,

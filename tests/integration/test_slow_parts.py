@@ -1,6 +1,7 @@
 """Overload, a slow worker and slow links, on real servers. The tests check what happens, and not how fast."""
 
 import asyncio
+import json
 import logging
 import time
 
@@ -14,9 +15,10 @@ from heimdall.amqp.control import open_fleet
 from heimdall.doctor.finding import Part, State
 from heimdall.store.client import connect
 from tests.chaos.passages import through
-from tests.support.models import tone
+from tests.support.gateways import running_gateway
+from tests.support.models import metadata, tone
 from tests.support.services import running_service
-from tests.support.station import PATIENCE_S, publisher
+from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker, result
 from worker.batch.executor import Executor
@@ -183,3 +185,34 @@ async def test_doctor_remarks_on_round_trips_that_break_the_promise(per_job, sta
     """What counts is their sum over one job."""
     finding = await examine_round_trip(Part("Redis"), lambda: asyncio.sleep(0.005), per_job=per_job)
     assert finding.state is state
+
+
+async def test_gateway_names_the_caller_and_sets_a_deadline_only_on_request(amqp_url, redis_url, teller):
+    """Without `expire`, a caller can still fetch the result after a timeout."""
+    parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
+    with running_gateway(Station(amqp_url, redis_url, "")) as gateway:
+        async with fake_worker(amqp_url) as worker, gateway.client() as http:
+            before_s = time.time()
+            for query in ("", "?expire=true&timeout_s=100"):
+                await http.post(f"/predict{query}", files=parts)
+    plain, expiring = (job.headers for job in worker.jobs)
+    assert "deadline_ms" not in plain
+    assert before_s + 99 < expiring["deadline_ms"] / 1000 < time.time() + 100
+    assert plain["heimdall-caller"] == expiring["heimdall-caller"]
+
+
+@pytest.mark.slow
+async def test_gateway_receives_a_body_for_as_long_as_it_makes_progress(amqp_url, redis_url, teller):
+    """The upload takes longer than the time limit for receiving."""
+
+    async def slowly():
+        yield b'{"iq_data": [[1, 0]]'
+        for _ in range(12):
+            await asyncio.sleep(0.3)
+            yield b" " * 300_000
+        yield b"}"
+
+    with running_gateway(Station(amqp_url, redis_url, ""), "--receive-timeout", "3") as gateway:
+        async with fake_worker(amqp_url), gateway.client() as http:
+            answer = await http.post("/predict", content=slowly(), headers={"Content-Type": "application/json"})
+    assert answer.status_code == 200

@@ -262,3 +262,31 @@ def test_wrong_input_is_refused_with_its_cause_and_changes_no_file(folder, argum
     before = {path: path.read_bytes() for path in Path().glob("*.*")}
     assert words in heimdall(f"model quantize {arguments}", code=2).stderr
     assert {path: path.read_bytes() for path in Path().glob("*.*")} == before
+
+
+@pytest.mark.parametrize(
+    ("shift", "after", "word"),
+    [
+        ({"p99_sigmas": 1.5}, {}, "one fix in a hundred"),
+        ({"tolerance_sigmas": 8.0}, {}, "check nothing"),
+        ({"sigma_ratio": 0.7}, {}, "changes the sigmas"),
+        ({}, {"p90_m": 596.0}, "90th percentile"),
+        ({}, {"median_m": 70.0}, "median"),
+        ({}, {"coverage90": 0.63}, "coverage"),
+        ({}, {"n": 10, "coverage90": 0.7}, None),
+        ({}, {"p90_m": 110.0, "coverage90": 0.9}, None),
+    ],
+)
+def test_a_small_median_shift_does_not_excuse_a_worse_tail_error_or_coverage(shift, after, word):
+    """Quantising can ruin a minority of the jobs, such as the weak ones."""
+    before = {"n": 160, "median_m": 50.0, "p90_m": 104.0, "coverage90": 0.92}
+    usual = {"median_sigmas": 0.05, "p99_sigmas": 0.2, "median_m": 2.0, "sigma_ratio": 1.0, "lost_fixes": 0}
+    found = Comparison(
+        calibrated_on=80,
+        held_out=160,
+        speed_up={32: 1.5},
+        shift=usual | shift,
+        original=before,
+        quantised=before | after,
+    )
+    assert [word in objection for objection in found.objections()] == [True] * (word is not None)

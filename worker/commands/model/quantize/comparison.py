@@ -19,6 +19,9 @@ from worker.commands.model.quantize.report import Accuracy, Shift
 
 _BATCH_SIZES: Final = (1, 8, 32)
 """A lone job, a light load, and a worker's default maximum."""
+_QUANTILE: Final = 0.99
+_MARGIN: Final = 2.0
+"""Two processors may round in opposite directions, so they differ by up to twice the error of each."""
 _ROUNDS: Final = 7
 _TRIAL_S: Final = 0.05
 """Shortest CPU time of a trial. Windows counts CPU time in steps of 16 ms."""
@@ -55,12 +58,14 @@ def shift_of(pairs: Sequence[Pair]) -> Shift | None:
     moved = _scores(before, [fix[:2] for fix in after])
     median, p99 = np.quantile(np.sqrt(moved.squared), [0.5, 0.99]).tolist()
     areas = np.linalg.det([fix.covariance_m2 for fix in after]) / np.linalg.det(moved.covariance_m2)
+    sigma_m = np.median(np.linalg.det(moved.covariance_m2)) ** 0.25
     return Shift(
         median_sigmas=median,
         p99_sigmas=p99,
         median_m=float(np.median(moved.error_m)),
         sigma_ratio=float(np.median(areas) ** 0.25),  # A determinant grows with the fourth power of sigma.
         lost_fixes=sum(pair.original.fix is not None and pair.quantised.fix is None for pair in pairs),
+        tolerance_sigmas=tolerance(moved.error_m) / sigma_m,
     )
 
 
@@ -81,6 +86,11 @@ def _scores(fixes: Sequence[Estimate], positions: Sequence[tuple[float, float]])
     """Score fixes against other positions, each given as latitude and longitude."""
     east_m, north_m = wgs84_to_enu(*np.transpose([fix[:2] for fix in fixes]), *np.transpose(positions))
     return Scores(np.column_stack([east_m, north_m]), np.array([fix.covariance_m2 for fix in fixes]))
+
+
+def tolerance(changes: NDArray[np.float64]) -> float:
+    """Return by how much two processors may differ on a value that quantising changes by these amounts."""
+    return _MARGIN * float(np.quantile(changes, _QUANTILE))
 
 
 def rounding_errors(pairs: Sequence[Pair], output: str) -> NDArray[np.float64]:

@@ -10,8 +10,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-import numpy as np
-
 from heimdall.capture import Capture
 from heimdall.files.reading import DEFAULT_BODY_BYTES
 from heimdall.iq import sample_bytes
@@ -19,13 +17,10 @@ from heimdall.model.contract.document import Golden
 from heimdall.model.golden import with_features_version
 from heimdall.model.model import Model
 from worker.commands.model.inputs import Document
-from worker.commands.model.quantize.comparison import Pair, rounding_errors
+from worker.commands.model.quantize.comparison import Pair, rounding_errors, tolerance
 
 VECTORS: Final = 2
 """Number of golden vectors. Each adds a recording to the model file."""
-_QUANTILE: Final = 0.99
-_MARGIN: Final = 2.0
-"""Two processors may round in opposite directions, so they differ by up to twice the error of each."""
 _RTOL: Final = 1e-5
 _ATOL: Final = 1e-6
 """Tolerances for ordinary rounding, which matter for an output that quantising does not change."""
@@ -37,8 +32,10 @@ def golden_vectors(model: Model, captures: Sequence[Capture], pairs: Sequence[Pa
     Args:
         pairs: the answers of both models on the held-out recordings.
     """
-    errors = {name: np.quantile(rounding_errors(pairs, name), _QUANTILE) for name in model.contract.outputs}
-    tolerances = {name: {"rtol": _RTOL, "atol": _ATOL + _MARGIN * float(error)} for name, error in errors.items()}
+    tolerances = {
+        name: {"rtol": _RTOL, "atol": _ATOL + tolerance(rounding_errors(pairs, name))}
+        for name in model.contract.outputs
+    }
     return [_vector(model, capture) | {"tolerances": tolerances} for capture in captures]
 
 

@@ -1,15 +1,19 @@
 """Decide whether a figure of one receiver has departed from its own past, while transmitters come, go and move.
 
-Every figure depends on where the transmitter is, and a transmitter that stands still repeats the same shadowing and the
-same echoes. Readings are therefore averaged per place, a block of jobs at a time. A change counts in two cases:
+Every figure depends on where the transmitter is. Shadowing and multipath repeat at one place, and stay alike for
+hundreds of metres, so the readings of one moving transmitter are far from independent. Readings are taken a block of
+jobs at a time, and compared with the past in each of three ways that the traffic allows:
 
-- It shows across so many places that the figure's scatter from place to place cannot explain it.
-- It shows at the same places as before, while the other receivers' figures have stayed as they were.
+- *Across regions*, if the block's transmitters are spread over the network. The scatter between regions sets the limit.
+- *In place*, if they are where they were before, and the other receivers' figures have stayed as they were.
+- *Over several blocks*, for any traffic. Only a large change counts, and only for figures that have such a limit.
+
+A fault ends only when one of these comparisons shows that it has. Until then, the receiver's past is not extended.
 """
 
 import math
 from collections import Counter, defaultdict, deque
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from statistics import fmean, median
 from typing import Final, NamedTuple
@@ -23,15 +27,17 @@ PAST_BLOCKS: Final = 24
 PAST_INTERVAL_S: Final = 3600.0
 """The past consists of the first ordinary blocks, and later of one block per hour.
 
-It thus spans a day, so that a slow drift shows too. A lasting change becomes normal within that day.
+It thus spans a day, so that a slow drift shows too.
 """
+LASTING_BLOCKS: Final = 7
+"""Number of blocks whose median must show a lasting change. A walker leaves a receiver's vicinity sooner."""
 _MIN_PAST_BLOCKS: Final = 3
-_MIN_PAST_PLACES: Final = 16
-"""Number of places from which the scatter between places can be estimated."""
-_MIN_PLACES: Final = 8
-"""Number of places that a block needs for a comparison across places. A single place can be far from all others."""
+_MIN_PAST_REGIONS: Final = 12
+"""Number of regions from which the scatter between regions can be estimated."""
+_MIN_REGIONS: Final = 10
+"""Number of regions that a block needs for a comparison across them. One moving transmitter's fixes reach fewer."""
 _FALSE_ALARMS: Final = 1 / 150_000
-"""Share of the blocks in which Gaussian scatter alone passes for a change across places. It is 4.5 standard errors."""
+"""Share of the blocks in which Gaussian scatter alone passes for a change across regions. It is 4.5 standard errors."""
 _MEDIAN_EFFICIENCY: Final = 2 / math.pi
 _MAD_EFFICIENCY: Final = 0.37
 """A median, and a median absolute deviation, are as precise as a mean and a standard deviation of this share of the
@@ -46,7 +52,7 @@ _UNCHANGED: Final = 0.5
 _ROBUST_PEERS: Final = 5
 _MAD_TO_SIGMA: Final = 1.4826
 _RECOVERY: Final = 0.5
-"""A finding ends when the change falls below this fraction of its limit, so that it does not flap."""
+"""A fault ends when the change falls below this fraction of a limit, so that it does not flap."""
 _ECHO: Final = 0.6
 """One faulty receiver shifts the fix, and so the others' figures. Changes below this share of the largest are that."""
 
@@ -57,26 +63,34 @@ class Figure(NamedTuple):
     Attributes:
         sign: 1 if only a rise is a fault, -1 if only a fall is, and 0 if both are.
         has_outliers: whether to use medians instead of means.
+        lasting: the fall and the rise that count for any traffic if they last, in smallest changes that matter.
     """
 
     sign: int
     has_outliers: bool = False
+    lasting: tuple[float, float] = (math.inf, math.inf)
 
 
-class Change(NamedTuple):
-    """How a block differs from the past.
+class Where(NamedTuple):
+    """Where a transmitter is. Readings at one place repeat, and those of different regions are independent."""
 
-    Attributes:
-        least: the smallest change that matters.
-        overall: the change across all places.
-        chance: the largest such change that the choice of places could cause.
-        in_place: the change at the same places, or None if the transmitters have moved.
-    """
+    place: Hashable
+    region: Hashable
 
-    least: float
+
+class _Block(NamedTuple):
+    """The averages of a block's readings, or of several blocks: per place, per region, and of all."""
+
+    places: dict[Hashable, float]
+    regions: dict[Hashable, float]
     overall: float
-    chance: float
-    in_place: float | None
+
+
+class _Comparison(NamedTuple):
+    """A receiver's change by one way of measuring, and the largest change that is no fault."""
+
+    amount: float
+    limit: float
 
 
 @dataclass(slots=True)
@@ -84,109 +98,159 @@ class History:
     """One figure of one receiver.
 
     Attributes:
-        departure: by how much the last block departed from the past, or None if it was ordinary.
+        departure: by how much the figure has departed from the past, or None if there is no fault.
+        least: the smallest change that matters, as of the last block.
     """
 
     figure: Figure
     departure: float | None = None
-    _readings: list[tuple[Hashable, float, float]] = field(default_factory=list)
-    _block: dict[Hashable, float] = field(default_factory=dict)
-    _blocks: deque[dict[Hashable, float]] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
-    _past: dict[Hashable, float] = field(default_factory=dict)
+    least: float = 0.0
+    _readings: list[tuple[Where, float, float]] = field(default_factory=list)
+    _recent: deque[_Block] = field(default_factory=lambda: deque(maxlen=LASTING_BLOCKS))
+    _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
+    _past: _Block | None = None
     _familiar: set[Hashable] = field(default_factory=set)
-    _centre: float = 0.0
-    _scatter: float = 0.0
     _extended_at: float = 0.0
 
-    def add(self, place: Hashable, value: float, least: float) -> None:
+    def add(self, where: Where, value: float, least: float) -> None:
         """Add a reading, with the smallest change of it that would matter."""
-        self._readings.append((place, value, least))
+        self._readings.append((where, value, least))
 
     @property
     def is_complete(self) -> bool:
         """Whether there are enough new readings for a block."""
         return len(self._readings) >= MIN_READINGS
 
-    def close_block(self) -> Change | None:
-        """Turn the new readings into a block. Return how it differs from the past, or None if there is no past yet."""
-        least = median(least for _, _, least in self._readings)
-        self._block = self._per_place((place, value) for place, value, _ in self._readings)
-        self._readings = []
-        if len(self._blocks) < _MIN_PAST_BLOCKS:
+    def close_block(self) -> None:
+        """Turn the new readings into a block."""
+        readings, self._readings = self._readings, []
+        self.least = median(least for _, _, least in readings)
+        places = self._averages((where.place, value) for where, value, _ in readings)
+        regions = self._averages((where.region, value) for where, value, _ in readings)
+        self._recent.append(_Block(places, regions, self._average([value for _, value, _ in readings])))
+
+    def in_place(self) -> float | None:
+        """Return the last block's change at the same places, or None if the transmitters have moved."""
+        if self._past is None:
             return None
-        block, past = self._block, self._past
+        block, past = self._recent[-1].places, self._past.places
         changes = [value - past[place] for place, value in block.items() if place in self._familiar]
-        is_spread = len(past) >= _MIN_PAST_PLACES and len(block) >= _MIN_PLACES
-        return Change(
-            least=least,
-            overall=self._average(list(block.values())) - self._centre,
-            chance=self._chance() if is_spread else math.inf,
-            in_place=self._average(changes) if len(changes) >= _SAME_PLACES * len(block) else None,
-        )
+        return self._average(changes) if len(changes) >= _SAME_PLACES * len(block) else None
+
+    def across_regions(self) -> _Comparison | None:
+        """Compare the last block with the past by Student's t-test, if both are spread over the network."""
+        if self._past is None:
+            return None
+        block, past = list(self._recent[-1].regions.values()), list(self._past.regions.values())
+        if len(block) < _MIN_REGIONS or len(past) < _MIN_PAST_REGIONS:
+            return None
+        robust = self.figure.has_outliers
+        of_centre, of_scatter = (_MEDIAN_EFFICIENCY, _MAD_EFFICIENCY) if robust else (1.0, 1.0)
+        # A region's past averages the noise of many visits, so a block can scatter more than the past does.
+        past_scatter = _scatter(past, robust=robust)
+        block_scatter = max(past_scatter, _scatter(block, robust=robust))
+        variance = (block_scatter**2 / len(block) + past_scatter**2 / len(past)) / of_centre
+        chance = math.sqrt(variance) * float(stdtrit(of_scatter * (len(past) - 1), 1 - _FALSE_ALARMS / 2))
+        return _Comparison(self._average(block) - self._average(past), max(chance, self.least))
+
+    def over_blocks(self) -> _Comparison | None:
+        """Compare the recent blocks with the past before them, if there are enough of both."""
+        earlier = self._before_recent()
+        if len(self._recent) < LASTING_BLOCKS or len(earlier) < _MIN_PAST_BLOCKS:
+            return None
+        change = median(block.overall for block in self._recent) - median(block.overall for block in earlier)
+        return _Comparison(change, self.figure.lasting[change > 0] * self.least)
+
+    def begin_fault(self, amount: float) -> None:
+        """Record a fault. The recent blocks that already showed it leave the past."""
+        self.departure = amount
+        if len(earlier := self._before_recent()) >= _MIN_PAST_BLOCKS:
+            self._set_past(earlier)
+        self._forget_recent()
+
+    def end_fault(self) -> None:
+        """Record that the fault has ended."""
+        self.departure = None
+        self._forget_recent()
 
     def remember_block(self, now: float) -> None:
-        """Add the last block to the past, if it is due."""
-        is_learning = len(self._blocks) < FIRST_BLOCKS and self.departure is None
-        if not is_learning and now < self._extended_at + PAST_INTERVAL_S:
+        """Add the last block to the past, if it is ordinary and due."""
+        if self.departure is None and (len(self._blocks) < FIRST_BLOCKS or now >= self._extended_at + PAST_INTERVAL_S):
+            self._extended_at = now
+            self._set_past([*self._blocks, self._recent[-1]])
+
+    def _forget_recent(self) -> None:
+        """Keep the blocks from before a change out of the next comparison over blocks."""
+        self._recent = deque([self._recent[-1]], maxlen=LASTING_BLOCKS)
+
+    def _before_recent(self) -> list[_Block]:
+        return [block for block in self._blocks if not any(block is recent for recent in self._recent)]
+
+    def _set_past(self, blocks: Sequence[_Block]) -> None:
+        self._blocks = deque(blocks, maxlen=PAST_BLOCKS)
+        if len(blocks) < _MIN_PAST_BLOCKS:
             return
-        self._blocks.append(self._block)
-        self._extended_at = now
-        self._past = self._per_place(entry for block in self._blocks for entry in block.items())
-        visits = Counter(place for block in self._blocks for place in block)
+        places = self._averages(entry for block in self._blocks for entry in block.places.items())
+        regions = self._averages(entry for block in self._blocks for entry in block.regions.items())
+        self._past = _Block(places, regions, math.nan)
+        visits = Counter(place for block in self._blocks for place in block.places)
         self._familiar = {place for place, count in visits.items() if count >= _MIN_PAST_BLOCKS}
-        values = list(self._past.values())
-        self._centre, self._scatter = self._average(values), _scatter(values, robust=self.figure.has_outliers)
 
-    def _chance(self) -> float:
-        """Return the limit of Student's t-test between the block and the past, whose scatter is only an estimate."""
-        of_centre, of_scatter = (_MEDIAN_EFFICIENCY, _MAD_EFFICIENCY) if self.figure.has_outliers else (1.0, 1.0)
-        # A place's past averages the noise of many visits, so a block can scatter more than the past does.
-        block_scatter = max(self._scatter, _scatter(list(self._block.values()), robust=self.figure.has_outliers))
-        variance = (block_scatter**2 / len(self._block) + self._scatter**2 / len(self._past)) / of_centre
-        return math.sqrt(variance) * float(stdtrit(of_scatter * (len(self._past) - 1), 1 - _FALSE_ALARMS / 2))
-
-    def _per_place(self, readings: Iterable[tuple[Hashable, float]]) -> dict[Hashable, float]:
-        by_place = defaultdict(list)
-        for place, value in readings:
-            by_place[place].append(value)
-        return {place: values[0] if len(values) == 1 else self._average(values) for place, values in by_place.items()}
+    def _averages(self, readings: Iterable[tuple[Hashable, float]]) -> dict[Hashable, float]:
+        groups = defaultdict(list)
+        for key, value in readings:
+            groups[key].append(value)
+        return {key: values[0] if len(values) == 1 else self._average(values) for key, values in groups.items()}
 
     def _average(self, values: Sequence[float]) -> float:
         return median(values) if self.figure.has_outliers else fmean(values)
 
 
-def judge_block(histories: Mapping[str, History], now: float) -> None:
+def judge_block(histories: Iterable[History], now: float) -> None:
     """Close a block of one figure for all receivers that have enough readings, and update their `departure`."""
-    complete = {name: history for name, history in histories.items() if history.is_complete}
-    changes = {name: change for name, history in complete.items() if (change := history.close_block())}
-    in_place = {name: change.in_place for name, change in changes.items() if change.in_place is not None}
-    departures = {}
-    for name, change in changes.items():
-        history = complete[name]
-        leniency = 1.0 if history.departure is None else _RECOVERY
-        for amount, limit in _tests(change, name, in_place):
-            if abs(amount) > leniency * max(limit, change.least) and amount * history.figure.sign >= 0:
-                departures[name] = amount
-                break
-    largest = max(map(abs, departures.values()), default=0.0)
-    for name, history in complete.items():
-        departure = departures.get(name)
-        history.departure = departure if departure is not None and abs(departure) >= _ECHO * largest else None
-        history.remember_block(now)
+    everyone = list(histories)
+    complete = [history for history in everyone if history.is_complete]
+    for history in complete:
+        history.close_block()
+    in_place = {index: change for index, history in enumerate(complete) if (change := history.in_place()) is not None}
+    found = {}
+    for index, history in enumerate(complete):
+        comparisons = list(_comparisons(history, index, in_place))
+        if history.departure is None:
+            if (amount := _departure(comparisons, history.figure)) is not None:
+                found[index] = amount
+        elif _has_recovered(comparisons, history.departure):
+            history.end_fault()
+    largest = max(map(abs, [*found.values(), *(history.departure or 0.0 for history in everyone)]), default=0.0)
+    for index, history in enumerate(complete):
+        if index not in found:
+            history.remember_block(now)
+        elif abs(found[index]) >= _ECHO * largest:
+            history.begin_fault(found[index])
 
 
-def _tests(change: Change, name: str, in_place: Mapping[str, float]) -> Iterable[tuple[float, float]]:
-    """Yield each way to measure a receiver's change, with the largest amount that is no fault."""
-    yield change.overall, change.chance
-    if change.in_place is None or abs(change.in_place) < _RECOVERY * change.least:
-        return
-    peers = [amount for other, amount in in_place.items() if other != name]
-    if len(peers) <= 1:
-        return
-    scatter = _scatter(peers, robust=len(peers) >= _ROBUST_PEERS)
-    if scatter <= _UNCHANGED * change.least:
-        factor = max(_STANDS_OUT, float(stdtrit(len(peers) - 1, _STANDS_OUT_LEVEL)))
-        yield change.in_place - median(peers), factor * scatter
+def _departure(comparisons: Sequence[_Comparison], figure: Figure) -> float | None:
+    return next((amount for amount, limit in comparisons if abs(amount) > limit and amount * figure.sign >= 0), None)
+
+
+def _has_recovered(comparisons: Sequence[_Comparison], departure: float) -> bool:
+    """Return whether a comparison that is fine enough to show the fault shows none."""
+    direction = math.copysign(1.0, departure)
+    return any(amount * direction < _RECOVERY * min(limit, abs(departure)) for amount, limit in comparisons)
+
+
+def _comparisons(history: History, index: int, in_place: Mapping[int, float]) -> Iterator[_Comparison]:
+    """Yield each comparison that the traffic allows."""
+    if across := history.across_regions():
+        yield across
+    peers = [amount for other, amount in in_place.items() if other != index]
+    if index in in_place and len(peers) > 1:
+        scatter = _scatter(peers, robust=len(peers) >= _ROBUST_PEERS)
+        if scatter <= _UNCHANGED * history.least:
+            factor = max(_STANDS_OUT, float(stdtrit(len(peers) - 1, _STANDS_OUT_LEVEL)))
+            yield _Comparison(in_place[index] - median(peers), max(factor * scatter, history.least))
+    if lasting := history.over_blocks():
+        yield lasting
 
 
 def _scatter(values: Sequence[float], *, robust: bool) -> float:

@@ -24,6 +24,11 @@ _DB_PER_DECADE: Final = -30.0
 _RECEIVERS_FOR_SLOPE: Final = 6
 _PLACES_PER_RADIUS: Final = 8
 """A place is a cube of about this fraction of the network's radius. Each has its own shadowing and echoes."""
+_PLACES_PER_REGION: Final = 4
+"""A region is so many places wide, which is about half of the network's radius. Shadowing does not last that far."""
+_RECEIVERS_FOR_RESIDUALS: Final = 4
+_RECEIVERS_FOR_EXCLUSION: Final = 5
+"""Three times of arrival always fit a position. Four can disagree, but it takes five to tell which one is wrong."""
 _PATTERNS: Final = 32
 _RECEIVERS_FOR_PATTERN: Final = 4
 _SHIFTED_PLACES: Final = 3.0
@@ -41,16 +46,16 @@ class Reading(NamedTuple):
         position_deg: the same position, as latitude and longitude.
         power_db: its level, in dBm if all receivers state their full scale.
         is_dead: whether its samples are constant.
-        is_excluded: whether the fix was made without it.
+        is_excluded: whether the fix was made without it. It is None if too few receivers detect for that to happen.
         level_db: its level above what the other receivers' levels and its distance from the fix suggest.
-        residual_ns: how much later the signal arrived than the fix predicts.
+        residual_ns: how much later the signal arrived than the fix predicts. It is None if any times would fit.
     """
 
     name: str
     position_m: Point
     is_dead: bool
     detects: bool | None
-    is_excluded: bool
+    is_excluded: bool | None
     level_db: float | None
     residual_ns: float | None
     power_db: float | None = None
@@ -92,11 +97,15 @@ def scene_of(recording: JobDataset, index: int, fix: LocatedSample) -> Scene:
         powers_db, levels_db = _levels_db(samples, distances_m, ~is_dead)
     arrivals = {arrival["id"]: arrival for arrival in members.get("arrivals", ())}
     excluded = {name for name, _ in fix.output.rows.ignored} | {e["id"] for e in members.get("receivers_ignored", ())}
+    timed = sum(arrival.get("residual_ns") is not None for arrival in arrivals.values())
+    can_exclude = recording.arrivals is None or timed >= _RECEIVERS_FOR_EXCLUSION
     readings = []
     for channel, (receiver, receiver_m) in enumerate(zip(receivers, receivers_m.tolist(), strict=True)):
         arrival = arrivals.get(receiver.id, {})
-        heard, is_excluded = arrival.get("heard", detects[channel]), receiver.id in excluded
-        figures = heard, is_excluded, levels_db[channel], arrival.get("residual_ns"), powers_db[channel]
+        is_excluded = receiver.id in excluded or (False if can_exclude else None)
+        residual_ns = arrival.get("residual_ns") if timed >= _RECEIVERS_FOR_RESIDUALS else None
+        heard = arrival.get("heard", detects[channel])
+        figures = heard, is_excluded, levels_db[channel], residual_ns, powers_db[channel]
         longitude_deg, latitude_deg = receiver.geolocation.coordinates[:2]
         readings.append(Reading(receiver.id, tuple(receiver_m), dead[channel], *figures, (latitude_deg, longitude_deg)))
     place = _place(position_m, receivers_m)
@@ -152,6 +161,12 @@ def _place(position_m: NDArray[np.float64], receivers_m: NDArray[np.float64]) ->
     radius_m = math.sqrt(receivers_m.var(axis=0).sum())
     exponent = round(math.log2(max(radius_m, 1.0) / _PLACES_PER_RADIUS))  # Rounded, to survive a missing receiver.
     return exponent, *(position_m // 2.0**exponent).astype(int).tolist()
+
+
+def region_of(place: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the region in which a place lies."""
+    *scale, x, y, z = place
+    return *scale, x // _PLACES_PER_REGION, y // _PLACES_PER_REGION, z // _PLACES_PER_REGION
 
 
 class Places:

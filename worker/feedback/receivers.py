@@ -3,7 +3,7 @@
 import math
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,8 +18,8 @@ from heimdall.wire.control import ReceiverFigures
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 from worker.batch.answers import ComputedJob
-from worker.feedback.departures import Figure, History, judge_block
-from worker.feedback.readings import Places, Reading, Scene, scene_of
+from worker.feedback.departures import Figure, History, Where, judge_block
+from worker.feedback.readings import Places, Reading, Scene, region_of, scene_of
 from worker.feedback.sampling import Sampler
 from worker.feedback.sites import Site, Sites
 from worker.telemetry.metrics import Metrics
@@ -45,10 +45,16 @@ _FIGURES: Final = {
     "absent": Figure(sign=-1),
     "deaf": Figure(sign=-1),
     "excluded": Figure(sign=1),
-    "level": Figure(sign=0),
-    "timing": Figure(sign=0, has_outliers=True),
+    "level": Figure(sign=0, lasting=(2.4, 3.6)),
+    "timing": Figure(sign=0, has_outliers=True, lasting=(10.0, 10.0)),
 }
-"""The figure behind each kind of fault. The kind `dead` needs no past."""
+"""The figure behind each kind of fault. The kind `dead` needs no past.
+
+On real walks, a healthy receiver's level stays about 10 dB low for minutes, and 13 dB high while the transmitter is
+near. So the limits for any traffic are 12 and 18 dB.
+Multipath does not delay a signal by ten sigmas for so long. The shares have no such limit, because a transmitter that
+moves out of a receiver's range changes them completely.
+"""
 FAULTS: Final = ("dead", *_FIGURES)
 
 
@@ -72,12 +78,12 @@ class _Receiver:
     recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
     faults: dict[str, str] = field(default_factory=dict)
 
-    def note(self, kind: str, value: float | None, least: float, *, place: Hashable, is_judged: bool = True) -> None:
+    def note(self, kind: str, value: float | None, least: float, *, where: Where, is_judged: bool = True) -> None:
         if value is None:
             return
         self.recent[kind].append(value)
         if is_judged:
-            self.histories[kind].add(place, value, least)
+            self.histories[kind].add(where, value, least)
 
     def average(self, kind: str) -> float | None:
         values = self.recent[kind]
@@ -146,11 +152,11 @@ class ReceiverHealth:
                 _note(receiver, reading, scene)
         reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
         # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
-        place = () if scene.has_iq else scene.place
+        where = Where((), ()) if scene.has_iq else _where(scene)
         for site, receiver in self._receivers.items():
             takes_part = receiver.last_job == self._jobs
             if takes_part or math.dist(site.position_m, scene.position_m) <= reach_m:
-                receiver.note("absent", takes_part, _SHARE, place=place)
+                receiver.note("absent", takes_part, _SHARE, where=where)
         if self._jobs % BLOCK_JOBS == 0:
             self._judge(now)
 
@@ -178,7 +184,7 @@ class ReceiverHealth:
 
     def _judge(self, now: float) -> None:
         for kind in _FIGURES:
-            judge_block({receiver.label: receiver.histories[kind] for receiver in self._receivers.values()}, now)
+            judge_block((receiver.histories[kind] for receiver in self._receivers.values()), now)
         is_full = len(self._receivers) >= MAX_RECEIVERS
         for site, receiver in list(self._receivers.items()):
             has_passed = receiver.jobs < BLOCK_JOBS and self._jobs > receiver.last_job + _PASSING_JOBS
@@ -235,10 +241,14 @@ class ReceiverHealth:
                 self._metrics.receiver_fault.remove(name, kind)
 
 
+def _where(scene: Scene) -> Where:
+    return Where(scene.place, region_of(scene.place))
+
+
 def _note(receiver: _Receiver, reading: Reading, scene: Scene) -> None:
     receiver.recent["dead"].append(reading.is_dead)
     # Constant samples explain all other figures, which must not be reported as faults of their own.
-    note = partial(receiver.note, place=scene.place, is_judged=not reading.is_dead)
+    note = partial(receiver.note, where=_where(scene), is_judged=not reading.is_dead)
     note("deaf", reading.detects, _SHARE)
     note("excluded", reading.is_excluded, _SHARE)
     note("level", reading.level_db, _LEVEL_DB)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from worker.feedback.departures import FIRST_BLOCKS, Figure, History, judge_block
+from worker.feedback.departures import FIRST_BLOCKS, Figure, History, Where, judge_block
 
 BLOCK = 30
 PAST = 3
@@ -16,8 +16,8 @@ def departure(figure, rng, shift=0.0):
     values[PAST] += shift
     for number, block in enumerate(values.tolist()):
         for index, value in enumerate(block):
-            history.add((number, index), value, least=0.0)
-        judge_block({"a": history}, now=0.0)
+            history.add(Where((number, index), (number, index)), value, least=0.0)
+        judge_block([history], now=0.0)
     return history.departure
 
 
@@ -36,7 +36,7 @@ def test_a_past_that_averages_many_visits_does_not_make_noise_a_departure():
     history, rng, found = History(Figure(sign=0)), np.random.default_rng(0), []
     for _ in range(FIRST_BLOCKS + 500):
         for place, value in enumerate(rng.normal(size=BLOCK).tolist()):
-            history.add(place, value, least=0.0)
-        judge_block({"a": history}, now=0.0)
+            history.add(Where(place, place), value, least=0.0)
+        judge_block([history], now=0.0)
         found.append(history.departure)
     assert set(found) == {None}

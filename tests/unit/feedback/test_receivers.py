@@ -9,9 +9,11 @@ import numpy as np
 import pytest
 from structlog.testing import capture_logs
 
+from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.locating.loading import load_model
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
+from tests.support import powder
 from tests.support.receiver_faults import NAME, jobs, with_fault
 from tests.support.runs import located
 from tests.unit.jobs.messages import Message
@@ -106,19 +108,75 @@ def scene(names, rng, weak_db=0.0):
         Reading(name, (1000.0, 0.0, 0.0), False, True, False, level_db, None)
         for name, level_db in zip(names, levels_db, strict=True)
     ]
-    return Scene((0.0, 0.0, 0.0), 100.0, (int(rng.integers(200)),), True, readings)
+    return Scene((0.0, 0.0, 0.0), 100.0, (0, *rng.integers(40, size=2).tolist(), 0), True, readings)
 
 
-def test_a_lasting_change_is_reported_for_hours_and_then_becomes_normal():
-    """A receiver that was given another antenna does not raise its alert for ever."""
-    desk, rng, faulty_hours = Desk(), np.random.default_rng(0), 0
+def test_a_fault_stays_named_until_it_is_repaired():
+    """Neither the passing of a day nor traffic that cannot show it ends the alert."""
+    desk, rng = Desk(), np.random.default_rng(0)
     assert desk.watch([scene("abcd", rng) for _ in range(12 * BLOCK_JOBS)]) == set()
-    for _ in range(PAST_BLOCKS):
-        desk.watch([scene("abcd", rng, -10.0) for _ in range(BLOCK_JOBS)])
-        faulty_hours += desk.faults() == {"a": {"level"}}
+    for hour in range(PAST_BLOCKS + 6):
+        scenes = [scene("abcd", rng, -10.0) for _ in range(BLOCK_JOBS)]
+        desk.watch([made._replace(place=(0, 100 + hour, 0, 0)) for made in scenes] if hour % 3 else scenes)
+        assert desk.faults() == {"a": {"level"}}
         desk.now += PAST_INTERVAL_S
-    assert faulty_hours >= 6
+    desk.watch([scene("abcd", rng) for _ in range(BLOCK_JOBS)])
     assert desk.faults() == {}
+
+
+@pytest.mark.slow
+def test_five_days_of_real_walks_blame_no_receiver_that_is_there():
+    """Some receivers do drop out of the measurements. Each alert must be about one of those."""
+    campus, survey = powder.campaign()
+    for rows in powder.days():
+        for name, kind in Desk().watch(powder.scenes(rows)):
+            is_absent = ~survey.present[rows, campus.ids.index(name)]
+            assert kind == "absent"
+            assert np.convolve(is_absent, np.ones(BLOCK_JOBS)).max() > BLOCK_JOBS / 2
+
+
+@pytest.mark.slow
+def test_a_loss_of_20_db_on_real_walks_is_named_within_300_jobs_and_stays_named():
+    """Every third receiver loses its gain in turn, after the first 300 jobs of each day that is long enough."""
+    campus, survey = powder.campaign()
+    found = []
+    for rows in (rows for rows in powder.days() if len(rows) >= 750):
+        before = powder.scenes(rows[:300])
+        for weak in np.flatnonzero(survey.present[rows].mean(axis=0) > 0.9)[::3]:
+            desk, after = Desk(), powder.scenes(rows[300:750], weak, 20.0)
+            is_named = (campus.ids[weak], "level") in desk.watch(before, after[:300])
+            has_stayed = not desk.watch(after[300:]) & {(campus.ids[weak], "level")}
+            found.append(is_named and has_stayed and "level" in desk.faults().get(campus.ids[weak], ()))
+    assert len(found) >= 10
+    assert np.mean(found) >= 0.9
+
+
+def uplinks(count, seed, late_ns=0.0):
+    """Locate uplinks of 60 devices, of which four in five reach only the three nearest of six gateways."""
+    layout, rng = np.random.default_rng(0), np.random.default_rng(seed)
+    angles = np.arange(6) * np.pi / 3
+    gateways_m = 4000 * np.column_stack([np.cos(angles), np.sin(angles)]) + layout.normal(0, 500, (6, 2))
+    devices_m, messages = layout.uniform(-2500, 2500, (60, 2)), []
+    places = np.column_stack(enu_to_wgs84(45.0, 7.6, *gateways_m.T)).tolist()
+    for _ in range(count):
+        distances_m = np.hypot(*(gateways_m - rng.choice(devices_m)).T)
+        times_ns = distances_m / 0.2997 + rng.normal(0, 300, 6) + late_ns * (np.arange(6) == 0)
+        receivers = [
+            {"id": f"gw{k}", "geolocation": {"type": "Point", "coordinates": places[k][::-1]}}
+            | {"arrival_ns": times_ns[k], "time_sigma_ns": 300}
+            for k in np.argsort(distances_m)[: rng.choice([3, 4, 5, 6], p=[0.8, 0.08, 0.07, 0.05])]
+        ]
+        messages.append(Message(body=json.dumps({"receivers": receivers}).encode(), content_type="application/json"))
+    computed = [answer.computed for answer in located(version("builtin"), *messages) if answer.computed]
+    return [scene_of(job.job.spec.recording, 0, job.results[0]) for job in computed]
+
+
+@pytest.mark.slow
+def test_a_late_gateway_is_named_although_most_uplinks_cannot_show_it():
+    """Three gateways always fit, so their residuals of zero must not outvote the others."""
+    desk = Desk()
+    assert desk.watch(uplinks(1200, 1)) == set()
+    assert {name for name, _ in desk.watch(uplinks(600, 2, late_ns=50_000))} == {"gw0"}
 
 
 @pytest.mark.parametrize("jobs_into_block", range(0, BLOCK_JOBS, 3))

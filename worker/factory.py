@@ -19,11 +19,11 @@ from worker.batch.settle import AnswerPolicy, Settler
 from worker.batch.version_monitor import VersionMonitor
 from worker.child import ChildLimits
 from worker.config import Settings
-from worker.feedback.accuracy import Accuracy
-from worker.feedback.agreement import Agreement
+from worker.feedback.examiner import Examiner
 from worker.feedback.feedback import Feedback
 from worker.feedback.keeper import Keeper, KeepPolicy
 from worker.feedback.receivers import ReceiverHealth
+from worker.feedback.trials import Trials
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.rollout.loading import LoadOptions
@@ -96,13 +96,12 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
 ) -> Feedback:
     """Build the component that learns about versions and receivers from answered jobs, and saves such jobs."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
-    limits, fail = compute_limits(settings), monitor.begin_to_fail
-    accuracy = Accuracy(models, evidence, metrics, performance, limits, fail)
-    agreement = Agreement(models, evidence, metrics, performance, limits, under_load, accuracy.favours, fail)
+    trials = Trials(models, evidence, performance, monitor.begin_to_fail)
+    examiner = Examiner(models, evidence, trials, metrics, performance, compute_limits(settings), under_load)
     keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
     keeper = Keeper(keep, metrics) if settings.keep_to else None
     receivers = ReceiverHealth(metrics, callers_wait=callers_wait)
-    return Feedback(settings.truth_users, accuracy, agreement, receivers, keeper)
+    return Feedback(settings.truth_users, examiner, receivers, keeper)
 
 
 def build_swapper(

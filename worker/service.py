@@ -128,6 +128,7 @@ class Service:
             self._feedback.receivers.figures,
             partial(agree_on_marker, self._store.commands),
             self._peers.slowness,
+            self._feedback.examiner.trials.catch_up,
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
@@ -198,8 +199,8 @@ class Service:
             self._relay.exchange_notices(),
             self._relay.follow_registry(),
             self._intake.run(),
-            self._feedback.accuracy.run(),
-            self._feedback.agreement.run(),
+            self._feedback.examiner.run(),
+            self._feedback.examiner.trials.run(),
             self._feedback.receivers.sampler.run(),
             self._broker.run(),
             self._peers.run(),
@@ -238,6 +239,8 @@ class Service:
         rollout = self._models.current
         if rollout is not None and rollout.primary is version:
             self._readiness.on_production_failed()
+        elif rollout is not None:
+            self._feedback.examiner.trials.note_withdrawal(version, rollout.primary)
         await self._swapper.fail(version, reason)
 
     def _on_redis_status(self, up: bool) -> None:  # noqa: FBT001 - the only argument of a callback

@@ -121,8 +121,39 @@ class Distribution(BaseModel):
     counts: list[int]
 
 
+class BeaconFigures(BaseModel):
+    """A version's accuracy on the beacon samples that it and the version beside it both located."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    error_p50_m: float = Field(description="Median distance from the true position.")
+    coverage95: float = Field(description="Fraction of the 95 % ellipses that contain the true position.")
+
+
+class TrialFigures(BaseModel):
+    """What all workers have recorded of a candidate and production on the same samples. Unknown values are null."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    fixes: int = Field(0, description="Number of samples that both versions located.")
+    failures: int = Field(0, description="Number of samples on which only the candidate failed, and by its own fault.")
+    production_failures: int = Field(0, description="Number of samples that only the candidate located.")
+    contradiction_rate: float | None = Field(None, description="Fraction of the fixes that contradict each other.")
+    implied_coverage95: float | None = Field(
+        None, description="The candidate's coverage if production is calibrated, and all differences are added error."
+    )
+    beacon_fixes: int = Field(0, description="Number of samples behind `beacons` and `production_beacons`.")
+    beacon_places: int = Field(0, description="Number of places that the beacons cover.")
+    beacons: BeaconFigures | None = None
+    production_beacons: BeaconFigures | None = None
+    timed_samples: int = Field(0, description="Number of samples on which both versions were timed.")
+    sample_s: float | None = Field(None, description="The candidate's median compute time per sample, seconds.")
+    production_sample_s: float | None = Field(None, description="Production's median compute time per sample.")
+    batch_p90_s: float | None = Field(None, description="90th percentile of the candidate's time per batch, seconds.")
+
+
 class ComparisonFigures(BaseModel):
-    """How a canary or shadow compares with production on the same samples. Distributions cover the most recent."""
+    """How a canary or shadow compares with production on the same samples. The counts are this process's own."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -145,6 +176,9 @@ class ComparisonFigures(BaseModel):
             "Sums of the offsets from production's fixes as [east, north], in standard deviations, over the recent "
             "fixes in `distances_m`."
         )
+    )
+    trial: TrialFigures | None = Field(
+        None, description="The whole fleet's evidence. If it is present, the distributions are the fleet's too."
     )
 
 

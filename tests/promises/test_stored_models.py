@@ -7,7 +7,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
-import orjson
 import pytest
 from typer.testing import CliRunner
 
@@ -17,12 +16,11 @@ from heimdall.model.session import SessionOptions
 from tests.promises.test_stored import RELEASED, assert_holds, every
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.errors import Unavailable
-from worker.rollout.comparison import Blunders, Comparison
-from worker.rollout.contradiction import Contradictions
 from worker.rollout.model_cache import ModelCache, kept_view
 from worker.rollout.plan import is_change_expected, plan_rollout, rollback_of, weight_of
 from worker.rollout.registry import Registry
 from worker.rollout.registry.fingerprint import LastView
+from worker.rollout.trial import Trial
 
 ROOT = Path(__file__).parents[2]
 MODELS = [path for folder in (ROOT / "examples/models", ROOT / "heimdall", RELEASED) for path in folder.rglob("*.onnx")]
@@ -88,16 +86,14 @@ def test_canary_that_was_expected_to_differ_stays_excused(file):
     assert (is_change_expected(canary), weight_of(canary)) == (True, 12.5)
 
 
-@pytest.mark.parametrize(
-    ("name", "evidence"), [("beacons", Comparison), ("blunders", Blunders), ("places", Contradictions)]
-)
-def test_evidence_against_a_canary_is_read_without_loss(name, evidence):
+@pytest.mark.parametrize("name", ["beacons", "blunders", "places"])
+def test_evidence_against_a_canary_is_read_without_loss(name):
     """A roll-out that is under way during an upgrade keeps the evidence that the old workers stored in Redis."""
     files = list(RELEASED.glob(f"*/canary-{name}.json"))
     assert files
     for file in files:
-        stored = json.loads(file.read_bytes())
-        assert_holds(json.loads(orjson.dumps(evidence(**stored))), stored)
+        trial = Trial.inheriting(**dict.fromkeys(["beacons", "blunders", "places"], b"") | {name: file.read_bytes()})
+        assert_holds(json.loads(Trial.read(trial.dump()).dump())[name], json.loads(file.read_bytes()))
 
 
 @every("*/training-set.npz")

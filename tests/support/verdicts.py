@@ -1,13 +1,18 @@
 """Simulated fixes of a production model and of candidates, for the statistics that judge a version."""
 
+import math
 from dataclasses import dataclass
 
 import numpy as np
 
 from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.model.outputs import Estimate
-from worker.rollout.contradiction import Contradictions, difference
-from worker.telemetry.performance import Compared, Performance, summarise
+from heimdall.wire.labels import TRUTH, Annotation
+from worker.feedback.observations import scored_pair
+from worker.rollout.checklist import Evidence, check
+from worker.rollout.comparison import Pair, Score
+from worker.rollout.contradiction import Contradictions, Difference, difference
+from worker.rollout.trial import Observation, Timing, Trial
 
 HALF_WIDTH_M = 18_000.0
 SIGMA_M = (1100.0, 3300.0)
@@ -107,21 +112,48 @@ def withdrawn_after(area, candidate, seed, jobs):
     return None
 
 
-def figures(area, candidate, seed, jobs, *, beacons=0):
-    """Return the candidate's and production's figures, if the first `beacons` jobs have a ground truth."""
-    performance, contradictions = Performance(), Contradictions()
-    found = list(differences(area, candidate, seed, jobs))
-    for each in found:
-        contradictions.observe(each)
-    compared = [Compared(each.distance_m, each.offset_sigmas, each.width_ratio, each.contradicts) for each in found]
-    performance.record_comparisons("2", "1", compared, jobs, 0)
-    performance.record_places("2", len(contradictions.places))
+def observation(production, candidate, truth=None):
+    """Return what a worker observes of two fixes, and of a true (latitude, longitude) if there is one."""
+    seen = Observation(production[:2], candidate[:2], difference=difference([production], [candidate]))
+    if truth is None:
+        return seen
+    annotation = Annotation.model_validate({TRUTH: {"type": "Point", "coordinates": [truth[1], truth[0]]}})
+    return seen._replace(truth=(*truth[:2], 0.0), scores=scored_pair(production, candidate, annotation))
+
+
+def observations(area, candidate, seed, jobs, *, beacons=0, production="equal"):
+    """Return the observations of a trial in which the first `beacons` jobs have a ground truth."""
     truths, sigmas, theirs, ours = area.draw(seed, jobs)
-    for version, name, errors in (("1", "equal", theirs), ("2", candidate, ours)):
-        fixes, stated = (GOOD | FAULTY)[name](truths, sigmas, errors)
-        errors_m = np.hypot(*(fixes - truths).T)
-        scored = zip(errors_m.tolist(), (errors_m <= 2.448 * stated[:, 0]).tolist(), strict=True)
-        performance.record_truths(version, list(scored)[:beacons])
-        performance.count_jobs(version, located=jobs // 2)
-        performance.record(version, [0.02] * (jobs // 2), jobs // 2)
-    return [summarise(version, [performance.figures()]) for version in ("2", "1")]
+    sides = (production, theirs), (candidate, ours)
+    (theirs_m, their_sigmas), (ours_m, our_sigmas) = [(GOOD | FAULTY)[name](truths, sigmas, e) for name, e in sides]
+    columns = truths, theirs_m, their_sigmas[:, 0], ours_m, our_sigmas[:, 0]
+    rows = zip(*(column.tolist() for column in columns), strict=True)
+    return [_on_a_plane(*row, is_beacon=number < beacons) for number, row in enumerate(rows)]
+
+
+def _on_a_plane(truth, theirs, their_sigma, ours, our_sigma, *, is_beacon):
+    """Return what `observation` would, for round ellipses on a plane. That is thirty times faster."""
+    combined = math.hypot(their_sigma, our_sigma)
+    offset = (ours[0] - theirs[0]) / combined, (ours[1] - theirs[1]) / combined
+    found = Difference(math.dist(theirs, ours), offset, our_sigma / their_sigma, tuple(theirs), their_sigma)
+    if not is_beacon:
+        return Observation(theirs, ours, difference=found)
+    their_m, our_m = math.dist(theirs, truth), math.dist(ours, truth)
+    scores = (
+        Score(their_m, (their_m / their_sigma) ** 2, their_sigma),
+        Score(our_m, (our_m / our_sigma) ** 2, our_sigma),
+    )
+    pair = Pair(tuple(truth), *scores, (our_m / their_sigma) ** 2, (truth[0] - theirs[0], truth[1] - theirs[1]))
+    return Observation(theirs, ours, difference=found, truth=(*truth, 0.0), scores=pair)
+
+
+def trial_of(news, timing=Timing(10, 0.02, 0.02), trial=None):  # noqa: B008 - immutable
+    """Return a trial's record with these observations added, as it is after a way through Redis."""
+    trial = trial or Trial()
+    trial.add([*news, timing], np.random.default_rng(len(news)))
+    return Trial.read(trial.dump())
+
+
+def points_of(trial, **evidence):
+    """Apply the checklist to a trial."""
+    return check(Evidence(trial.figures("1", 0, 0), **evidence))

@@ -22,7 +22,13 @@ from worker.telemetry.metrics import Metrics
 _PRODUCTION_BATCHES: Final = 16
 """Minimum canary timeout, as a multiple of the time that the production model needs for a full batch.
 
-Up to four batches may queue for the canary, and the canary may be four times as slow, which gives a factor of 16.
+The prefetch holds four batches, which may all queue for the canary. It may be four times as slow, which gives 16.
+"""
+_PATIENCE_S: Final = 0.05
+_PATIENCE_PER_JOB: Final = 2 / 32
+"""A batch waits for the canary this long, plus twice production's time for as many jobs of a batch of 32.
+
+After that, it makes room for further batches.
 """
 _CLEARLY_FASTER: Final = 0.25
 """Fraction of the canary model's timeout within which the production model must finish a retried job.
@@ -30,6 +36,7 @@ _CLEARLY_FASTER: Final = 0.25
 A job that times out on the canary is retried on the production model. The timeout counts against the canary only if the
 retry is this fast. If both models are slow, the cause may be a long recording or a busy machine.
 """
+_TIMEOUT_SETTING: Final = "(HEIMDALL_CANARY_TIMEOUT_S)"
 
 Compute = Callable[[Sequence[AdmittedJob]], Awaitable[list[ComputedJob]]]
 """Computes jobs on the versions that admitted them, and returns them in the same order."""
@@ -57,7 +64,7 @@ class CanaryLane(Lane):
             try:
                 return await self._stage.run(work, self._limit_s)
             except TimeoutError as error:
-                self.timeout = self.timeout or InferenceFailed(f"{error} (HEIMDALL_CANARY_TIMEOUT_S)")
+                self.timeout = self.timeout or InferenceFailed(f"{error} {_TIMEOUT_SETTING}")
         raise self.timeout
 
     def excuses(self, error: JobError, production_s: float) -> bool:
@@ -168,6 +175,17 @@ class Fallback:
                 final[index] = again
         return final
 
+    def divide(self, jobs: Sequence[AdmittedJob]) -> tuple[Sequence[AdmittedJob], Sequence[AdmittedJob]]:
+        """Return production's jobs and the canary's. They are answered apart, so that neither waits for the other."""
+        canary = self._rollout.canary
+        if canary is None:
+            return jobs, ()
+        return [job for job in jobs if job.version is not canary], [job for job in jobs if job.version is canary]
+
+    def usual_s(self, jobs: int) -> float:
+        """Return the time within which a canary that is not much slower than production computes so many jobs."""
+        return _PATIENCE_S + _PATIENCE_PER_JOB * jobs * self._rollout.primary.model.session.full_batch_s
+
     def judge(self, jobs: Sequence[ComputedJob]) -> None:
         """Count the canary's failures among completed jobs, and roll it back if they are too many."""
         for version, lane in self.lanes.items():
@@ -175,6 +193,11 @@ class Fallback:
 
     def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedSample | JobError]) -> AdmittedJob | RefusedJob:
         return hand_over(job, results, self._rollout.primary, self._rules)
+
+
+def is_timeout(error: JobError) -> bool:
+    """Return whether an error says that the canary's time limit has passed."""
+    return isinstance(error, InferenceFailed) and error.detail.endswith(_TIMEOUT_SETTING)
 
 
 def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedSample) -> bool:

@@ -8,9 +8,8 @@ import structlog
 
 from heimdall.errors import reason_of
 from worker.batch.admission import AdmittedJob
-from worker.batch.answers import Answer
-from worker.feedback.accuracy import Accuracy
-from worker.feedback.agreement import Agreement
+from worker.batch.answers import Answer, ComputedJob
+from worker.feedback.examiner import Examiner
 from worker.feedback.keeper import Keeper
 from worker.feedback.kept import KeptJob
 from worker.feedback.receivers import ReceiverHealth
@@ -35,8 +34,7 @@ class Feedback:
     """
 
     users: Collection[str]
-    accuracy: Accuracy
-    agreement: Agreement
+    examiner: Examiner
     receivers: ReceiverHealth
     keeper: Keeper | None
     _warned_about: set[str | None] = field(default_factory=set)
@@ -44,31 +42,33 @@ class Feedback:
     def offer(self, answers: Sequence[Answer]) -> None:
         """Queue finished jobs for scoring, comparing and saving, without blocking."""
         self.receivers.sampler.offer(answers)
-        rollout = self.accuracy.models.current
-        if rollout is not None and (rollout.canary or rollout.shadow):
-            self.agreement.offer([answer.computed for answer in answers if answer.computed is not None], rollout)
+        beacons: list[tuple[ComputedJob, Truths]] = []
+        others = []
         for answer in answers:
-            truths = self._score(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
-            if self.keeper is None or answer.computed is None:
-                continue
-            job = answer.computed.job
-            recording = job.spec.recording
-            if recording.arrivals is None and (truths or self.keeper.draws()):
-                rate = recording.sample_rate or job.version.model.contract.sample_rate
-                recording = recording._replace(sample_rate=rate, capture_time=job.spec.capture_time)
-                self.keeper.offer(KeptJob(recording, truths, answer.outcome.body))
+            truths = self._trusted_truths(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
+            if truths and (tried := answer.computed or answer.failed):
+                beacons.append((tried, truths))
+            elif answer.computed is not None:
+                others.append(answer.computed)
+            if self.keeper is not None and answer.computed is not None:
+                _keep(self.keeper, answer.computed.job, truths, answer.outcome.body)
+        self.examiner.offer_beacons(beacons)
+        rollout = self.examiner.models.current
+        if rollout is not None and (rollout.canary or rollout.shadow):
+            self.examiner.offer(others, rollout)
 
     async def close(self) -> None:
-        """Flush the jobs that are still waiting to be saved."""
+        """Flush the observations and the jobs that are still waiting to be saved."""
+        await self.examiner.trials.catch_up()
         if self.keeper:
             await self.keeper.close()
 
-    def _score(self, answer: Answer) -> Truths:
-        """Queue a job for scoring and return its ground truth.
+    def _trusted_truths(self, answer: Answer) -> Truths:
+        """Return a job's ground truth.
 
         If the job cannot be scored, count the reason in the metrics and return an empty sequence.
         """
-        metrics, publisher = self.accuracy.metrics, answer.delivery.publisher
+        metrics, publisher = self.examiner.metrics, answer.delivery.publisher
         if publisher is None or publisher not in self.users:
             self._ignore(publisher)
             return ()
@@ -76,14 +76,12 @@ class Feedback:
         if tried is None:  # The job never reached a model, for example because it expired.
             metrics.truth_jobs.labels("no_fix").inc()
             return ()
-        if truths := self._truths(tried.job):
-            self.accuracy.offer(tried, truths)
-            if tried.error is None:
-                metrics.beacon_fix.labels(publisher).set_to_current_time()
+        if (truths := self._truths(tried.job)) and tried.error is None:
+            metrics.beacon_fix.labels(publisher).set_to_current_time()
         return truths
 
     def _ignore(self, publisher: str | None) -> None:
-        self.accuracy.metrics.truth_ignored.labels("no_user_id" if publisher is None else "untrusted").inc()
+        self.examiner.metrics.truth_ignored.labels("no_user_id" if publisher is None else "untrusted").inc()
         if publisher not in self._warned_about and len(self._warned_about) < _MAX_WARNINGS:
             self._warned_about.add(publisher)
             remedy = "the job's AMQP property user_id must name one of HEIMDALL_TRUTH_USERS"
@@ -93,6 +91,14 @@ class Feedback:
         try:
             return truths_of(job)
         except ValueError as error:
-            self.accuracy.metrics.truth_jobs.labels("invalid").inc()
+            self.examiner.metrics.truth_jobs.labels("invalid").inc()
             log.warning("truth.invalid", job_id=job.delivery.job_id, error=reason_of(error)[:500])
             return ()
+
+
+def _keep(keeper: Keeper, job: AdmittedJob, truths: Truths, result: bytes) -> None:
+    recording = job.spec.recording
+    if recording.arrivals is None and (truths or keeper.draws()):
+        rate = recording.sample_rate or job.version.model.contract.sample_rate
+        recording = recording._replace(sample_rate=rate, capture_time=job.spec.capture_time)
+        keeper.offer(KeptJob(recording, truths, result))

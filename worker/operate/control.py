@@ -79,6 +79,10 @@ class Identity:
     routing_key: str
 
 
+async def _up_to_date() -> None:
+    pass
+
+
 async def _no_marker(_command_id: str) -> None:
     return None
 
@@ -92,6 +96,7 @@ class Control:
         receivers: returns the health of each receiver.
         redis_marker: returns the value by which workers that share a Redis database are recognised, for a command id.
         slowness: returns why the worker stands aside, if it does.
+        catch_up: brings the figures up to date, before they are sent.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -105,6 +110,7 @@ class Control:
         receivers: Callable[[], dict[str, ReceiverFigures]] = dict,
         redis_marker: Callable[[str], Awaitable[str | None]] = _no_marker,
         slowness: Callable[[], Slowness | None] = lambda: None,
+        catch_up: Callable[[], Awaitable[None]] = _up_to_date,
     ) -> None:
         self._identity = identity
         self._process = token_hex(4)
@@ -116,6 +122,7 @@ class Control:
         self._receivers = receivers
         self._redis_marker = redis_marker
         self._slowness = slowness
+        self._catch_up = catch_up
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -202,8 +209,9 @@ class Control:
         if not isinstance(command, Info):
             return done
         # Added last, because figures are too large to be remembered with each reply.
+        marker, _ = await asyncio.gather(self._redis_marker(command.command_id), self._catch_up())
         figures = {"figures": self._performance.all_figures(), "receivers": self._receivers()}
-        return done.model_copy(update=figures | {"redis_marker": await self._redis_marker(command.command_id)})
+        return done.model_copy(update=figures | {"redis_marker": marker})
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:

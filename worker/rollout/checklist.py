@@ -1,4 +1,4 @@
-"""The checklist that a version must pass before it is promoted, applied to the figures of the whole fleet.
+"""The checklist that a version must pass before it is promoted, applied to the record of its trial.
 
 docs/rollout.md, "Before you promote", explains each point.
 """
@@ -10,33 +10,36 @@ from typing import Any, Final, Literal, NamedTuple
 
 from scipy.special import bdtr
 
-from heimdall.wire.control import Rollback
+from heimdall.wire.control import ComparisonFigures, Rollback, TrialFigures
+from worker.telemetry.performance import summarise_comparisons
 
 State = Literal["pass", "fail", "unknown", "skipped"]
 Verdict = Literal["pass", "fail", "too little evidence"]
-Figures = Mapping[str, Any]
-"""A version's figures, as `worker.telemetry.performance.summarise` returns them."""
 
 SAMPLES: Final = 250
 """Number of samples that a version must have run on. They reveal a failure rate of 1 % with a probability of 92 %."""
 PLACES: Final = 20
-"""Number of distinct transmitter positions from which on the comparison with production speaks for the whole area."""
+"""Number of places from which on the comparison with production, or the beacons, speak for the whole area."""
 BEACON_FIXES: Final = 100
 """Number of beacon fixes that establish a version's accuracy."""
 _FEW: Final = 20
 """Number of fixes from which on a clearly bad figure already fails, although a good one does not pass yet."""
-PROMISED_P95_MS: Final = 500.0
+PROMISED_S: Final = 0.5
+_SAMPLE_S: Final = PROMISED_S / 10
+"""A version is fast enough if it computes its batches, and also ten samples in a row, within the promised latency."""
 _SLOWER: Final = 1.5
-"""Factor by which a latency beyond the promise may exceed production's, whose figure covers other jobs."""
+"""Factor by which the compute time of a version that is not fast enough may exceed production's."""
+_TIMED_SAMPLES: Final = 5
 _MORE_ERRORS: Final = 0.01
-_CHANCE_SIGMAS: Final = 3.0
-"""An error rate may exceed production's by `_MORE_ERRORS`, plus this many standard errors."""
+"""Share of the samples on which a version may fail in addition to production."""
 LARGER_ERROR: Final = 1.3
 """Largest ratio of the median errors on beacons. With 100 fixes, those of equally good models differ by up to 20 %."""
 _FAR_LARGER: Final = 2.0
 COVERAGE: Final = 0.9
+_FEWER_HITS: Final = 0.1
+"""If production's coverage on the same beacons is lower than `COVERAGE` plus this, a version may be so far below it."""
 _UNLIKELY: Final = 0.001
-"""With few beacon fixes, a coverage fails only if `COVERAGE` would give so few hits with less than this probability."""
+"""With few beacon fixes, a coverage fails only if the limit would give so few hits with less than this probability."""
 CONTRADICTIONS: Final = 0.02
 """Largest share of fixes that may contradict production's. Calibrated models with heavy tails reach about 0.5 %."""
 MEDIAN_SIGMAS: Final = 1.6
@@ -50,6 +53,16 @@ _CREDIBLE: Final = 0.7
 
 It is credible if they have moved by this share of the least that calibrated models would need. The rest allows for a
 production version whose ellipses are too large.
+"""
+IMPLIED_COVERAGE: Final = 0.8
+"""Coverage that agreement with production must imply. Networks that were retrained on real data imply 0.85 or more.
+
+A version below it may be better or worse than production, and only beacons can tell which.
+"""
+_OTHER_CLASS: Final = 0.1
+"""Ellipses below this share of production's width belong to another class of method, such as timing instead of power.
+
+Agreement implies nothing about them. Such a version passes if its fixes lie where production expects the transmitters.
 """
 
 
@@ -70,29 +83,32 @@ class Evidence:
     """What is known about a version.
 
     Attributes:
-        production: the figures of the version that it would replace.
+        comparison: its trial beside the version that it would replace, or None if no worker has a record of one.
         expects_change: whether the operator has said that the version corrects production.
     """
 
-    figures: Figures
-    production: Figures
+    comparison: ComparisonFigures | None
     rollback: Rollback | None = None
     expects_change: bool = False
 
 
 def check(evidence: Evidence) -> list[Point]:
     """Apply the checklist."""
-    figures, production = evidence.figures, evidence.production
-    beacons = [_beacon_error(figures, production), _beacon_coverage(figures)]
-    agreement = list(_agreement(figures))
-    is_proven = all(point.state == "pass" for point in beacons)
-    if is_proven and (evidence.expects_change or _is_more_accurate(figures, production)):
+    trial = (evidence.comparison and evidence.comparison.trial) or TrialFigures()
+    beacons = [_beacon_error(trial), _beacon_coverage(trial)]
+    agreement = list(_agreement(evidence.comparison))
+    # Beacons speak only for where they are.
+    is_proven = trial.beacon_places >= PLACES and all(point.state == "pass" for point in beacons)
+    if is_proven and (evidence.expects_change or _is_more_accurate(trial)):
         agreement = [
             _excused(point, "skipped", "ignored, because the beacons show that this version is accurate")
             for point in agreement
         ]
     elif evidence.expects_change:
-        remark = f"this version is expected to differ from production, so a verdict needs {BEACON_FIXES} beacon fixes"
+        remark = (
+            f"this version is expected to differ from production, so a verdict needs {BEACON_FIXES} beacon fixes from "
+            f"{PLACES} places, and there are {trial.beacon_fixes:,} from {trial.beacon_places:,}"
+        )
         agreement = [_excused(point, "unknown", remark) for point in agreement]
     elif is_proven:
         agreement = [point._replace(state="skipped") if point.state == "unknown" else point for point in agreement]
@@ -100,10 +116,10 @@ def check(evidence: Evidence) -> list[Point]:
         Point("rollback", "fail", evidence.rollback.verdict)
         if evidence.rollback
         else Point("rollback", "pass", "none"),
-        _samples(figures),
-        _failures(figures),
-        _errors(figures, production),
-        _latency(figures, production),
+        _samples(trial),
+        _failures(trial),
+        _errors(trial),
+        _latency(trial),
         *agreement,
         *beacons,
     ]
@@ -123,51 +139,52 @@ def _state(*, fails: bool) -> State:
     return "fail" if fails else "pass"
 
 
-def _samples(figures: Figures) -> Point:
-    compared = figures["compared_count"] + figures["compared_no_fix_count"] + figures["rescued_count"]
-    count = max(compared, figures["inference_count"])
-    return Point(
-        "samples", "pass" if count >= SAMPLES else "unknown", f"it has run on {count:,} samples; {SAMPLES} are needed"
+def _samples(trial: TrialFigures) -> Point:
+    count = trial.fixes + trial.failures
+    detail = f"both versions have run on {count:,} samples; {SAMPLES} are needed"
+    return Point("samples", "pass" if count >= SAMPLES else "unknown", detail)
+
+
+def _failures(trial: TrialFigures) -> Point:
+    detail = f"it failed in {trial.failures:,} cases in which production gave a fix"
+    return Point("failures", _state(fails=trial.failures > 0), detail)
+
+
+def _errors(trial: TrialFigures) -> Point:
+    count = trial.fixes + trial.failures + trial.production_failures
+    if not count:
+        return Point("error rate", "skipped", "both versions must have run on the same samples")
+    ours, theirs = trial.failures / count, trial.production_failures / count
+    detail = f"{_percent(ours)}; production: {_percent(theirs)}, of the samples that either located"
+    return Point("error rate", _state(fails=ours > theirs + _MORE_ERRORS), detail)
+
+
+def _latency(trial: TrialFigures) -> Point:
+    ours_s, theirs_s, batch_s = trial.sample_s, trial.production_sample_s, trial.batch_p90_s
+    if ours_s is None or theirs_s is None or batch_s is None or trial.timed_samples < _TIMED_SAMPLES:
+        return Point("latency", "unknown", f"both versions must have been timed on {_TIMED_SAMPLES} samples")
+    is_too_slow = ours_s > _SLOWER * theirs_s and (ours_s > _SAMPLE_S or batch_s > PROMISED_S)
+    detail = (
+        f"it computes a sample in {1000 * ours_s:,.1f} ms, and production the same in {1000 * theirs_s:,.1f} ms; its "
+        f"batches take up to {1000 * batch_s:,.0f} ms"
     )
+    return Point("latency", _state(fails=is_too_slow), detail)
 
 
-def _failures(figures: Figures) -> Point:
-    count = figures["rescued_count"] + figures["compared_no_fix_count"]
-    return Point("failures", _state(fails=count > 0), f"it failed in {count:,} cases in which production gave a fix")
-
-
-def _errors(figures: Figures, production: Figures) -> Point:
-    jobs, their_jobs = figures["job_count"], production["job_count"]
-    if not jobs or not their_jobs:
-        return Point("error rate", "skipped", "both versions must have answered jobs")
-    ours, theirs = figures["error_count"] / jobs, production["error_count"] / their_jobs
-    pooled = (figures["error_count"] + production["error_count"]) / (jobs + their_jobs)
-    margin = _MORE_ERRORS + _CHANCE_SIGMAS * math.sqrt(pooled * (1 - pooled) * (1 / jobs + 1 / their_jobs))
-    return Point(
-        "error rate", _state(fails=ours > theirs + margin), f"{_percent(ours)}; production: {_percent(theirs)}"
-    )
-
-
-def _latency(figures: Figures, production: Figures) -> Point:
-    ours, theirs = figures["latency_p95_ms"], production["latency_p95_ms"]
-    if ours is None:
-        return Point("latency", "skipped", "it has answered no job")
-    limit = max(PROMISED_P95_MS, _SLOWER * (theirs or 0.0))
-    return Point("latency", _state(fails=ours > limit), f"p95 is {ours:,.0f} ms; the limit is {limit:,.0f} ms")
-
-
-def _agreement(figures: Figures) -> Iterator[Point]:
+def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     """Yield the points that compare the version's fixes with production's."""
+    figures: Mapping[str, Any] = summarise_comparisons([comparison] if comparison else [])
     places, rate, median = figures["compared_places"], figures["contradiction_rate"], figures["distance_p50_sigmas"]
     has_places = places >= PLACES
     yield Point(
         "places",
         "pass" if has_places else "unknown",
-        f"compared at {places:,} transmitter positions; {PLACES} are needed",
+        f"compared at {places:,} places; {PLACES} are needed",
     )
-    if rate is None:
+    if median is None:
         return
     offset, width = figures["mean_offset_sigmas"], figures["width_ratio_p50"]
+    implied = (comparison and comparison.trial and comparison.trial.implied_coverage95) or 0.0
     least_sigmas = _MEDIAN_ERROR_SIGMAS * (1 - width) / math.hypot(1, width)
     is_too_narrow = width < 1 / WIDER and median < _CREDIBLE * least_sigmas
     contradictions = f"{_percent(rate)} of its fixes contradict production's; the limit is {_percent(CONTRADICTIONS)}"
@@ -188,32 +205,46 @@ def _agreement(figures: Figures) -> Iterator[Point]:
     # At a few places, production may be the one that is wrong.
     failed: State = "fail" if has_places else "unknown"
     for name, (fails, detail) in findings.items():
-        yield Point(name, failed if fails else "pass", detail)
+        point = Point(name, failed if fails else "pass", detail)
+        if name == "ellipses" and not fails and implied < IMPLIED_COVERAGE and width >= _OTHER_CLASS:
+            doubt = (
+                f"{width:.2g} times as wide as production's. With its differences from production, only "
+                f"{_percent(implied)} may contain the transmitter; beacons at {PLACES} places would tell"
+            )
+            point = Point(name, "unknown", doubt)
+        yield point
 
 
-def _is_more_accurate(figures: Figures, production: Figures) -> bool:
-    theirs = production["truth_error_p50_m"]
-    return theirs is not None and LARGER_ERROR * figures["truth_error_p50_m"] < theirs
+def _is_more_accurate(trial: TrialFigures) -> bool:
+    ours, theirs = trial.beacons, trial.production_beacons
+    return ours is not None and theirs is not None and LARGER_ERROR * ours.error_p50_m < theirs.error_p50_m
 
 
-def _beacon_error(figures: Figures, production: Figures) -> Point:
-    count, ours, theirs = figures["truth_count"], figures["truth_error_p50_m"], production["truth_error_p50_m"]
-    if ours is None or theirs is None:
+def _beacon_error(trial: TrialFigures) -> Point:
+    if trial.beacons is None or trial.production_beacons is None:
         return Point("beacon error", "skipped", "no beacons")
-    detail = f"the median is {ours:,.1f} m over {count:,} fixes; production: {theirs:,.1f} m"
+    count, ours, theirs = trial.beacon_fixes, trial.beacons.error_p50_m, trial.production_beacons.error_p50_m
+    detail = (
+        f"the median is {ours:,.1f} m over {count:,} fixes (places: {trial.beacon_places:,}); production: "
+        f"{theirs:,.1f} m on the same"
+    )
     if count >= BEACON_FIXES:
         return Point("beacon error", _state(fails=ours > LARGER_ERROR * theirs), detail)
     return _of_few_beacons("beacon error", detail, fails=count >= _FEW and ours > _FAR_LARGER * theirs)
 
 
-def _beacon_coverage(figures: Figures) -> Point:
-    count, coverage = figures["truth_count"], figures["truth_coverage95"]
-    if coverage is None:
+def _beacon_coverage(trial: TrialFigures) -> Point:
+    if trial.beacons is None or trial.production_beacons is None:
         return Point("beacon coverage", "skipped", "no beacons")
-    detail = f"{_percent(coverage)} of its 95 % ellipses contain the beacon; {_percent(COVERAGE)} are needed"
+    count, ours, theirs = trial.beacon_fixes, trial.beacons.coverage95, trial.production_beacons.coverage95
+    limit = max(0.0, min(COVERAGE, theirs - _FEWER_HITS))
+    detail = (
+        f"{_percent(ours)} of its 95 % ellipses contain the beacon, and {_percent(theirs)} of production's; "
+        f"{_percent(limit)} are needed"
+    )
     if count >= BEACON_FIXES:
-        return Point("beacon coverage", _state(fails=coverage < COVERAGE), detail)
-    return _of_few_beacons("beacon coverage", detail, fails=bdtr(round(coverage * count), count, COVERAGE) < _UNLIKELY)
+        return Point("beacon coverage", _state(fails=ours < limit), detail)
+    return _of_few_beacons("beacon coverage", detail, fails=bdtr(round(ours * count), count, limit) < _UNLIKELY)
 
 
 def _of_few_beacons(name: str, detail: str, *, fails: bool) -> Point:

@@ -19,7 +19,7 @@ condition can only delay a rejection, so the false-alarm bound still holds.
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -65,6 +65,11 @@ _BLUNDER_FLOOR: Final = 0.01
 """Rate of blunders that any canary is allowed on top of twice production's, which is only an estimate."""
 _PRIOR_PAIRS: Final = 30
 """Production's rate is estimated as if this many earlier fixes had held half a blunder."""
+_SAME_BLUNDER_SIGMAS: Final = 1.5
+"""A moving transmitter repeats a blunder until it has left the place, so it counts once within this radius.
+
+Counting each made the test reject 4 % of the honestly retrained networks on real walks.
+"""
 _BLUNDER_STAKE: Final = 0.12
 """The e-value grows fastest for a canary that blunders in about this share of its fixes."""
 # The squared Mahalanobis distance of a calibrated fix stays below -2 ln(1 - p) with probability p.
@@ -202,7 +207,7 @@ _CHECKS: Final = (
 
 @dataclass(slots=True)
 class Comparison:
-    """Running state of the sequential tests for one canary, which workers share as JSON.
+    """Running state of the sequential tests for one canary. This is a part of its trial's record.
 
     Attributes:
         known_m: the most recently added true positions, each with production's last offset there.
@@ -275,19 +280,20 @@ class Comparison:
 class Blunders:
     """Running state of the sequential test of a canary's rate of blunders against production's own rate.
 
-    It finds a canary that is far off in one region, or for one set of receivers, and right elsewhere. Workers share it
-    as JSON.
+    It finds a canary that is far off in one region, or for one set of receivers, and right elsewhere.
 
     Attributes:
         canary: the number of the canary's blunders where production was far closer.
         production: the number of production's blunders.
         capital: the logarithm of the e-value.
+        last_m: the true position at the last of the canary's blunders.
     """
 
     pairs: int = 0
     canary: int = 0
     production: int = 0
     capital: float = 0.0
+    last_m: Sequence[float] | None = None
 
     def observe(self, pair: Pair) -> str | None:
         """Update the test with one pair of fixes. Return the reason if the canary is rejected, or else None."""
@@ -295,6 +301,11 @@ class Blunders:
         tolerated = min(1.0, _BLUNDER_FLOOR + CLEARLY * (self.production + 0.5) / (self.pairs + _PRIOR_PAIRS))
         canary_m, production_m = _errors_m(pair)
         is_blunder = canary_m > CLEARLY * production_m and max(pair.canary.squared, pair.crossed) > _BLUNDER
+        if is_blunder:
+            moved_m = math.inf if self.last_m is None else math.dist(pair.place_m, self.last_m)
+            if 0 < moved_m <= _SAME_BLUNDER_SIGMAS * pair.production.sigma_m:
+                return None
+            self.last_m = pair.place_m
         self.capital += math.log1p(_BLUNDER_STAKE * (is_blunder / tolerated - 1))
         self.pairs += 1
         self.canary += is_blunder

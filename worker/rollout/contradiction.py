@@ -10,10 +10,10 @@ therefore counted per place, not per fix.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 from scipy.special import chdtrc
@@ -69,6 +69,24 @@ class Difference(NamedTuple):
         """Whether the fixes are too far apart for both ellipses to be right."""
         return self.sigmas > CONTRADICTION_SIGMAS
 
+    @property
+    def implied_coverage95(self) -> float:
+        """The chance that the candidate's 95 % ellipse is right, if production's is, and the offset is added error."""
+        # In units of production's variance along one axis. A Gaussian error is inside with 1 - 0.05^(stated / true).
+        stated = self.width_ratio**2
+        true = 1 + self.sigmas**2 * (1 + stated) / 2
+        return float(1 - 0.05 ** (stated / true))
+
+    def rounded(self) -> Self:
+        """Return the difference with no more digits than are worth storing."""
+        east, north = self.offset_sigmas
+        return self._replace(
+            distance_m=round(self.distance_m, 3),
+            offset_sigmas=(round(east, 3), round(north, 3)),
+            width_ratio=float(f"{self.width_ratio:.4g}"),
+            sigma_m=round(self.sigma_m, 3),
+        )
+
 
 def difference(production: Sequence[Estimate], candidate: Sequence[Estimate]) -> Difference:
     """Compare two fixes. An ambiguous fix has two positions, and the closest pair counts."""
@@ -97,9 +115,18 @@ def contradict_together(sigmas: Sequence[float]) -> bool:
     return bool(chance < _WARNING_LEVEL or max(sigmas) > CONTRADICTION_SIGMAS)
 
 
+def count_places(positions_m: Iterable[Sequence[float]], sigma_m: float) -> int:
+    """Return at how many places these positions lie, if production's fixes have this sigma. Stop at `PLACES`."""
+    places: list[Sequence[float]] = []
+    for position_m in positions_m:
+        if len(places) < PLACES and all(math.dist(position_m, known) > PLACE_SIGMAS * sigma_m for known in places):
+            places.append(position_m)
+    return len(places)
+
+
 @dataclass(slots=True)
 class Contradictions:
-    """The places at which two versions have been compared. Workers share this state as JSON.
+    """The places at which two versions have been compared. This is a part of their trial's record.
 
     Attributes:
         places: for each place, its coordinates, its number of fixes, and the recent share of contradictions. The place
@@ -108,15 +135,16 @@ class Contradictions:
 
     places: list[tuple[Sequence[float], int, float]] = field(default_factory=list)
 
-    def observe(self, found: Difference) -> None:
-        """Add one comparison."""
-        radius_m = PLACE_SIGMAS * found.sigma_m
+    def observe(self, found: Difference, *, is_excused: bool = False) -> Sequence[float]:
+        """Add one comparison, and return the coordinates of its place."""
+        radius_m, contradicts = PLACE_SIGMAS * found.sigma_m, found.contradicts and not is_excused
         for index, (place_m, fixes, share) in enumerate(self.places):
             if math.dist(place_m, found.place_m) <= radius_m:
-                updated = share + (found.contradicts - share) / min(fixes + 1, _REMEMBERED_FIXES)
+                updated = share + (contradicts - share) / min(fixes + 1, _REMEMBERED_FIXES)
                 self.places[index] = place_m, fixes + 1, round(updated, 3)
-                return
-        self.places = [(found.place_m, 1, float(found.contradicts)), *self.places[: PLACES - 1]]
+                return place_m
+        self.places = [(found.place_m, 1, float(contradicts)), *self.places[: PLACES - 1]]
+        return found.place_m
 
     def finding(self) -> str | None:
         """Describe the contradiction if it is gross and persistent, or else return None."""

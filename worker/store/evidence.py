@@ -1,8 +1,10 @@
-"""Canary evaluation state in Redis: which ground-truth jobs were already scored, and the test statistics.
+"""Canary evaluation state in Redis: which ground-truth jobs were already scored, and each trial's record.
 
 The state is shared so that all workers, across restarts, run a single test with a single false-alarm rate.
 """
 
+import asyncio
+import random
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
@@ -10,6 +12,10 @@ from heimdall.store.client import RedisClient
 
 KEY_PREFIX: Final = "heimdall:truth:1:"
 """Prefix of the Redis keys for canary evaluation. The trailing number is the format version."""
+_RELEASED_TESTS: Final = ("", ":blunders", ":places")
+"""The endings of the three keys in which releases up to 0.7.0 kept what is now one record."""
+_COLLISION_S: Final = 0.1
+"""Longest random wait after another worker has written the same record, so that the two do not collide again."""
 _EVIDENCE_TTL_S: Final = 7 * 24 * 3600
 _REPLACE: Final = """
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
@@ -40,13 +46,11 @@ class EvidenceStore:
         marks = [("SET", key, "", "NX", "EX", self._counted_ttl_s) for key in keys]
         return list(map(bool, await self._commands.pipeline(marks)))
 
-    async def read(self, name: str) -> bytes:
-        """Return a stored value, which is empty at first."""
-        return await self._commands.execute("GET", _key(name)) or b""
-
-    async def clear(self, name: str) -> None:
-        """Make a stored value empty again."""
-        await self._commands.execute("SET", _key(name), b"", "EX", _EVIDENCE_TTL_S)
+    async def read_released(self, names: Sequence[str]) -> list[list[bytes]]:
+        """Return, for each name, the three tests that an earlier release has stored. A missing one is empty."""
+        keys = [f"{KEY_PREFIX}canary:{name}{ending}" for name in names for ending in _RELEASED_TESTS]
+        values = iter(await self._commands.pipeline([("GET", key) for key in keys]) if keys else ())
+        return [[next(values) or b"" for _ in _RELEASED_TESTS] for _ in names]
 
     async def update(self, name: str, change: Callable[[bytes], tuple[bytes, Verdict]]) -> Verdict:
         """Update a stored value with compare-and-set, retrying if another worker wrote it concurrently.
@@ -54,12 +58,10 @@ class EvidenceStore:
         The callback `change` receives the old value, which is empty at first. It returns a pair: the new value to
         store, and a verdict that this method passes back to its caller.
         """
+        key = f"{KEY_PREFIX}trial:{name}"
         while True:
-            before = await self.read(name)
+            before = await self._commands.execute("GET", key) or b""
             after, verdict = change(before)
-            if await self._commands.run_script(_REPLACE, [_key(name)], [before, after, _EVIDENCE_TTL_S]):
+            if after == before or await self._commands.run_script(_REPLACE, [key], [before, after, _EVIDENCE_TTL_S]):
                 return verdict
-
-
-def _key(name: str) -> str:
-    return f"{KEY_PREFIX}canary:{name}"
+            await asyncio.sleep(random.uniform(0, _COLLISION_S))  # noqa: S311 - spreads the workers

@@ -7,15 +7,14 @@ import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
-from heimdall.wire.control import ComparisonFigures, Distribution, VersionFigures
+from heimdall.wire.control import ComparisonFigures, Distribution, TrialFigures, VersionFigures
 
 _REMEMBERED: Final = 10_000
 _TRUTHS_REMEMBERED: Final = 1_000
-_COMPARISONS_REMEMBERED: Final = 1_000
 _RETIRED_REMEMBERED: Final = 8
 """Number of versions whose figures are kept after they have stopped serving, so that a rollback can be examined."""
 _BIN_RATIO: Final = 1.02
@@ -24,40 +23,6 @@ _BIN_RATIO: Final = 1.02
 Scored = tuple[float, bool]
 """A fix's error in metres, and whether its 95 % ellipse contains the ground truth."""
 Summary = dict[str, float | int | None]
-
-
-class Compared(NamedTuple):
-    """How a fix differs from production's fix. The fields are those of `worker.rollout.contradiction.Difference`."""
-
-    distance_m: float
-    offset_sigmas: tuple[float, float]
-    width_ratio: float
-    contradicts: bool
-
-
-@dataclass(slots=True)
-class _Comparisons:
-    """A version's comparisons with one production version, from which `ComparisonFigures` are built."""
-
-    production: str
-    fixes: int = 0
-    no_fixes: int = 0
-    places: int = 0
-    recent: deque[Compared] = field(default_factory=lambda: deque(maxlen=_COMPARISONS_REMEMBERED))
-
-    def figures(self, distribution: Callable[[list[float]], Distribution]) -> ComparisonFigures:
-        offsets = [each.offset_sigmas for each in self.recent]
-        return ComparisonFigures(
-            production=self.production,
-            fixes=self.fixes,
-            no_fixes=self.no_fixes,
-            places=self.places,
-            distances_m=distribution([each.distance_m for each in self.recent]),
-            distances_sigmas=distribution([math.hypot(*offset) for offset in offsets]),
-            width_ratios=distribution([each.width_ratio for each in self.recent]),
-            contradictions=sum(each.contradicts for each in self.recent),
-            offset_sigmas=(sum(east for east, _ in offsets), sum(north for _, north in offsets)),
-        )
 
 
 @dataclass(slots=True)
@@ -72,7 +37,7 @@ class _Recorded:
     truth_no_fixes: int = 0
     latencies_s: deque[float] = field(default_factory=lambda: deque(maxlen=_REMEMBERED))
     scored: deque[Scored] = field(default_factory=lambda: deque(maxlen=_TRUTHS_REMEMBERED))
-    comparisons: _Comparisons | None = None
+    comparison: ComparisonFigures | None = None
 
 
 class Performance:
@@ -103,26 +68,17 @@ class Performance:
         recorded.truth_fixes += len(fixes)
         recorded.truth_no_fixes += no_fixes
 
-    def record_comparisons(
-        self, version: str, production: str, compared: Iterable[Compared], fixes: int, no_fixes: int
-    ) -> None:
-        """Record how a version's fixes differ from production's, and how many samples both or only the latter fixed."""
-        recorded = self._versions[version]
-        if recorded.comparisons is None or recorded.comparisons.production != production:
-            recorded.comparisons = _Comparisons(production)
-        recorded.comparisons.recent.extend(compared)
-        recorded.comparisons.fixes += fixes
-        recorded.comparisons.no_fixes += no_fixes
-
-    def record_places(self, version: str, places: int) -> None:
-        """Record at how many distinct positions the whole fleet has compared a version."""
-        if comparisons := self._versions[version].comparisons:
-            comparisons.places = places
+    def show_trial(self, version: str, comparison: ComparisonFigures) -> None:
+        """Show a candidate's trial in its figures, also if it has just been retired."""
+        if version in self._retired:
+            self._retired[version] = self._retired[version].model_copy(update={"comparison": comparison})
+        else:
+            self._versions[version].comparison = comparison
 
     def serve(self, production: str, versions: Collection[str], canary: str | None = None) -> None:
         """Note the serving versions. One that returns starts afresh, as do comparisons with a former production.
 
-        Production's latencies start afresh with a new canary. Otherwise, a past backlog would excuse a slow canary.
+        Production's latencies start afresh with a new canary. That makes the two comparable in `model list`.
         """
         if canary not in {None, self._canary} and production in self._versions:
             self._versions[production].latencies_s.clear()
@@ -130,18 +86,18 @@ class Performance:
         for version in versions:
             self._retired.pop(version, None)
         for recorded in self._versions.values():
-            if recorded.comparisons and recorded.comparisons.production != production:
-                recorded.comparisons = None
+            if recorded.comparison and recorded.comparison.production != production:
+                recorded.comparison = None
 
     def retire(self, version: str) -> None:
         """Freeze the statistics of a version that no longer serves, and discard the oldest frozen ones."""
         if (recorded := self._versions.pop(version, None)) is not None:
-            self._retired[version] = _figures(recorded, _binned)
+            self._retired[version] = _figures(recorded, binned)
             self._retired = dict(list(self._retired.items())[-_RETIRED_REMEMBERED:])
 
     def figures(self, *, exact: bool = False) -> dict[str, VersionFigures]:
         """Return the statistics of each serving version. Unless `exact` is set, values are binned to save space."""
-        distribution = _unbinned if exact else _binned
+        distribution = _unbinned if exact else binned
         return {version: _figures(recorded, distribution) for version, recorded in self._versions.items()}
 
     def all_figures(self) -> dict[str, VersionFigures]:
@@ -164,7 +120,7 @@ def _figures(recorded: _Recorded, distribution: Callable[[list[float]], Distribu
         truth_no_fixes=recorded.truth_no_fixes,
         truth_errors_m=distribution([error_m for error_m, _ in recorded.scored]),
         truth_covered=sum(covered for _, covered in recorded.scored),
-        comparison=recorded.comparisons.figures(distribution) if recorded.comparisons else None,
+        comparison=recorded.comparison,
     )
 
 
@@ -189,23 +145,41 @@ def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -
         "truth_coverage95": _ratio(sum(part.truth_covered for part in parts), errors_m.count),
         "truth_no_fix_count": no_fixes,
         "truth_fix_rate": _ratio(fixes, fixes + no_fixes),
-        **_summarise_comparisons([part.comparison for part in parts if part.comparison]),
+        **summarise_comparisons([part.comparison for part in parts if part.comparison]),
     }
 
 
-def _summarise_comparisons(parts: Sequence[ComparisonFigures]) -> Summary:
+def fullest_trial(parts: Iterable[ComparisonFigures]) -> ComparisonFigures | None:
+    """Return the most recent view of a trial's record, or None if no process keeps one."""
+    views = [(part.trial.fixes + part.trial.failures, part) for part in parts if part.trial]
+    return max(views, key=lambda view: view[0])[1] if views else None
+
+
+def summarise_comparisons(parts: Sequence[ComparisonFigures]) -> Summary:
+    """Summarise the trial's record. Workers up to 0.7.0 keep none, so if there are no others, theirs are added up."""
+    if fullest := fullest_trial(parts):
+        parts = [fullest]
     distances_m = _Merged([part.distances_m for part in parts])
     east, north = (sum(part.offset_sigmas[axis] for part in parts) for axis in (0, 1))
+    trial = (fullest and fullest.trial) or TrialFigures(
+        fixes=sum(part.fixes for part in parts),
+        failures=sum(part.no_fixes for part in parts),
+        contradiction_rate=_ratio(sum(part.contradictions for part in parts), distances_m.count),
+    )
+    ours, theirs = trial.beacons, trial.production_beacons
     return {
-        "compared_count": sum(part.fixes for part in parts),
-        "compared_no_fix_count": sum(part.no_fixes for part in parts),
+        "compared_count": trial.fixes,
+        "compared_no_fix_count": trial.failures,
         "compared_places": max((part.places for part in parts), default=0),
         "distance_p50_m": distances_m.percentile(50),
         "distance_p90_m": distances_m.percentile(90),
         "distance_p50_sigmas": _Merged([part.distances_sigmas for part in parts]).percentile(50),
         "mean_offset_sigmas": _ratio(math.hypot(east, north), distances_m.count),
         "width_ratio_p50": _Merged([part.width_ratios for part in parts]).percentile(50),
-        "contradiction_rate": _ratio(sum(part.contradictions for part in parts), distances_m.count),
+        "contradiction_rate": trial.contradiction_rate and round(trial.contradiction_rate, 3),
+        "compute_ratio": _ratio(trial.sample_s or 0.0, trial.production_sample_s or 0.0),
+        "beacon_places": trial.beacon_places,
+        "beacon_error_ratio": _ratio(ours.error_p50_m, theirs.error_p50_m) if ours and theirs else None,
     }
 
 
@@ -232,7 +206,7 @@ class _Merged:
         return round(float(below + (above - below) * (rank % 1)), 3)
 
 
-def _ratio(part: float, whole: int) -> float | None:
+def _ratio(part: float, whole: float) -> float | None:
     return round(part / whole, 3) if whole else None
 
 
@@ -240,7 +214,8 @@ def _unbinned(values: list[float]) -> Distribution:
     return Distribution(values=values, counts=[1] * len(values))
 
 
-def _binned(values: list[float]) -> Distribution:
+def binned(values: list[float]) -> Distribution:
+    """Return a histogram from which percentiles can be read to 2 %."""
     measured = np.array(values)
     with np.errstate(divide="ignore"):  # Zero gets a bin of its own.
         bins = np.floor(np.log(measured) / np.log(_BIN_RATIO))

@@ -1,20 +1,35 @@
-"""Tests of the checklist for a promotion, on simulated fixes."""
+"""Tests of a trial's record and the checklist for a promotion, on simulated fixes and on real measurements."""
 
+from functools import cache
+from itertools import permutations
+
+import numpy as np
 import pytest
 
+from examples.powder.campus import training_samples
+from examples.powder.ensemble import Gaussians
+from examples.powder.training import Recipe, train
+from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.model.outputs import Estimate
 from heimdall.wire.control import Rollback
-from tests.support.verdicts import FAULTY, GOOD, Area, figures
+from tests.support import powder
+from tests.support.verdicts import FAULTY, GOOD, Area, estimates, observation, observations, points_of, trial_of
 from worker.rollout.checklist import Evidence, check, verdict_of
-from worker.telemetry.performance import summarise
+from worker.rollout.trial import KEPT_SAMPLES, Observation, Timing
 
 RETRAINED = Area(shared=0.9)
 
 
-def judged(candidate, *, area=RETRAINED, seed=0, jobs=300, beacons=0, changes=None, **evidence):
+def decided(trial, **evidence):
     """Return the verdict, and the names of the points that decide it."""
-    ours, theirs = figures(area, candidate, seed, jobs, beacons=beacons)
-    points = check(Evidence(ours | (changes or {}), theirs, **evidence))
+    points = points_of(trial, **evidence)
     return verdict_of(points), [point.name for point in points if point.state in {"fail", "unknown"}]
+
+
+def judged(candidate, *, area=RETRAINED, seed=0, jobs=300, beacons=0, production="equal", **evidence):
+    """Simulate a trial, and judge it."""
+    seen = observations(area, candidate, seed, jobs, beacons=beacons, production=production)
+    return decided(trial_of(seen), **evidence)
 
 
 @pytest.mark.parametrize("beacons", [0, 300])
@@ -24,29 +39,43 @@ def test_faulty_versions_fail(candidate, beacons):
     assert judged(candidate, beacons=beacons)[0] == "fail"
 
 
-@pytest.mark.parametrize("beacons", [0, 30, 300])
 @pytest.mark.parametrize("area", [RETRAINED, Area()], ids=str)
 @pytest.mark.parametrize("candidate", GOOD)
-def test_good_versions_pass(candidate, area, beacons):
+def test_good_versions_pass_on_beacons(candidate, area):
     """A version may differ from production by as much as both ellipses allow."""
-    assert judged(candidate, area=area, beacons=beacons) == ("pass", [])
+    assert judged(candidate, area=area, beacons=300) == ("pass", [])
+
+
+@pytest.mark.parametrize("beacons", [0, 30])
+@pytest.mark.parametrize(
+    ("candidate", "area", "verdict"),
+    [
+        ("equal", RETRAINED, ("pass", [])),
+        ("far better", Area(), ("pass", [])),
+        ("equal", Area(), ("too little evidence", ["ellipses"])),
+        ("better", RETRAINED, ("too little evidence", ["ellipses"])),
+    ],
+    ids=str,
+)
+def test_without_enough_beacons_agreement_must_imply_the_coverage(candidate, area, verdict, beacons):
+    """A version that errs independently, or claims more precision, looks just like a worse one."""
+    assert judged(candidate, area=area, beacons=beacons) == verdict
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("beacons", [0, 300])
-def test_rates_of_wrong_verdicts(beacons):
-    """Of 100 equally good versions at most one fails, and no faulty one passes in 20 trials each."""
-    assert sum(judged("equal", area=Area(), seed=seed, beacons=beacons)[0] != "pass" for seed in range(100)) <= 1
+@pytest.mark.parametrize(("area", "beacons"), [(RETRAINED, 0), (Area(), 300)], ids=str)
+def test_rates_of_wrong_verdicts(area, beacons):
+    """Of 100 equally good versions at most one does not pass, and no faulty one passes in 20 trials each."""
+    assert sum(judged("equal", area=area, seed=seed, beacons=beacons)[0] != "pass" for seed in range(100)) <= 1
     assert {judged(name, seed=seed, beacons=beacons)[0] for name in FAULTY for seed in range(20)} == {"fail"}
 
 
 def test_too_little_evidence_is_not_a_pass():
     """There must be enough jobs, and they must come from many places."""
     assert judged("equal", jobs=200) == ("too little evidence", ["samples"])
-    assert judged("equal", area=Area(3, lasting=1.0, shared=0.9)) == ("too little evidence", ["places"])
+    assert judged("equal", area=Area(3, lasting=1.0, shared=0.99)) == ("too little evidence", ["places"])
     assert judged("swapped", area=Area(3, lasting=1.0))[0] == "too little evidence"
-    nothing = summarise("2", [])
-    assert verdict_of(check(Evidence(nothing, nothing))) == "too little evidence"
+    assert verdict_of(check(Evidence(None))) == "too little evidence"
 
 
 def test_few_beacons_can_fail_a_version():
@@ -56,18 +85,31 @@ def test_few_beacons_can_fail_a_version():
     assert {"beacon error", "beacon coverage"} <= set(points)
 
 
+def test_a_copy_passes_on_beacons_that_are_too_hard_for_both_versions():
+    """Only the comparison on the same jobs counts."""
+    assert judged("overconfident", area=Area(shared=1.0), beacons=300, production="overconfident") == ("pass", [])
+
+
+@pytest.mark.parametrize(("failures", "points"), [(1, ["failures"]), (20, ["failures", "error rate"])])
+def test_failures_fail_a_version_alone(failures, points):
+    """They do not depend on the fixes."""
+    failed = [Observation((45.0, 7.0), "inference_failed", is_failure=True)] * failures
+    assert decided(trial_of([*observations(RETRAINED, "equal", 0, 300), *failed])) == ("fail", points)
+
+
 @pytest.mark.parametrize(
-    ("changes", "point"),
+    ("timing", "state"),
     [
-        ({"rescued_count": 1}, "failures"),
-        ({"compared_no_fix_count": 1}, "failures"),
-        ({"error_count": 20}, "error rate"),
-        ({"latency_p95_ms": 501.0}, "latency"),
+        (Timing(10, 0.02, 1.5), "fail"),
+        (Timing(32, 0.1, 0.8), "fail"),
+        (Timing(10, 0.02, 0.1), "pass"),
+        (Timing(10, 1.2, 1.5), "pass"),
+        (Timing(1, 0.002, 0.002), "unknown"),
     ],
 )
-def test_each_point_fails_a_version_alone(changes, point):
-    """These are the points that do not depend on the fixes."""
-    assert judged("equal", changes=changes) == ("fail", [point])
+def test_latency_is_judged_by_the_compute_time_on_the_same_jobs(timing, state):
+    """A version fails if it is much slower than production, and that endangers the promise."""
+    assert {point.name: point.state for point in points_of(trial_of([], timing))}["latency"] == state
 
 
 def test_a_rolled_back_version_fails():
@@ -75,10 +117,91 @@ def test_a_rolled_back_version_fails():
     assert judged("equal", rollback=Rollback(version="2", at=None, reason="it hung")) == ("fail", ["rollback"])
 
 
-def test_only_beacons_can_pass_a_version_that_corrects_production():
+def test_only_beacons_at_many_places_can_pass_a_version_that_corrects_production():
     """An expected change is not held against the version, but is no evidence for it either."""
-    differs = {"contradiction_rate": 0.6}
-    assert judged("equal", changes=differs, beacons=300) == ("fail", ["contradictions"])
-    assert judged("equal", changes=differs, expects_change=True) == ("too little evidence", ["contradictions"])
-    assert judged("equal", changes=differs, expects_change=True, beacons=300) == ("pass", [])
-    assert judged("better", changes=differs, beacons=300) == ("pass", [])
+    assert judged("equal", production="swapped")[0] == "fail"
+    assert judged("equal", production="swapped", expects_change=True)[0] == "too little evidence"
+    assert judged("equal", production="swapped", beacons=300) == ("pass", [])
+    few = trial_of(observations(Area(3, lasting=0.5), "equal", 0, 300, beacons=300, production="swapped"))
+    assert "from 20 places, and there are 300 from 3" in str(points_of(few, expects_change=True))
+    assert decided(few, expects_change=True)[0] == "too little evidence"
+
+
+@pytest.mark.parametrize("beacon_jobs", [130, 2000])
+def test_one_beacon_does_not_excuse_a_version_that_has_learnt_it_by_heart(beacon_jobs):
+    """It always answers the beacon's position. The beacon cannot drown the other jobs, however often it sends."""
+    rng = np.random.default_rng(0)
+    truths_m = np.vstack([rng.normal(0, 3, (beacon_jobs, 2)), rng.uniform(-1500, 1500, (100, 2))])
+    sigmas_m = np.full((len(truths_m), 1), 100.0)
+    theirs = estimates(truths_m + rng.normal(0, 100, truths_m.shape), sigmas_m)
+    ours = estimates(0 * truths_m, sigmas_m)
+    truths = estimates(truths_m, sigmas_m)[:beacon_jobs] + [None] * 100
+    trial = trial_of([observation(*sample) for sample in zip(theirs, ours, truths, strict=True)])
+    assert decided(trial)[0] == "fail"
+    assert trial.places.finding()
+    assert not trial.is_favoured_by(trial.beacons)
+
+
+def test_the_record_is_bounded_and_keeps_rare_places_and_all_times():
+    """Here the time of a sample is its production's latitude."""
+    busy, rare = observations(Area(1, lasting=1.0), "equal", 0, 1), observations(RETRAINED, "equal", 1, 20)
+    trial = trial_of(rare)
+    for hour in range(10):
+        trial = trial_of([busy[0]._replace(production=(hour, 0.0))] * (300 + hour), trial=trial)
+    hours = [kept.production[0] for kept in trial.kept]
+    assert (len(hours), trial.fixes) == (KEPT_SAMPLES, 3065)
+    assert sum(hour > 10 for hour in hours) >= 19
+    assert min(hours.count(hour) for hour in range(10)) > 15
+
+
+@cache
+def retrained(seed):
+    """Train a small network on POWDER. Return its scale, and each fix by members that have not seen its map cell."""
+    locator, unseen = train(
+        training_samples(*powder.campaign()), Recipe(seeds=1, steps=500, batch=64), np.random.default_rng(seed)
+    )
+    return locator.scale, unseen
+
+
+def real_fixes(seed, *, width=1.0, shift_km=0.0, pull=1.0):
+    """Return a retrained network's fixes, with narrower ellipses, shifted, or pulled towards the centre."""
+    scale, unseen = retrained(seed)
+    found = Gaussians(pull * unseen.mean.astype(float) + [shift_km, 0], width * scale * unseen.factor.astype(float))
+    places = np.column_stack(enu_to_wgs84(*powder.campaign()[0].origin, *(1000 * found.mean).T)).tolist()
+    return [
+        Estimate(*place, ((a * a, a * b), (a * b, b * b + c * c)), None)
+        for place, (a, b, c) in zip(places, (1000 * found.factor).tolist(), strict=True)
+    ]
+
+
+def real_trials(production, candidate):
+    """Yield the trials of each window of 300 jobs in time order: with beacons, and without."""
+    survey, rows = powder.campaign()[1], powder.in_time_order()
+    truths = np.column_stack([survey.latitude_deg, survey.longitude_deg]).tolist()
+    for first in range(0, len(rows) - 299, 300):
+        seen = [observation(production[row], candidate[row], truths[row]) for row in rows[first : first + 300]]
+        yield trial_of(seen), trial_of([each._replace(truth=None, scores=None) for each in seen])
+
+
+@pytest.mark.slow
+def test_honestly_retrained_networks_hardly_ever_fail_on_real_walks():
+    """None is withdrawn, and some pass, although one walker seldom reaches 20 places in 300 jobs."""
+    pairs = [pair for seeds in permutations(range(3), 2) for pair in real_trials(*map(real_fixes, seeds))]
+    for trials in zip(*pairs, strict=True):
+        verdicts = [decided(trial)[0] for trial in trials]
+        assert verdicts.count("fail") <= 0.05 * len(verdicts)
+        assert verdicts.count("pass") >= 0.2 * len(verdicts)
+        assert not any(trial.finding or trial.places.finding() for trial in trials)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [{"width": 0.55}, {"shift_km": 0.3}, {"pull": 0.7, "width": 0.8}], ids=str)
+def test_no_network_with_a_poor_coverage_passes_on_real_walks(fault):
+    """That is a coverage below 70 % in a window in which production's is above 90 %."""
+    verdicts = []
+    for scored, unscored in real_trials(real_fixes(0), real_fixes(1, **fault)):
+        figures = scored.figures("1", 0, 0).trial
+        if figures.beacons.coverage95 < 0.7 and figures.production_beacons.coverage95 > 0.9:
+            verdicts.append((decided(scored)[0], decided(unscored)[0]))
+    assert len(verdicts) >= 4
+    assert all(with_beacons == "fail" and without != "pass" for with_beacons, without in verdicts)

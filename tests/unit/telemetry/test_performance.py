@@ -47,6 +47,9 @@ def test_statistics_are_empty_before_the_first_job():
         "mean_offset_sigmas": None,
         "width_ratio_p50": None,
         "contradiction_rate": None,
+        "compute_ratio": None,
+        "beacon_places": 0,
+        "beacon_error_ratio": None,
     }
 
 

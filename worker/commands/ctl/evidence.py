@@ -15,7 +15,7 @@ from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import parts_of, rollbacks_of
 from worker.rollout.checklist import Evidence, Point, check
 from worker.rollout.plan import VersionRecord, is_change_expected, rollback_of
-from worker.telemetry.performance import summarise
+from worker.telemetry.performance import fullest_trial
 
 _REPLY_S: Final = 10.0
 """Timeout for a worker to send its statistics after it has replied to a ping."""
@@ -51,17 +51,21 @@ class FleetFigures:
 
     def judge(self, record: VersionRecord, production: str) -> list[Point]:
         """Apply the checklist to a version. Comparisons with another production version than this one do not count."""
-        version = record.version
-        reports = [
-            {version: _against(report[version], production)} for report in self.reports(version) if version in report
+        comparisons = [
+            figures.comparison
+            for report in self.reports(record.version)
+            if (figures := report.get(record.version)) and figures.comparison
         ]
-        figures, theirs = summarise(version, reports), summarise(production, self.reports(production))
-        return check(Evidence(figures, theirs, self.rollback(record), is_change_expected(record)))
+        fullest = fullest_trial(comparison for comparison in comparisons if comparison.production == production)
+        return check(Evidence(fullest, self.rollback(record), is_change_expected(record)))
 
-
-def _against(figures: VersionFigures, production: str) -> VersionFigures:
-    is_outdated = figures.comparison is not None and figures.comparison.production != production
-    return figures.model_copy(update={"comparison": None}) if is_outdated else figures
+    def without_trials(self, version: str) -> list[str]:
+        """Return a warning for each worker that compares a version, but adds nothing to its trial's record."""
+        return [
+            f"the evidence does not include the worker {instance}: upgrade it, since its release keeps no trial record"
+            for instance, reply in sorted(self.replies.items())
+            if (figures := (reply.figures or {}).get(version)) and figures.comparison and not figures.comparison.trial
+        ]
 
 
 def fleet_figures(url: str, name: str) -> FleetFigures:

@@ -17,6 +17,7 @@ from worker.rollout.compatibility import newly_refused
 from worker.rollout.contradiction import contradict_together
 from worker.rollout.plan import VersionRecord, plan_rollout, rollback_of
 from worker.rollout.registry.client import Registry
+from worker.telemetry.performance import summarise
 
 _SECOND_OPINION: Final = "worker.commands.ctl.second_opinion"
 _LIMITS: Final = ChildLimits(cpu_s=30.0, data_bytes=4 << 30)
@@ -47,7 +48,7 @@ def objections(registry: Registry, version: str, amqp_url: str, name: str) -> li
     if production is None:
         return []
     fleet = fleet_figures(amqp_url, name)
-    is_tried = any(version in report and report[version].comparison for report in fleet.reports(version))
+    is_tried = bool(summarise(version, fleet.reports(version))["compared_count"])
     points = fleet.judge(registry.find(version=version), production.version)
     return [
         printable(

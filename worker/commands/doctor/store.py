@@ -137,6 +137,8 @@ async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
         wanted.append(("the cache", f"{cache.KEY_PREFIX.decode()}*", STORE.note))
     if settings.truth_users:
         wanted.append(("scores of beacons", f"{evidence.KEY_PREFIX}*", STORE.wrong))
+    else:
+        wanted.append(("trials of new versions", f"{evidence.KEY_PREFIX}*", STORE.note))
     for what, key, complain in wanted:
         if (refusal := await _write_refusal(store, key)) is None:
             yield STORE.well(what, f"the worker may write {key}")

@@ -9,12 +9,15 @@ from structlog.testing import capture_logs
 
 from heimdall.geo.wgs84 import metres_per_degree
 from heimdall.locating.runs import Run
+from heimdall.support.job_errors import InferenceFailed, NoCommonSignal
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import admitted, computed
 from tests.unit.jobs.messages import sigmf_message
+from worker.batch.admission import Attempt
 from worker.batch.plan import ComputeLimits
-from worker.feedback import agreement
-from worker.feedback.agreement import Agreement
+from worker.feedback import examiner
+from worker.feedback.examiner import Examiner
+from worker.feedback.trials import Trials
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -47,6 +50,10 @@ class Evidence(dict):
         self[name], verdict = change(self.get(name, b""))
         return verdict
 
+    async def read_released(self, names):
+        """Return nothing: no earlier release has stored anything."""
+        return []
+
 
 class Desk:
     """The comparison of versions, with its metrics and figures."""
@@ -54,20 +61,27 @@ class Desk:
     def __init__(self):
         self.metrics, self.performance, self.models = Metrics(), Performance(), Models(lambda _: None)
         self.loaded = False
-        self.agreement = Agreement(
-            self.models, Evidence(), self.metrics, self.performance, ComputeLimits(8), lambda: self.loaded, None, None
+        evidence = Evidence()
+        self.trials = Trials(self.models, evidence, self.performance, None)
+        self.examiner = Examiner(
+            self.models, evidence, self.trials, self.metrics, self.performance, ComputeLimits(8), lambda: self.loaded
         )
-        self.running = asyncio.create_task(self.agreement.run())
+        self.running = asyncio.create_task(self.examiner.run())
 
     def offer(self, jobs, rollout):
         """Serve a roll-out, and offer answered jobs."""
         self.models.replace(rollout)
-        self.agreement.offer(jobs, rollout)
+        self.examiner.offer(jobs, rollout)
 
     async def compare(self, jobs, shadow):
         """Offer production's jobs to a shadow, and wait for the comparison."""
         self.offer(jobs, Rollout(jobs[0].job.version, shadow=shadow))
-        await self.agreement.idle()
+        await self.idle()
+
+    async def idle(self):
+        """Wait until all offered jobs are in their trials."""
+        await self.examiner.idle()
+        await self.trials.sync()
 
     def figures(self, version):
         """Return a version's figures."""
@@ -123,40 +137,39 @@ async def test_shadow_run_does_not_change_job_timings(desk, production, candidat
 
 
 async def test_a_canary_is_compared_on_its_own_jobs_and_on_those_of_production(desk, production, candidate):
-    """The shadow gets only production's jobs. The figures outlive the canary, and start afresh if it returns."""
+    """The shadow gets only production's jobs. The figures outlive the canary."""
     shadow = replace(production, record=replace(production.record, version="9"))
     jobs = answered(production, sigmf_message(1)) + answered(candidate, sigmf_message(1))
-    for _ in range(agreement.PROVING_JOBS):  # Only in the last round does the canary get production's job too.
+    for _ in range(examiner.PROVING_JOBS):  # Only in the last round does the canary get production's job too.
         desk.offer(jobs, Rollout(production, candidate, 50.0, shadow))
-    await desk.agreement.idle()
+    await desk.idle()
     desk.performance.retire(candidate.label)
     figures = desk.figures(candidate)
-    assert (figures["compared_count"], figures["contradiction_rate"]) == (agreement.PROVING_JOBS + 1, 0)
-    assert desk.figures(shadow)["compared_count"] == agreement.PROVING_JOBS
+    assert (figures["compared_count"], figures["contradiction_rate"]) == (examiner.PROVING_JOBS + 1, 0)
+    assert desk.figures(shadow)["compared_count"] == examiner.PROVING_JOBS
     assert figures["distance_p50_m"] == pytest.approx(1111, rel=0.01)
     assert figures["mean_offset_sigmas"] == pytest.approx(1 / np.sqrt(5), rel=0.01)
-    desk.performance.serve(production.label, [production.label, candidate.label])
-    assert desk.figures(candidate)["compared_count"] == 0
+    assert figures["compute_ratio"] > 0
 
 
 @pytest.mark.parametrize("role", ["canary", "shadow"])
 async def test_a_busy_worker_compares_the_first_jobs_and_then_some(desk, production, candidate, monkeypatch, role):
     """After a comparison that took a second, it rests for nine. Only an idle worker's shadow does not."""
-    clock, examine = SimpleNamespace(now=0.0), agreement._examine
+    clock, examine = SimpleNamespace(now=0.0), examiner.observe
 
     def slowly(*arguments):
         clock.now += 1.0
         return examine(*arguments)
 
-    monkeypatch.setattr(agreement, "FIRST_SAMPLES", 2)
-    monkeypatch.setattr(agreement, "PROVING_JOBS", 0)
-    monkeypatch.setattr(agreement, "_examine", slowly)
-    monkeypatch.setattr(agreement, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr(examiner, "FIRST_SAMPLES", 2)
+    monkeypatch.setattr(examiner, "PROVING_JOBS", 0)
+    monkeypatch.setattr(examiner, "observe", slowly)
+    monkeypatch.setattr(examiner, "time", SimpleNamespace(monotonic=lambda: clock.now, perf_counter=lambda: 0.0))
     jobs, rollout, counts = answered(production, sigmf_message(1)), Rollout(production, **{role: candidate}), []
     for clock.now, offers, desk.loaded in ((0.0, 3, True), (10.9, 1, True), (11.1, 1, True), (13.0, 1, False)):
         for _ in range(offers):
             desk.offer(jobs, rollout)
-        await desk.agreement.idle()
+        await desk.idle()
         counts.append(desk.figures(candidate)["compared_count"])
     assert counts == [2, 2, 3, 4 if role == "shadow" else 3]
     assert desk.counts() == ((4, 0, 2) if role == "shadow" else (0, 0, 0))
@@ -203,7 +216,7 @@ async def test_close_does_not_wait_for_a_running_comparison(desk, production, ca
         begun.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(desk.agreement._stage, "run", never)
+    monkeypatch.setattr(desk.examiner._stage, "run", never)
     desk.offer(answered(production, sigmf_message(1)), Rollout(production, shadow=candidate))
     await begun.wait()
     async with asyncio.timeout(60):
@@ -228,7 +241,26 @@ async def test_memory_of_each_inference_run_is_freed_before_the_next_starts(desk
         return run
 
     monkeypatch.setattr(Run, "allocate", allocated)
-    desk.agreement.limits = ComputeLimits(1)
+    desk.examiner.limits = ComputeLimits(1)
     await desk.compare(jobs, candidate)
     assert desk.counts() == (3, 0, 0)
-    assert len(held) == 3
+    assert len(held) == 9  # Each job is compared once, and timed on both versions.
+
+
+@pytest.mark.parametrize(
+    ("error", "failures"),
+    [
+        (NoCommonSignal("only noise"), 0),
+        (InferenceFailed("no answer within 3 s (HEIMDALL_CANARY_TIMEOUT_S)"), 0),
+        (InferenceFailed("NaN"), 1),
+    ],
+)
+async def test_a_job_that_production_took_over_counts_only_if_it_was_the_canarys_fault(
+    desk, production, candidate, error, failures
+):
+    """This production version locates anything, so it cannot tell that a rejection of noise was wrong."""
+    (job,) = answered(production, sigmf_message(1))
+    taken_over = replace(job, job=replace(job.job, first_attempt=Attempt(candidate, [error])))
+    desk.offer([taken_over], Rollout(production, candidate, 50.0))
+    await desk.idle()
+    assert desk.figures(candidate)["compared_no_fix_count"] == failures

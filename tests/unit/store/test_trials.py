@@ -1,0 +1,101 @@
+"""A trial's record in a real Redis: across processes, restarts, losses and upgrades."""
+
+from dataclasses import replace
+
+import orjson
+import pytest
+from blake3 import blake3
+
+from tests.support.graphs import load
+from tests.support.verdicts import Area, observations, trial_of
+from worker.feedback.trials import Trials
+from worker.rollout.plan import Rollout
+from worker.rollout.versions import Models
+from worker.store.evidence import EvidenceStore
+from worker.telemetry.performance import Performance, summarise
+
+ANYWHERE = Area(shared=0.9)
+
+
+@pytest.fixture(scope="module")
+def rollout(tmp_path_factory):
+    """Load a production version and a canary."""
+    return Rollout(
+        load(tmp_path_factory.mktemp("production")), load(tmp_path_factory.mktemp("canary"), version="8"), 50
+    )
+
+
+class Process:
+    """A worker process's part in the trials."""
+
+    def __init__(self, connection, rollout):
+        self.rollout, self.reasons = rollout, []
+        self.models, self.performance = Models(lambda _: None), Performance()
+        self.models.replace(rollout)
+        store = EvidenceStore(connection.commands, 60)
+        self.trials = Trials(self.models, store, self.performance, lambda _, reason: self.reasons.append(reason))
+
+    async def sees(self, seen=()):
+        """Add observations, and return the canary's figures."""
+        self.trials.add(self.rollout.canary, self.rollout.primary, seen)
+        await self.trials.sync()
+        return summarise("8", [self.performance.all_figures()])
+
+
+def corrections(jobs, *, beacons=0):
+    """Return observations of a canary that is right, beside a production version with swapped axes."""
+    return observations(ANYWHERE, "equal", jobs, jobs, beacons=beacons, production="swapped")
+
+
+async def test_processes_share_one_record_which_outlives_them_and_a_new_version_of_the_features(connection, rollout):
+    """The fleet's figures count each sample once."""
+    first, second = Process(connection, rollout), Process(connection, rollout)
+    await first.sees(observations(ANYWHERE, "mirrored at times", 0, 50))
+    await second.sees(observations(ANYWHERE, "equal", 1, 50))
+    await first.sees()
+    assert summarise("8", [each.performance.all_figures() for each in (first, second)])["compared_count"] == 100
+
+    upgraded = Rollout(*(replace(version, cache_scope=b"new features") for version in rollout.versions), 50)
+    figures = await Process(connection, upgraded).sees()
+    assert figures["compared_count"] == 100
+    assert figures["contradiction_rate"] > 0
+
+
+async def test_beacons_keep_a_better_canary_even_if_redis_loses_the_record(connection, admin, rollout):
+    """A process restores what it read last."""
+    process = Process(connection, rollout)
+    await process.sees(corrections(30, beacons=30))
+    await admin.flushdb()
+    assert (await process.sees(corrections(100)))["compared_count"] == 130
+    assert not process.reasons
+
+
+async def test_a_trial_begins_anew_only_after_a_rollback(connection, rollout):
+    """Until the version is deployed again, its figures stay."""
+    process = Process(connection, rollout)
+    await process.sees(corrections(60))
+    assert "contradict production's" in process.reasons[0]
+    process.trials.note_withdrawal(rollout.canary, rollout.primary)
+    process.models.drop(rollout.canary)
+    assert (await process.sees())["compared_count"] == 60
+    process.models.replace(rollout)
+    assert (await process.sees())["compared_count"] == 0
+
+
+@pytest.mark.parametrize("is_beside", [False, True], ids=["before", "beside"])
+@pytest.mark.parametrize("release", range(3), ids=["0.5.0", "0.6.0", "0.7.0"])
+async def test_beacons_that_an_earlier_release_has_scored_keep_a_better_canary(
+    connection, admin, rollout, release, is_beside
+):
+    """Its workers may have run before this one, or may still run beside it."""
+    process = Process(connection, rollout)
+    if is_beside:
+        await process.sees()
+    scopes = [
+        orjson.dumps([version.record.name, version.label]) + version.released_scopes[release]
+        for version in (rollout.canary, rollout.primary)
+    ]
+    key = "heimdall:truth:1:canary:" + blake3(b"".join(scopes)).hexdigest(16)
+    await admin.set(key, orjson.dumps(trial_of(corrections(30, beacons=30)).beacons))
+    await process.sees(corrections(100))
+    assert not process.reasons

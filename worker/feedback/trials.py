@@ -1,0 +1,197 @@
+"""Keep each candidate's trial in Redis, and withdraw a canary that its trial condemns."""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+import orjson
+import structlog
+from blake3 import blake3
+
+from heimdall.store.client import FAILURES
+from heimdall.support.tasks import shield
+from worker.rollout.trial import Observation, Timing, Trial
+from worker.rollout.versions import Models, ModelVersion
+from worker.store.evidence import EvidenceStore
+from worker.telemetry.performance import Performance
+
+log = structlog.get_logger(__name__)
+
+_EAGER_S: Final = 0.25
+_CALM_S: Final = 5.0
+_EAGER_FIXES: Final = 1000
+"""A process writes its observations every `_EAGER_S` until the trial has so many fixes, and then every `_CALM_S`.
+
+Each write replaces the whole record, so a large fleet would otherwise get in its own way.
+"""
+_CATCH_UP_S: Final = 0.5
+"""How long a reply to `info` waits for the records. Operators' commands wait for a second."""
+_MAX_PENDING: Final = 5000
+"""Number of observations that wait while Redis is down. Further ones are dropped."""
+
+
+@dataclass(slots=True)
+class _Part:
+    """This process's part in one trial.
+
+    Attributes:
+        candidate, production: the versions' labels.
+        released_names: the names under which earlier releases kept their tests, oldest first.
+        stored: the record as it was last read or written. It is restored if Redis loses the record.
+        pending: what has not been written yet.
+        fixes, failures: this process's own counts.
+    """
+
+    candidate: str
+    production: str
+    released_names: Sequence[str]
+    stored: bytes = b""
+    pending: list[Observation | Timing] = field(default_factory=list)
+    fixes: int = 0
+    failures: int = 0
+    is_withdrawn: bool = False
+    is_young: bool = True
+    synced_at: float = -math.inf
+
+    def is_due(self, now: float) -> bool:
+        return (self.is_young and bool(self.pending)) or now >= self.synced_at + _CALM_S
+
+
+class Trials:
+    """Adds this process's observations to the shared records, and shows their figures.
+
+    Args:
+        fail: called with a version and a reason to roll that version back.
+    """
+
+    def __init__(
+        self,
+        models: Models,
+        evidence: EvidenceStore,
+        performance: Performance,
+        fail: Callable[[ModelVersion, str], None],
+    ) -> None:
+        self._models = models
+        self._evidence = evidence
+        self._performance = performance
+        self._fail = fail
+        self._parts: dict[str, _Part] = {}
+        self._syncing = asyncio.Lock()
+        self._lots = np.random.default_rng()
+        self._has_warned = False
+
+    def add(self, candidate: ModelVersion, production: ModelVersion, news: Iterable[Observation | Timing]) -> None:
+        """Note observations for the next write."""
+        pending = self._part(candidate, production).pending
+        pending.extend(news)
+        del pending[_MAX_PENDING:]
+
+    def note_withdrawal(self, candidate: ModelVersion, production: ModelVersion) -> None:
+        """Close a rolled-back candidate's record, so that its trial begins anew if it is deployed again."""
+        self._part(candidate, production).is_withdrawn = True
+
+    async def run(self) -> None:
+        """Write and read the records until cancelled."""
+        while True:
+            await asyncio.sleep(_EAGER_S)
+            await self.sync(only_due=True)
+
+    async def catch_up(self) -> None:
+        """Bring the records and this process's figures up to date, but do not wait for a slow Redis."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                await shield(asyncio.ensure_future(self.sync()))
+
+    async def sync(self, *, only_due: bool = False) -> None:
+        """Write and read the records once. Of a series of failures, only the first is logged."""
+        async with self._syncing:
+            rollout = self._models.current
+            serving = [self._part(candidate, rollout.primary) for candidate in rollout.versions[1:]] if rollout else []
+            for name, part in list(self._parts.items()):
+                if not any(part is other for other in serving):
+                    del self._parts[name]
+                elif only_due and not part.is_due(time.monotonic()):
+                    continue
+                try:
+                    await self._sync(name, part)
+                    self._has_warned = False
+                except (*FAILURES, ValueError, TypeError, LookupError) as error:
+                    if not self._has_warned:
+                        log.warning("comparison.failed", version=part.candidate, error=repr(error))
+                    self._has_warned = True
+
+    def _part(self, candidate: ModelVersion, production: ModelVersion) -> _Part:
+        name = _name(_identity(candidate), _identity(production))
+        if name not in self._parts:
+            scopes = zip(candidate.released_scopes, production.released_scopes, strict=True)
+            released = [_name(_label(candidate) + ours, _label(production) + theirs) for ours, theirs in scopes]
+            self._parts[name] = _Part(candidate.label, production.label, released)
+        return self._parts[name]
+
+    async def _sync(self, name: str, part: _Part) -> None:
+        news, part.synced_at = list(part.pending), time.monotonic()
+        spare = part.stored or (await self._released(part)).dump()
+        is_new_here = not part.stored and self._parts.get(name) is part
+
+        def extend(stored: bytes) -> tuple[bytes, tuple[bytes, Trial]]:
+            trial = Trial.read(stored or spare)
+            if trial.is_withdrawn and is_new_here:
+                trial = Trial()
+            trial.add(news, self._lots)
+            trial.is_withdrawn |= part.is_withdrawn
+            extended = trial.dump()
+            return extended, (extended, trial)
+
+        part.stored, trial = await self._evidence.update(name, extend)
+        del part.pending[: len(news)]
+        own = [new for new in news if isinstance(new, Observation)]
+        part.fixes += sum(seen.has_both_fixes for seen in own)
+        part.failures += sum(seen.is_failure for seen in own)
+        part.is_young = trial.fixes < _EAGER_FIXES
+        self._performance.show_trial(part.candidate, trial.figures(part.production, part.fixes, part.failures))
+        if own and not trial.is_withdrawn:
+            await self._judge(part, trial)
+
+    async def _judge(self, part: _Part, trial: Trial) -> None:
+        """Roll the candidate back if it is the canary, and fails on beacons or contradicts production."""
+        contradiction = trial.places.finding()
+        # Workers of an earlier release may still be adding beacons to their own tests.
+        is_excused = contradiction is None or trial.is_favoured_by(trial.beacons)
+        is_excused = is_excused or trial.is_favoured_by((await self._released(part)).beacons)
+        rollout = self._models.current
+        if rollout is None or (canary := rollout.canary) is None or self._part(canary, rollout.primary) is not part:
+            return
+        if trial.finding is not None:
+            self._fail(canary, trial.finding)
+        elif not is_excused and not rollout.expects_change:
+            self._fail(
+                canary,
+                f"{contradiction}, by more than their ellipses allow. If this version is meant to give different "
+                f"fixes, run `heimdall ctl canary {canary.label} --expect-change --weight PERCENT`",
+            )
+
+    async def _released(self, part: _Part) -> Trial:
+        """Return what workers up to 0.7.0 have stored. Each of these releases began its tests anew."""
+        found = [Trial.inheriting(*tests) for tests in await self._evidence.read_released(part.released_names)]
+        if not found:
+            return Trial()
+        most = max(found, key=lambda trial: trial.beacons.pairs)
+        return replace(most, places=found[-1].places, inherited=found[-1].inherited)  # Only 0.7.0 kept these.
+
+
+def _name(candidate: bytes, production: bytes) -> str:
+    return blake3(candidate + production).hexdigest(16)
+
+
+def _label(version: ModelVersion) -> bytes:
+    return orjson.dumps([version.record.name, version.label])
+
+
+def _identity(version: ModelVersion) -> bytes:
+    """Identify a registered version in a way that no upgrade changes."""
+    return _label(version) + f"{version.digest} {version.record.created_ms}".encode()

@@ -1,0 +1,237 @@
+"""The record of a trial: what a candidate and the production version did on the same jobs.
+
+All workers share one record for each such pair of versions. Every verdict reads it, so no verdict compares different
+jobs, or depends on what one process remembers. It holds counts and running tests over all compared samples, and a
+bounded selection of the samples themselves, spread evenly over the places and the time of the trial.
+
+This module does no I/O.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from statistics import fmean, median
+from typing import Any, Final, NamedTuple, Self
+
+import numpy as np
+import orjson
+
+from heimdall.wire.control import BeaconFigures, ComparisonFigures, TrialFigures
+from worker.rollout.comparison import Blunders, Comparison, Pair
+from worker.rollout.contradiction import CONTRADICTED_PLACES, Contradictions, Difference, count_places
+from worker.telemetry.performance import binned
+
+KEPT_SAMPLES: Final = 400
+"""Number of samples that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
+_KEPT_TIMINGS: Final = 64
+
+Outcome = Sequence[float] | str
+"""A fix as latitude, longitude and its covariance (east, cross, north) in square metres, or else an error's code."""
+
+
+class Observation(NamedTuple):
+    """What both versions did on one sample.
+
+    Attributes:
+        is_failure: whether only production has a fix, and that is the candidate's fault.
+        difference: how the fixes differ, if there are two and production does not doubt its own.
+        truth: the true latitude and longitude, and their sigma in metres.
+        scores: the accuracy of both fixes, if there are two and a truth.
+    """
+
+    production: Outcome
+    candidate: Outcome
+    is_failure: bool = False
+    difference: Difference | None = None
+    truth: Sequence[float] | None = None
+    scores: Pair | None = None
+
+    @property
+    def has_both_fixes(self) -> bool:
+        """Whether both versions located the sample."""
+        return not isinstance(self.production, str) and not isinstance(self.candidate, str)
+
+
+class Timing(NamedTuple):
+    """The seconds that each version took to compute the same batch of samples."""
+
+    samples: int
+    production_s: float
+    candidate_s: float
+
+
+class Kept(NamedTuple):
+    """An observation as it is stored.
+
+    Attributes:
+        lot: a random number. The samples with the lowest are kept, which favours no time of the trial.
+        place: names where production's fix lies. It is empty if the fixes were not compared.
+        accuracy: production's error in metres and whether its ellipse contains the truth; then the candidate's.
+    """
+
+    lot: float
+    place: str
+    production: Outcome
+    candidate: Outcome
+    difference: Difference | None
+    truth: Sequence[float] | None
+    accuracy: Sequence[float] | None
+
+
+@dataclass(slots=True)
+class Trial:
+    """The record. Workers share it as JSON.
+
+    Attributes:
+        fixes, failures: the numbers of samples that both located, and on which only the candidate failed.
+        production_failures: the number of samples that only the candidate located.
+        inherited: the numbers of comparisons and of contradictions that an earlier release had recorded.
+        finding: why the tests on beacons have rejected the candidate, if they have.
+        is_withdrawn: whether the candidate has been rolled back.
+    """
+
+    fixes: int = 0
+    failures: int = 0
+    production_failures: int = 0
+    kept: list[Kept] = field(default_factory=list)
+    timings: list[tuple[float, Timing]] = field(default_factory=list)
+    places: Contradictions = field(default_factory=Contradictions)
+    beacons: Comparison = field(default_factory=Comparison)
+    blunders: Blunders = field(default_factory=Blunders)
+    inherited: Sequence[float] = (0, 0)
+    finding: str | None = None
+    is_withdrawn: bool = False
+
+    @classmethod
+    def read(cls, stored: bytes) -> Self:
+        """Parse a stored record."""
+        document: dict[str, Any] = orjson.loads(stored)
+        kept = [Kept(*row) for row in document["kept"]]
+        document["kept"] = [row._replace(difference=row.difference and Difference(*row.difference)) for row in kept]
+        document["timings"] = [(lot, Timing(*timing)) for lot, timing in document["timings"]]
+        for name, test in (("places", Contradictions), ("beacons", Comparison), ("blunders", Blunders)):
+            document[name] = test(**document[name])
+        return cls(**document)
+
+    @classmethod
+    def inheriting(cls, beacons: bytes, blunders: bytes, places: bytes) -> Self:
+        """Begin a record from the three values in which releases up to 0.7.0 kept their tests. Any may be empty."""
+        tests = [orjson.loads(stored or b"{}") for stored in (beacons, blunders, places)]
+        trial = cls(beacons=Comparison(**tests[0]), blunders=Blunders(**tests[1]), places=Contradictions(**tests[2]))
+        counts = [(fixes, fixes * share) for _, fixes, share in trial.places.places]
+        trial.inherited = [sum(column) for column in zip((0, 0), *counts, strict=True)]
+        return trial
+
+    def dump(self) -> bytes:
+        """Return the record as it is stored."""
+        return orjson.dumps(self, default=list)
+
+    def add(self, news: Iterable[Observation | Timing], lots: np.random.Generator) -> None:
+        """Add observations in the order in which they were made."""
+        for new in news:
+            lot = round(lots.random(), 6)
+            if isinstance(new, Timing):
+                self.timings.append((lot, new))
+            else:
+                self._observe(new, lot)
+        self.timings = sorted(self.timings)[:_KEPT_TIMINGS]
+        self.kept = [
+            *_spread([kept for kept in self.kept if kept.truth is None]),
+            *_spread([kept for kept in self.kept if kept.truth is not None]),
+        ]
+
+    def is_favoured_by(self, beacons: Comparison) -> bool:
+        """Return whether beacons excuse the candidate's contradictions everywhere.
+
+        They speak only for where they are, so they must favour it at as many places as it takes to accuse it.
+        """
+        return beacons.favours_canary and self._beacon_places(beacons) >= CONTRADICTED_PLACES
+
+    def figures(self, production: str, own_fixes: int, own_failures: int) -> ComparisonFigures:
+        """Summarise the record, together with the numbers of fixes and failures that this process has added to it."""
+        differences = self._differences()
+        east, north = (sum(each.offset_sigmas[axis] for each in differences) for axis in (0, 1))
+        return ComparisonFigures(
+            production=production,
+            fixes=own_fixes,
+            no_fixes=own_failures,
+            places=len(self.places.places),
+            distances_m=binned([each.distance_m for each in differences]),
+            distances_sigmas=binned([each.sigmas for each in differences]),
+            width_ratios=binned([each.width_ratio for each in differences]),
+            contradictions=sum(each.contradicts for each in differences),
+            offset_sigmas=(east, north),
+            trial=self._totals(differences),
+        )
+
+    def _totals(self, differences: Sequence[Difference]) -> TrialFigures:
+        compared = len(differences) + self.inherited[0]
+        contradictions = sum(each.contradicts for each in differences) + self.inherited[1]
+        accuracies = [kept.accuracy for kept in self.kept if kept.accuracy]
+        timings = [timing for _, timing in self.timings]
+        return TrialFigures(
+            fixes=self.fixes,
+            failures=self.failures,
+            production_failures=self.production_failures,
+            contradiction_rate=contradictions / compared if compared else None,
+            implied_coverage95=fmean(each.implied_coverage95 for each in differences) if differences else None,
+            beacon_fixes=len(accuracies),
+            beacon_places=self._beacon_places(self.beacons),
+            beacons=_accuracy([row[2:] for row in accuracies]),
+            production_beacons=_accuracy([row[:2] for row in accuracies]),
+            timed_samples=sum(timing.samples for timing in timings),
+            sample_s=_median(timing.candidate_s / timing.samples for timing in timings),
+            production_sample_s=_median(timing.production_s / timing.samples for timing in timings),
+            batch_p90_s=_upper_decile([timing.candidate_s for timing in timings]),
+        )
+
+    def _observe(self, seen: Observation, lot: float) -> None:
+        self.fixes += seen.has_both_fixes
+        self.failures += seen.is_failure
+        self.production_failures += isinstance(seen.production, str) and not isinstance(seen.candidate, str)
+        place, accuracy, scores = "", None, seen.scores
+        if scores is not None:
+            reason, blunders = self.beacons.observe(scores), self.blunders.observe(scores)
+            self.finding = self.finding or reason or (blunders and f"{blunders}; {self.beacons.totals}")
+            theirs, ours = scores.production, scores.canary
+            accuracy = round(theirs.error_m, 2), theirs.covered, round(ours.error_m, 2), ours.covered
+        if seen.difference is not None:
+            # A beacon shows which of two contradicting fixes is the wrong one.
+            is_vindicated = scores is not None and scores.canary.error_m < scores.production.error_m
+            place = str(round(sum(self.places.observe(seen.difference, is_excused=is_vindicated)), 1))
+        difference = seen.difference and seen.difference.rounded()
+        self.kept.append(Kept(lot, place, seen.production, seen.candidate, difference, seen.truth, accuracy))
+
+    def _differences(self) -> list[Difference]:
+        return [kept.difference for kept in self.kept if kept.difference]
+
+    def _beacon_places(self, beacons: Comparison) -> int:
+        sigma_m = _median(each.sigma_m for each in self._differences())
+        return count_places([position for position, _ in beacons.known_m], sigma_m or 0.0)
+
+
+def _spread(samples: Sequence[Kept]) -> list[Kept]:
+    """Keep at most `KEPT_SAMPLES`, as evenly over the places as possible, so that no transmitter drowns the others."""
+    seen: Counter[str] = Counter()
+    ranked = []
+    for kept in sorted(samples, key=lambda kept: kept.lot):
+        seen[kept.place] += 1
+        ranked.append((seen[kept.place], kept))
+    return [kept for _, kept in sorted(ranked, key=lambda entry: entry[0])[:KEPT_SAMPLES]]
+
+
+def _accuracy(scores: Sequence[Sequence[float]]) -> BeaconFigures | None:
+    if not scores:
+        return None
+    errors_m, covered = zip(*scores, strict=True)
+    return BeaconFigures(error_p50_m=median(errors_m), coverage95=sum(covered) / len(covered))
+
+
+def _median(values: Iterable[float]) -> float | None:
+    listed = list(values)
+    return median(listed) if listed else None
+
+
+def _upper_decile(values: Sequence[float]) -> float | None:
+    return sorted(values)[math.floor(0.9 * (len(values) - 1))] if values else None

@@ -9,7 +9,8 @@ jobs, a faulty production version, and unexpected exceptions. All about the cana
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -184,13 +185,16 @@ class Pipeline:
 
     async def _run(self, batch: _Batch) -> None:
         jobs, answers = await self._admit(batch)
-        groups = plan(jobs, batch.outputs.samples, self._limits)
+        of_production, of_canary = batch.fallback.divide(jobs)
+        groups = plan(of_production, batch.outputs.samples, self._limits)
+        groups += plan(of_canary, batch.outputs.samples, self._limits)
         small = [group for group in groups if not group.large]
         large = [group for group in groups if group.large]
         if not any(group.runs for group in small):
             batch.slot.leave_features()
         steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
-        await all_of(steps + [self._answer(batch, group) for group in small])
+        with _making_room(batch, len(jobs)) if of_canary else nullcontext():
+            await all_of(steps + [self._answer(batch, group) for group in small])
         if large:
             batch.slot.leave_flight()
             await all_of([self._answer(batch, group) for group in large])
@@ -336,6 +340,16 @@ class Pipeline:
             log.exception("batch.released", jobs=1, reason=str(settle_error))
             await self._settler.release(deliveries)
         return []
+
+
+@contextmanager
+def _making_room(batch: _Batch, jobs: int) -> Iterator[None]:
+    """Give up the batch's place in flight if its canary is slow, so that production's later jobs need not wait."""
+    timer = asyncio.get_running_loop().call_later(batch.fallback.usual_s(jobs), batch.slot.leave_flight)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _parsing_size(delivery: Delivery) -> int:

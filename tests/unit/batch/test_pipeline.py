@@ -678,3 +678,21 @@ async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monke
         await asyncio.sleep(0)  # The loop lets go of the future that woke this task.
     assert len(line.settler.answered) + len(line.settler.released) == (1 if large else 3)
     assert not garbage
+
+
+async def test_production_is_answered_while_the_canary_still_computes_jobs_of_the_same_batch(line, good, folder):
+    """The batch also gives up its place in flight, so that later batches need not wait either."""
+    slow, release, left = load(folder(), version="9"), threading.Event(), asyncio.Event()
+    run = slow.model.session.run
+    slow.model.session.run = lambda *arguments: release.wait(120) and run(*arguments)
+    line.limit(canary_timeout_s=3600)
+    line.models.replace(rollout := Rollout(good, slow, 50.0))
+    jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
+    of_production = {name for name in names(8) if rollout.choose(name) is good}
+    running = asyncio.create_task(line.pipeline.run(jobs, BatchSlot(lambda: None, left.set)))
+    try:
+        await until(lambda: left.is_set() and line.settler.answered.keys() == of_production)
+    finally:
+        release.set()
+    await running
+    assert 0 < len(of_production) < len(line.settler.answered) == 8

@@ -131,7 +131,8 @@ class JobChannel:
         self._confirmed = False  # Whether the broker has accepted a job.
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._watched = connection if isinstance(connection, WatchedConnection) else None
-        self._confirms = Confirms(self._watched.unsent_bytes if self._watched else int)
+        counts = (self._watched.unsent_bytes, self._watched.received_bytes) if self._watched else (int, int)
+        self._confirms = Confirms(*counts)
         self._asking: BareChannel | None = None
         self._questions: set[asyncio.Task[int | None]] = set()
         channel.close_callbacks.add(self._on_close)

@@ -18,7 +18,8 @@ _CHECKS: Final = 4
 _SLOWEST_BYTES_PER_S: Final = 50_000
 """The oldest unconfirmed job gets at least the time that it needs at this rate, which is 0.4 Mbit/s.
 
-A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way.
+A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way. The broker must be
+heard from meanwhile: it would stop sending heartbeats if nothing reached it.
 """
 _IDLE_BYTES: Final = 2048
 """Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""
@@ -26,7 +27,7 @@ _MOVING_S: Final = 5.0
 """A link that has made progress within so many seconds is slow, and not silent."""
 
 OnProgress = Callable[[float], None]
-"""Receives the loop time up to which a job's wait is explained by its upload."""
+"""Receives the loop time of a job's last progress."""
 
 
 @dataclass(slots=True)
@@ -35,13 +36,18 @@ class _Wait:
 
     Attributes:
         unsent: the connection's unsent bytes at the last check. It is 0 once the job is known to be sent.
+        received: the connection's received bytes at the last check.
+        heard_at: the last check at which the broker had sent something new.
     """
 
     number: int
     limit_s: float
     timeout: asyncio.Timeout
     on_progress: OnProgress | None
-    progress_at: float
+    began_at: float
+    received: int
+    progress_at: float = -math.inf
+    heard_at: float = -math.inf
     unsent: int | None = None
     timer: asyncio.TimerHandle | None = None
 
@@ -51,9 +57,11 @@ class Confirms:
 
     Args:
         unsent_bytes: returns the number of bytes that were written to the connection, but have not reached its peer.
+        received_bytes: returns the number of bytes that have arrived on the connection.
     """
 
-    def __init__(self, unsent_bytes: Callable[[], int]) -> None:
+    def __init__(self, unsent_bytes: Callable[[], int], received_bytes: Callable[[], int]) -> None:
+        self._received_bytes = received_bytes
         self._unsent_bytes = unsent_bytes
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()
@@ -71,7 +79,7 @@ class Confirms:
             TimeoutError: the job has made no progress for `limit_s` seconds.
         """
         async with asyncio.timeout(None) as timeout:
-            wait = _Wait(next(self._numbers), limit_s, timeout, on_progress, self._loop.time())
+            wait = _Wait(next(self._numbers), limit_s, timeout, on_progress, self._loop.time(), self._received_bytes())
             self._sizes[wait.number] = size
             self._check_later(wait, limit_s)
             try:
@@ -94,20 +102,24 @@ class Confirms:
         wait.timer = self._loop.call_later(min(_CHECK_S, wait.limit_s / _CHECKS, left_s), self._check, wait)
 
     def _check(self, wait: _Wait) -> None:
-        now, before = self._loop.time(), wait.progress_at
+        now = self._loop.time()
         if wait.unsent != 0:
             unsent = self._unsent_bytes()
             if wait.unsent is not None and unsent < wait.unsent:
                 wait.progress_at = self._moved_at = now
             wait.unsent = unsent if unsent > _IDLE_BYTES else 0
         number, confirmed_at = self._last_confirm
-        if number < wait.number and confirmed_at > wait.progress_at:
+        if number < wait.number and confirmed_at > max(wait.began_at, wait.progress_at):
             wait.progress_at = confirmed_at
             self._moved_at = max(self._moved_at, confirmed_at)
-        hidden_s = max(0.0, next(iter(self._sizes.values())) / _SLOWEST_BYTES_PER_S - wait.limit_s)
-        if wait.on_progress is not None and (hidden_s or wait.progress_at > before):
-            wait.on_progress(wait.progress_at + hidden_s)
-        left_s = wait.progress_at + hidden_s + wait.limit_s - now
+        if (received := self._received_bytes()) != wait.received:
+            wait.received, wait.heard_at = received, now
+        hidden_s = next(iter(self._sizes.values())) / _SLOWEST_BYTES_PER_S - wait.limit_s
+        progress_at = max(wait.began_at, wait.progress_at)
+        explained_at = max(progress_at, min(wait.heard_at, progress_at + hidden_s))
+        if wait.on_progress is not None and explained_at > wait.began_at:
+            wait.on_progress(explained_at)
+        left_s = explained_at + wait.limit_s - now
         if left_s > 0:
             self._check_later(wait, left_s)
         else:

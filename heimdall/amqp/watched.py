@@ -84,10 +84,14 @@ class WatchedConnection(aio_pika.Connection):
         """Return the number of bytes that were written, but have not reached the peer."""
         return self._stream.unsent_bytes()
 
+    def received_bytes(self) -> int:
+        """Return the number of bytes that the broker has sent, including its heartbeats."""
+        return self._stream.protocol.received_bytes
+
     @property
     def silent_s(self) -> int:
         """Whole seconds since the broker last sent anything."""
-        return self._stream.silent_s
+        return self._stream.protocol.silent_s
 
     async def close(self, exc: ExceptionType | None = ConnectionClosed) -> None:
         """Close the connection within `CLOSE_TIMEOUT_S`, even if it is broken, silent or blocked. Never raises."""
@@ -135,12 +139,14 @@ def _bytes_in_kernel(transport: asyncio.Transport) -> int:
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
-    """The protocol of a stream, which also counts the seconds since data last arrived."""
+    """The protocol of a stream, which also counts the data that arrives, and the seconds since it last did."""
 
     silent_s = 0
+    received_bytes = 0
 
     def data_received(self, data: bytes) -> None:
         self.silent_s = 0
+        self.received_bytes += len(data)
         super().data_received(data)
 
 
@@ -149,7 +155,7 @@ class _Stream(TransportFactory):
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
-    _protocol: _Protocol
+    protocol: _Protocol
 
     def __init__(self, make_reader: MakeReader) -> None:
         self._make_reader = make_reader
@@ -163,19 +169,15 @@ class _Stream(TransportFactory):
             # A silent peer does not complete the TLS shutdown, for which asyncio would wait half a minute.
             options |= {"ssl": await provider.get_context(), "ssl_shutdown_timeout": CLOSE_TIMEOUT_S}
         self.reader = self._make_reader(loop=loop)
-        self._protocol = _Protocol(self.reader, loop=loop)
+        self.protocol = _Protocol(self.reader, loop=loop)
         try:
             self._transport, _ = await loop.create_connection(
-                lambda: self._protocol, url.host or "localhost", url.port or 0, **options
+                lambda: self.protocol, url.host or "localhost", url.port or 0, **options
             )
         except OSError as error:
             raise AMQPConnectionError(*error.args) from error
-        self.writer = asyncio.StreamWriter(self._transport, self._protocol, self.reader, loop)
+        self.writer = asyncio.StreamWriter(self._transport, self.protocol, self.reader, loop)
         return self.reader, self.writer
-
-    @property
-    def silent_s(self) -> int:
-        return self._protocol.silent_s
 
     def unsent_bytes(self) -> int:
         if self._transport is None or self._transport.is_closing():
@@ -187,11 +189,11 @@ class _Stream(TransportFactory):
 
         Silence is counted in ticks of the event loop, so a pause of this process is not held against the broker.
         """
-        if self._protocol.silent_s >= limit_s:
+        if self.protocol.silent_s >= limit_s:
             self.reader.set_exception(AMQPConnectionError(f"no heartbeat from the broker for {limit_s} s"))
             self.abort()
         elif self._transport is not None:
-            self._protocol.silent_s += 1
+            self.protocol.silent_s += 1
             self._next_tick = asyncio.get_running_loop().call_later(_TICK_S, self.watch, limit_s)
 
     def abort(self) -> None:

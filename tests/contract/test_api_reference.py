@@ -16,9 +16,9 @@ EXPORTED = [getattr(module, name) for module in (heimdall, heimdall.testing) for
 
 
 def field_names(kind):
-    """Return the field names of a pydantic model, dataclass or TypedDict, including inherited fields."""
+    """Return the public field names of a pydantic model, dataclass or TypedDict, including inherited fields."""
     if dataclasses.is_dataclass(kind):
-        return [field.name for field in dataclasses.fields(kind)]
+        return [field.name for field in dataclasses.fields(kind) if not field.name.startswith("_")]
     return list(kind.__annotations__ if typing.is_typeddict(kind) else getattr(kind, "model_fields", ()))
 
 

@@ -18,8 +18,8 @@ _CHECKS: Final = 4
 _SLOWEST_BYTES_PER_S: Final = 50_000
 """The oldest unconfirmed job gets at least the time that it needs at this rate, which is 0.4 Mbit/s.
 
-A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way. The broker must be
-heard from meanwhile: it would stop sending heartbeats if nothing reached it.
+A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way. The broker
+must be heard from meanwhile: it would stop sending heartbeats if nothing reached it.
 """
 _IDLE_BYTES: Final = 2048
 """Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""

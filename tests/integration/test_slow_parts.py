@@ -193,11 +193,12 @@ async def test_gateway_names_the_caller_and_sets_a_deadline_only_on_request(amqp
     with running_gateway(Station(amqp_url, redis_url, "")) as gateway:
         async with fake_worker(amqp_url) as worker, gateway.client() as http:
             before_s = time.time()
-            for query in ("", "?expire=true&timeout_s=100"):
-                await http.post(f"/predict{query}", files=parts)
+            for query in ("", "?expire=true&timeout_s=50"):
+                answer = await http.post(f"/predict{query}", files=parts)
+                assert answer.status_code == 200, answer.text
     plain, expiring = (job.headers for job in worker.jobs)
     assert "deadline_ms" not in plain
-    assert before_s + 99 < expiring["deadline_ms"] / 1000 < time.time() + 100
+    assert before_s + 49 < expiring["deadline_ms"] / 1000 < time.time() + 50
     assert plain["heimdall-caller"] == expiring["heimdall-caller"]
 
 
@@ -206,7 +207,7 @@ async def test_gateway_receives_a_body_for_as_long_as_it_makes_progress(amqp_url
     """The upload takes longer than the time limit for receiving."""
 
     async def slowly():
-        yield b'{"iq_data": [[1, 0]]'
+        yield b'{"sample_rate": 50000, "iq_data": [[1, 0]]'
         for _ in range(12):
             await asyncio.sleep(0.3)
             yield b" " * 300_000
@@ -215,4 +216,4 @@ async def test_gateway_receives_a_body_for_as_long_as_it_makes_progress(amqp_url
     with running_gateway(Station(amqp_url, redis_url, ""), "--receive-timeout", "3") as gateway:
         async with fake_worker(amqp_url), gateway.client() as http:
             answer = await http.post("/predict", content=slowly(), headers={"Content-Type": "application/json"})
-    assert answer.status_code == 200
+    assert answer.status_code == 200, answer.text

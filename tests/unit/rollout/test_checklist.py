@@ -150,7 +150,7 @@ def test_the_record_is_bounded_and_keeps_rare_places_and_all_times():
         trial = trial_of([busy[0]._replace(production=(hour, 0.0))] * (300 + hour), trial=trial)
     hours = [kept.production[0] for kept in trial.kept]
     assert (len(hours), trial.fixes) == (KEPT_SAMPLES, 3065)
-    assert sum(hour > 10 for hour in hours) >= 19
+    assert sum(hour not in range(10) for hour in hours) >= 19
     assert min(hours.count(hour) for hour in range(10)) > 15
 
 

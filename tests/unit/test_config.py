@@ -239,7 +239,7 @@ def test_misspelt_environment_variable_is_reported_with_the_similar_setting_name
 def test_variables_of_test_tools_are_not_reported_as_unknown():
     """Environment variables set by tests, fault injection and local servers are not reported as unknown settings."""
     tools = [value for value in vars(injection).values() if isinstance(value, str) and value.startswith(ENV_PREFIX)]
-    assert len(tools) == 6
+    assert len(tools) == 7
     tools += [apt.MARK, broker.URL_VARIABLE, broker.MANAGEMENT_VARIABLE, store.URL_VARIABLE]
     assert unknown_variables(tools) == {}
 

@@ -140,9 +140,12 @@ class _RobustFit(Fit):
         outwards = before - self._centre
         has_moved = moved.dot(moved) > outwards.dot(outwards) * _MOVED_SHARE**2
         is_new = has_failed | has_moved | is_set((disbelieved - left_out).squared().sum())
-        # Outside the network, least squares turn a reflection into a far larger error, so the refit is the safer bet.
-        is_safer = ~is_set(understated) | (outwards.dot(outwards) > self._radius.squared())
-        is_better = is_new & is_safer & ~fewer(self._count - disbelieved.sum(), UNKNOWNS)
+        believed = self._count - disbelieved.sum()
+        # Any three arrivals fit, so a refit that believes only three has guessed which receivers are to blame.
+        is_proven = ~is_set(understated) & ~fewer(believed, UNKNOWNS + 1)
+        # Outside the network, least squares turn a reflection into a far larger error, so even a guess is safer.
+        is_safer = is_proven | (outwards.dot(outwards) > self._radius.squared())
+        is_better = is_new & is_safer & ~fewer(believed, UNKNOWNS)
         pairs = (summary.packed, present.packed), (new_residual, residual), (disbelieved, left_out)
         return [is_better.where(new, old) for new, old in pairs]
 

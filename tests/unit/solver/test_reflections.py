@@ -46,6 +46,15 @@ def test_two_reflections_among_seven_receivers_are_left_out_and_named(late_m):
     assert residuals_m == pytest.approx(list(late_m.values()), abs=0.3)
 
 
+@pytest.mark.parametrize(("receivers", "blamed"), [((0, 2, 4, 6), []), ((0, 2, 3, 5, 6), ["rx1"])])
+def test_one_early_clock_is_not_explained_by_reflections_at_healthy_receivers(receivers, blamed):
+    """Leaving out late receivers until three remain would fit as well, but nothing could check it."""
+    layout = Layout.of([WAREHOUSE_M[index] for index in receivers], (13, 10))
+    lengths_m = layout.ground_m() - 2.0 * (np.arange(len(receivers)) == 1)
+    fix = builtin().request(layout.arrivals(lengths_m, 0.2, np.random.default_rng(0)))
+    assert ([receiver.id for receiver in fix.receivers_ignored], fix.flags) == (blamed, ["inconsistent"])
+
+
 @pytest.mark.slow
 def test_consistent_fixes_inside_the_network_stay_exactly_as_they_are(plain):
     """Only doubtful fixes are refitted."""

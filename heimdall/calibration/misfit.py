@@ -59,6 +59,8 @@ _FEWEST_FOR_WANDER: Final = 10
 """Number of references from which a wandering clock can be told from one that jumps."""
 _JUMP_BENDS: Final = 8.0
 """Ratio of the largest second difference to the median that shows a jump. It is 5.4 sigmas of Gaussian wander."""
+_MIXED_SCATTER: Final = 3.0
+"""Ratio of the scatter between sources to that within each, above which the sources are at different places."""
 _LISTED: Final = 4
 _CHOOSE_REFERENCES: Final = (
     "--at applies to every transmission without a position of its own. Keep only those sent from there (in recordings, "
@@ -143,15 +145,15 @@ def misplaced(
     references: Sequence[Reference],
     receivers: Sequence[Receiver],
     sigma_ns: float,
-    sources: Collection[str],
+    sources: Mapping[str, Sequence[Reference]],
 ) -> str | None:
     """Return an objection if the references were evidently not all sent from the positions that are given for them.
 
     Args:
-        sources: the names of the transmitters that were all taken to be at one position.
+        sources: the references that were all taken to be sent from one position, by the name of their transmitter.
     """
     scatters = sigma_ns and max(fit.residual_ns for fit in fitted.values()) > _DOUBTFUL_SCATTER * sigma_ns
-    if len(sources) > 1 and (scatters or _uneven(fitted)):
+    if len(sources) > 1 and ((scatters and _disagree(sources)) or _uneven(fitted)):
         evidence = f"the references come from several sources ({', '.join(sorted(sources)[:_LISTED])}), and disagree"
     elif apart_m := excursion_m(references, receivers, sigma_ns):
         evidence = f"the reference seems to move: its transmissions fit positions {apart_m:,.1f} m apart"
@@ -160,6 +162,27 @@ def misplaced(
     else:
         return None
     return f"{evidence}. {_wrapping(references) or _CHOOSE_REFERENCES}"
+
+
+def _disagree(sources: Mapping[str, Sequence[Reference]]) -> bool:
+    """Return whether the times of arrival change clearly more from one source to another than within each."""
+    within_ns = [change_ns for own in sources.values() for _, change_ns in _changes_ns({"": own})]
+    between_ns = [change_ns for is_mixed, change_ns in _changes_ns(sources) if is_mixed]
+    return bool(within_ns and between_ns and np.median(between_ns) > _MIXED_SCATTER * np.median(within_ns))
+
+
+def _changes_ns(sources: Mapping[str, Sequence[Reference]]) -> Iterator[tuple[bool, float]]:
+    """Yield whether each reference has a neighbour in time from another source, and how far it is off their line."""
+    ordered = sorted(((each, name) for name, own in sources.items() for each in own), key=lambda pair: pair[0].time_ns)
+    for triple in zip(ordered, ordered[1:], ordered[2:], strict=False):
+        (before, middle, after), names = zip(*triple, strict=True)
+        share = (middle.time_ns - before.time_ns) / max(after.time_ns - before.time_ns, 1)
+        deviations_ns = [
+            middle.sent_ns[receiver] - (1 - share) * before.sent_ns[receiver] - share * after.sent_ns[receiver]
+            for receiver in middle.sent_ns.keys() & before.sent_ns.keys() & after.sent_ns.keys()
+        ]
+        if len(deviations_ns) > 1:
+            yield len(set(names)) > 1, max(deviations_ns) - min(deviations_ns)
 
 
 def _uneven(fitted: Mapping[str, FittedClock]) -> list[str]:

@@ -112,7 +112,7 @@ app = command_app()
 class _References(NamedTuple):
     """The measured reference transmissions, their receivers, and a typical transmitter position and frequency.
 
-    `sources` are the names of the transmitters whose position is that of `--at`.
+    `sources` holds the references whose position is that of `--at`, by the name of their transmitter.
     """
 
     receivers: Sequence[Receiver]
@@ -121,7 +121,7 @@ class _References(NamedTuple):
     frequency_hz: float | None
     has_skipped_recordings: bool = False
     overridden_m: Mapping[str, float] = MappingProxyType({})
-    sources: Collection[str] = ()
+    sources: Mapping[str, Sequence[Reference]] = MappingProxyType({})
 
 
 @app.command(
@@ -266,7 +266,7 @@ def _references_from_table(
     """Collect reference transmissions from a table, skipping those that are invalid or have no known position."""
     references, places, faults, unplaced = [], [], [], 0
     overridden_m: dict[str, float] = {}
-    sources: set[str] = set()
+    sources: dict[str | None, list[Reference]] = {}
     has_heights = False
     for transmission in table:
         overridden_m |= transmission.assumed.overridden_m if transmission.assumed else {}
@@ -277,8 +277,8 @@ def _references_from_table(
         elif len(transmission.job.receivers) == 1:
             report.add("transmissions", f"{transmission.name} (only one receiver detected it)")
         elif known := transmission.place or (place and _with_height(place, transmission.job)):
-            sources |= {transmission.source} if transmission.source and not transmission.place else set()
             references.append(from_arrivals(transmission.job.receivers, known))
+            sources.setdefault(None if transmission.place else transmission.source, []).append(references[-1])
             places.append((known.longitude, known.latitude, known.altitude_m))
             has_heights |= known.is_3d
         else:
@@ -295,7 +295,8 @@ def _references_from_table(
     coordinates = [median_low(axis) for axis in zip(*places, strict=True)]
     middle = Point.model_validate({"coordinates": coordinates if has_heights else coordinates[:2]})
     frequency_hz = reading.center_frequency
-    return _References(reading.receivers, references, middle, frequency_hz, overridden_m=overridden_m, sources=sources)
+    named = {source: own for source, own in sources.items() if source}
+    return _References(reading.receivers, references, middle, frequency_hz, overridden_m=overridden_m, sources=named)
 
 
 def _with_height(place: Point, job: Arrivals) -> Point:

@@ -24,14 +24,15 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def write_references(count, path_m=STILL, wander_ppb=1.0, drift_ppm=2.0, sources=("tx",)):
+def write_references(count, path_m=STILL, wander_ppb=1.0, drift_ppm=2.0, sources=("tx",), noise_ns=40):
     """Write the receivers, and a reference transmission per second from the positions `path_m`."""
     rng = np.random.default_rng(4)
     sites = np.transpose(enu_to_wgs84(*ORIGIN, *np.transpose(SITES_M[:count])))
     rows = "".join(f"r{index},{a:.7f},{b:.7f},0\n" for index, (a, b) in enumerate(sites))
     Path("rx.csv").write_text(f"name,lat,lon,alt\n{rows}")
     clocks_ns = rng.uniform(-5e5, 5e5, count) + 1e3 * np.outer(SECONDS, rng.uniform(-drift_ppm, drift_ppm, count))
-    clocks_ns += rng.normal(0, wander_ppb, clocks_ns.shape).cumsum(0).cumsum(0) + rng.normal(0, 40, clocks_ns.shape)
+    clocks_ns += rng.normal(0, wander_ppb, clocks_ns.shape).cumsum(0).cumsum(0)
+    clocks_ns += rng.normal(0, noise_ns, clocks_ns.shape)
     rows = ["transmission,source,receiver,arrival_ns"]
     for number, place_m in enumerate(path_m):
         flights_s = travel_time_s((*enu_to_wgs84(*ORIGIN, *place_m), 0), (*sites.T, 0))
@@ -45,6 +46,7 @@ def write_references(count, path_m=STILL, wander_ppb=1.0, drift_ppm=2.0, sources
     ("references", "at", "cause"),
     [
         ({"count": 3, "path_m": np.outer(SECONDS >= 15, (500, 300)), "sources": "ab"}, AT, "several sources (a, b)"),
+        ({"count": 3, "path_m": np.outer(SECONDS % 2, (500, 300)), "sources": "ab" * 15}, AT, "several sources (a, b)"),
         ({"count": 5, "path_m": 900 * np.c_[np.cos(SECONDS / 4) - 1, np.sin(SECONDS / 4)]}, AT, "seems to move"),
         ({"count": 6, "path_m": np.outer(SECONDS, (25, -15)), "drift_ppm": 0, "wander_ppb": 0}, AT, "seems to move"),
         ({"count": 4}, "--at=8.61234,50.10317", "you probably mean 50.1032,8.61234"),
@@ -68,6 +70,14 @@ def test_table_that_is_probably_wrong_is_written_only_by_force(references, at, c
 def test_poor_clocks_are_calibrated(count, wander_ppb):
     """Strong wander is no sign of a wrong position."""
     write_references(count, wander_ppb=wander_ppb)
+    ran = run(*COMMAND, AT, "--out=clocks.csv")
+    assert (ran.exit_code, "probably wrong" in ran.stderr) == (0, False)
+
+
+@pytest.mark.parametrize("sources", ["ab", "ab" * 15])
+def test_noisy_reference_under_several_names_is_calibrated(sources):
+    """The column `source` may name log files. Scatter that each of them has by itself is no disagreement."""
+    write_references(5, sources=sources, noise_ns=400)
     ran = run(*COMMAND, AT, "--out=clocks.csv")
     assert (ran.exit_code, "probably wrong" in ran.stderr) == (0, False)
 

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
+import numpy as np
+
 from heimdall.geo.local_frame import is_local
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
@@ -20,8 +22,10 @@ from heimdall.wire.time import NANOSECONDS
 
 STEPS_PER_SIGMA: Final = math.sqrt(12)
 """Ratio of a quantisation step to the standard deviation of its uniformly distributed error."""
-_DECIMALS: Final = (2, 3, 4)
+_DECIMALS: Final = (1, 2, 3, 4)
 """Numbers of decimals that count as rounding. Five decimals of a degree are a metre, and as good as a survey."""
+_WRITTEN_DEGREES: Final = 5e-8
+"""Error of a coordinate that was written with seven decimals."""
 _START_STEPS_NS: Final = (100_000, 10_000, 1000)
 """Steps to which start times may be rounded. A precise one is a multiple of the finest in one case of 1,000."""
 _PASSING_SIGMAS: Final = 2.6
@@ -106,6 +110,12 @@ def position_step_m(place: Point) -> float:
     """Return the step to which both coordinates may be rounded, or 0. Local metres are often round by design."""
     if not is_local(place.latitude, place.longitude):
         for decimals in _DECIMALS:
-            if all(round(degrees, decimals) == degrees for degrees in (place.latitude, place.longitude)):
+            if _is_rounded(place.latitude, decimals) and _is_rounded(place.longitude, decimals):
                 return 10.0**-decimals * math.hypot(*degree_lengths_m(place.latitude)) / math.sqrt(2)
     return 0.0
+
+
+def _is_rounded(degrees: float, decimals: int) -> bool:
+    """Return whether a coordinate has no more decimals, also if it has since been stored in single precision."""
+    rounded = round(degrees, decimals)
+    return degrees == rounded or math.isclose(degrees, np.float32(rounded), rel_tol=0, abs_tol=_WRITTEN_DEGREES)

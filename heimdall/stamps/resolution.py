@@ -36,6 +36,11 @@ _NEGLIGIBLE: Final = 0.1
 
 The errors add in quadrature, so such rounding increases the total sigma by less than 0.5 %.
 """
+_MILLISECOND_NS: Final = 1e6
+_STEPS_PER_PERIOD: Final = 20
+"""Fewest rounding steps in a sample period that is searched for. In nanoseconds, this allows up to 50 MS/s."""
+_FEWEST_PHASES: Final = 3
+"""Number of different timestamps below which some sample rate would always fit."""
 _SPREADSHEET_DIGITS: Final = 15
 _UNIX_TIME_S: Final = (1e9, 4e9)
 """The range of plausible Unix times in seconds, from the year 2001 to 2096."""
@@ -84,6 +89,7 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
     steps_ns = dict.fromkeys(listed, step_ns)
     for name, receiver_stamps in by_receiver.items():
         receiver_step_ns = _step(receiver_stamps)[0] * unit_ns
+        receiver_step_ns = _sample_period_ns(receiver_stamps, unit_ns, receiver_step_ns) or receiver_step_ns
         # A longer step is the transmission schedule, as seen by a receiver that serves as the time origin.
         if step_ns < receiver_step_ns < crossing_ns:
             steps_ns[name] = receiver_step_ns
@@ -213,6 +219,31 @@ def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
             ),
         )
     return step, ""
+
+
+def _sample_period_ns(stamps: Sequence[Exact], unit_ns: float, step_ns: float) -> float | None:
+    """Return the period of the sample clock whose ticks the timestamps are, if they were converted and rounded again.
+
+    Such a period is seldom a multiple of the last digit: at 2.4 MS/s it is 416.67 ns. But sample rates are whole
+    kilohertz, so the ticks repeat every millisecond, and all rates can be tried.
+
+    Args:
+        step_ns: the step to which the converted timestamps are rounded.
+    """
+    phases_ns = {float(stamp - stamps[0]) * unit_ns % _MILLISECOND_NS for stamp in stamps if stamp} - {0.0}
+    if len(phases_ns) < _FEWEST_PHASES:
+        return None
+    tolerance_ns = max(step_ns, 1.0)
+    periods_ns = _MILLISECOND_NS / np.arange(1, _MILLISECOND_NS // (_STEPS_PER_PERIOD * tolerance_ns))
+    for phase_ns in phases_ns:
+        periods_ns = periods_ns[np.abs(phase_ns - np.rint(phase_ns / periods_ns) * periods_ns) <= tolerance_ns]
+        if not periods_ns.size:
+            return None
+    # Phases that differ only by rounding, as from a transmitter at rest, are one piece of evidence.
+    period_ns = float(periods_ns[0])
+    ticks = len({round(phase_ns / period_ns) for phase_ns in phases_ns} - {0, round(_MILLISECOND_NS / period_ns)})
+    rates_tried = _MILLISECOND_NS / period_ns
+    return period_ns if rates_tried * (2 * tolerance_ns / period_ns) ** ticks < _BY_CHANCE else None
 
 
 def _is_no_chance(ratio: float, count: int) -> bool:

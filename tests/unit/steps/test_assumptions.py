@@ -364,6 +364,14 @@ COVERS = {
     "a reference is as high as the receivers": ("has no height", lambda: calibrated("46.20717,6.12029")),
     # Rounded quantities.
     "timestamps": (VARIANCE, lambda: survey(written=lambda ns: round(ns / 1000) * 1000, transmissions=9)),
+    "timestamps from a sample counter": (
+        VARIANCE,
+        lambda: survey(written=lambda ns: round(round(ns * 0.001024) / 0.001024), transmissions=9),
+    ),
+    "positions in single precision": (
+        "position_rounded",
+        lambda: survey(lambda *site: "{:.8f},{:.8f},400".format(*np.float32(np.round(site, 2)).tolist())),
+    ),
     "positions as locators": (VARIANCE, lambda: survey(locator, "locator")),
     "positions in degrees": ("position_rounded", lambda: survey("{:.2f},{:.2f},400".format)),
     "positions in local metres": (

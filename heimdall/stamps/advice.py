@@ -38,9 +38,10 @@ def advice_on(contradiction: Contradiction, *, by_option: bool) -> str:
     size = f"{ratio:.1f} times too small" if ratio > 1 else f"{1 / ratio:.1f} times too large"
     typed = sigma.replace(" ", "").replace("µ", "u")
     remedy = f"give --time-sigma {typed}" if by_option else "correct the receivers' time_sigma_ns"
+    lead = "even without the steady error, " if contradiction.is_remainder else ""
     return (
-        f"the ellipses are {size}: in {count} transmissions with redundant receivers, the timestamps scatter by about "
-        f"{sigma}; {remedy}"
+        f"{lead}the ellipses are {size}: in {count} transmissions with redundant receivers, the timestamps scatter by "
+        f"about {sigma}; {remedy}"
     )
 
 

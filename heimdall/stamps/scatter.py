@@ -3,7 +3,7 @@
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final
 
@@ -59,12 +59,14 @@ class Contradiction:
         transmissions: the number of transmissions behind the estimate.
         time_sigma_ns: the clock sigma that would match, if the residuals are scatter.
         steady: what is steady in the residuals, if they are not scatter.
+        is_remainder: whether this is the scatter that is left without the receivers that have a steady error.
     """
 
     ratio: float
     transmissions: int
     time_sigma_ns: float = math.nan
     steady: SteadyError | None = None
+    is_remainder: bool = False
 
 
 class Scatter:
@@ -105,7 +107,7 @@ class Scatter:
                 scatter and faulty and not steady_error(self._sample, faulty)
             )
         found = [Contradiction(whole.ratio, whole.transmissions, steady=self._steady)] if self._steady else []
-        return [*found, scatter] if scatter and self._is_rest_scatter else found
+        return [*found, replace(scatter, is_remainder=bool(found))] if scatter and self._is_rest_scatter else found
 
     def _faulty(self) -> set[str]:
         """Return the receivers that are usually to blame. With too small a sigma, good ones are left out too."""

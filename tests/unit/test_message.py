@@ -110,15 +110,17 @@ def test_library_spells_out_no_flag():
                     text = re.sub(r"`heimdall [^`]*`", "", node.value)
                     spelt.update((name, flag) for flag in re.findall(r"--[a-z][a-z-]+", text))
     assert spelt == {
+        ("calibration/position.py", "--at"),
+        ("calibration/position.py", "--freq"),
         ("files/windows.py", "--window-ms"),
         ("files/windows.py", "--windows-per-s"),
+        ("stamps/advice.py", "--time-sigma"),
         ("steps/assumptions.py", "--start"),
         ("steps/assumptions.py", "--duration"),
         ("steps/cut.py", "--window-ms"),
         ("steps/read.py", "--arrivals"),
         ("steps/read.py", "--each-capture"),
         ("steps/read.py", "--job-id"),
-        ("steps/review.py", "--time-sigma"),
     }
 
 

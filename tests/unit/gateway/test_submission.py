@@ -1,7 +1,7 @@
 """Tests for the jobs that the gateway publishes in response to HTTP requests."""
 
 import json
-from unittest.mock import AsyncMock
+from unittest.mock import ANY, AsyncMock
 
 import httpx
 import pytest
@@ -10,7 +10,7 @@ from heimdall.amqp.replies import RawReply
 from heimdall.gateway.service import Gateway
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.workers import WorkerPages
-from heimdall.wire.job import PROBLEM_CONTENT_TYPE
+from heimdall.wire.job import CALLER_HEADER, PROBLEM_CONTENT_TYPE
 from tests.support.models import metadata, tone
 from tests.unit.gateway.test_pages import served
 
@@ -23,7 +23,7 @@ TRANSMITTER = {"band_hz": [-2000.0, 500.0], "height_m": 1e4, "height_sigma_m": 3
 @pytest.fixture
 def ask(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
     """Replace the call to the broker and worker with a mock."""
-    mock = AsyncMock(return_value=RawReply(body=b"{}", content_type="application/json"))
+    mock = AsyncMock(return_value=RawReply(body=b'{"capture_time": null}', content_type="application/json"))
     monkeypatch.setattr(Gateway, "_ask", mock)
     return mock
 
@@ -75,7 +75,7 @@ async def test_form_part_without_a_file_name_is_kept_as_binary(ask: AsyncMock) -
 async def test_trace_context_is_forwarded_to_the_job(ask: AsyncMock) -> None:
     """`traceparent` is forwarded and allowed by CORS. A `tracestate` that could overflow the AMQP frame is dropped."""
     await post(json=ARRIVALS, headers={"traceparent": TRACE, "tracestate": "a=" + "b" * 600})
-    assert ask.call_args.args[1].headers == {"traceparent": TRACE}
+    assert ask.call_args.args[1].headers == {"traceparent": TRACE, CALLER_HEADER: ANY}
     asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "POST"}
     async with served("https://a.example") as http:
         answer = await http.options("/predict", headers=asked | {"Access-Control-Request-Headers": "traceparent"})

@@ -1,7 +1,7 @@
 """Check a clock calibration: reject implausible fits, warn about suspicious ones, and name the likely cause."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 

@@ -139,6 +139,9 @@ class TrialFigures(BaseModel):
     failures: int = Field(0, description="Number of samples on which only the candidate failed, and by its own fault.")
     production_failures: int = Field(0, description="Number of samples that only the candidate located.")
     contradiction_rate: float | None = Field(None, description="Fraction of the fixes that contradict each other.")
+    beacon_contradiction_rate: float | None = Field(None, description="That fraction among the beacons' fixes.")
+    other_contradiction_rate: float | None = Field(None, description="That fraction among all other fixes.")
+    finding: str | None = Field(None, description="Why the tests on beacons have rejected the candidate, if they have.")
     implied_coverage95: float | None = Field(
         None, description="The candidate's coverage if production is calibrated, and all differences are added error."
     )

@@ -38,6 +38,13 @@ _FAR_LARGER: Final = 2.0
 COVERAGE: Final = 0.9
 _FEWER_HITS: Final = 0.1
 """If production's coverage on the same beacons is lower than `COVERAGE` plus this, a version may be so far below it."""
+_PROVEN_COVERAGE: Final = COVERAGE - _FEWER_HITS
+"""Coverage below which beacons excuse nothing. Being no worse than a bad production version proves no accuracy."""
+_MORE_ELSEWHERE, _CHANCE_CONTRADICTIONS = 2.0, 0.05
+"""Beacons are typical of the traffic unless its share of contradictions exceeds this multiple of theirs, plus this.
+
+Contradictions in a twentieth of the area can be missed by 20 beacons, however well they are spread.
+"""
 _UNLIKELY: Final = 0.001
 """With few beacon fixes, a coverage fails only if the limit would give so few hits with less than this probability."""
 CONTRADICTIONS: Final = 0.02
@@ -97,18 +104,15 @@ def check(evidence: Evidence) -> list[Point]:
     trial = (evidence.comparison and evidence.comparison.trial) or TrialFigures()
     beacons = [_beacon_error(trial), _beacon_coverage(trial)]
     agreement = list(_agreement(evidence.comparison))
-    # Beacons speak only for where they are.
-    is_proven = trial.beacon_places >= PLACES and all(point.state == "pass" for point in beacons)
+    lacking = _lacking_proof(trial)
+    is_proven = lacking is None and all(point.state == "pass" for point in beacons)
     if is_proven and (evidence.expects_change or _is_more_accurate(trial)):
         agreement = [
             _excused(point, "skipped", "ignored, because the beacons show that this version is accurate")
             for point in agreement
         ]
     elif evidence.expects_change:
-        remark = (
-            f"this version is expected to differ from production, so a verdict needs {BEACON_FIXES} beacon fixes from "
-            f"{PLACES} places, and there are {trial.beacon_fixes:,} from {trial.beacon_places:,}"
-        )
+        remark = f"this version is expected to differ from production, so {lacking or 'it must pass on the beacons'}"
         agreement = [_excused(point, "unknown", remark) for point in agreement]
     elif is_proven:
         agreement = [point._replace(state="skipped") if point.state == "unknown" else point for point in agreement]
@@ -129,6 +133,24 @@ def verdict_of(points: list[Point]) -> Verdict:
     """Return the verdict on a version. One failed point decides, however much other evidence is lacking."""
     states = {point.state for point in points}
     return "fail" if "fail" in states else "too little evidence" if "unknown" in states else "pass"
+
+
+def _lacking_proof(trial: TrialFigures) -> str | None:
+    """Say why the beacons cannot vouch for the version where it differs from production, or return None if they can."""
+    if trial.beacons is None or trial.beacon_fixes < BEACON_FIXES or trial.beacon_places < PLACES:
+        return (
+            f"a verdict needs {BEACON_FIXES} beacon fixes from {PLACES} places, and there are {trial.beacon_fixes:,} "
+            f"from {trial.beacon_places:,}"
+        )
+    if trial.beacons.coverage95 < _PROVEN_COVERAGE:
+        return f"its ellipses must contain {_percent(_PROVEN_COVERAGE)} of the beacons, whatever production's do"
+    at_beacons, elsewhere = trial.beacon_contradiction_rate or 0.0, trial.other_contradiction_rate or 0.0
+    if elsewhere > _MORE_ELSEWHERE * at_beacons + _CHANCE_CONTRADICTIONS:
+        return (
+            f"beacons are needed where it differs: {_percent(at_beacons)} of their fixes contradict production's, but "
+            f"{_percent(elsewhere)} of the others"
+        )
+    return None
 
 
 def _excused(point: Point, state: State, remark: str) -> Point:
@@ -197,6 +219,8 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
         if is_too_narrow
         else f"; the limit is {WIDER:g}"
     )
+    if width < _OTHER_CLASS and not is_too_narrow:
+        remark = "; only beacons can confirm ellipses that narrow"
     findings = {
         "contradictions": (rate > CONTRADICTIONS, contradictions),
         "distance": (median > MEDIAN_SIGMAS or offset > MEAN_OFFSET_SIGMAS, distance),
@@ -221,6 +245,8 @@ def _is_more_accurate(trial: TrialFigures) -> bool:
 
 
 def _beacon_error(trial: TrialFigures) -> Point:
+    if trial.finding:  # It would be rolled back for this as a canary.
+        return Point("beacon error", "fail", trial.finding)
     if trial.beacons is None or trial.production_beacons is None:
         return Point("beacon error", "skipped", "no beacons")
     count, ours, theirs = trial.beacon_fixes, trial.beacons.error_p50_m, trial.production_beacons.error_p50_m

@@ -175,6 +175,9 @@ class Trial:
             failures=self.failures,
             production_failures=self.production_failures,
             contradiction_rate=contradictions / compared if compared else None,
+            beacon_contradiction_rate=_contradiction_rate(kept for kept in self.kept if kept.truth is not None),
+            other_contradiction_rate=_contradiction_rate(kept for kept in self.kept if kept.truth is None),
+            finding=self.finding,
             implied_coverage95=fmean(each.implied_coverage95 for each in differences) if differences else None,
             beacon_fixes=len(accuracies),
             beacon_places=self._beacon_places(self.beacons),
@@ -219,6 +222,11 @@ def _spread(samples: Sequence[Kept]) -> list[Kept]:
         seen[kept.place] += 1
         ranked.append((seen[kept.place], kept))
     return [kept for _, kept in sorted(ranked, key=lambda entry: entry[0])[:KEPT_SAMPLES]]
+
+
+def _contradiction_rate(samples: Iterable[Kept]) -> float | None:
+    contradicts = [kept.difference.contradicts for kept in samples if kept.difference]
+    return fmean(contradicts) if contradicts else None
 
 
 def _accuracy(scores: Sequence[Sequence[float]]) -> BeaconFigures | None:

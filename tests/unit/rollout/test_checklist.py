@@ -142,6 +142,43 @@ def test_one_beacon_does_not_excuse_a_version_that_has_learnt_it_by_heart(beacon
     assert not trial.is_favoured_by(trial.beacons)
 
 
+def scattered(rng, truths_m, ours_m, sigma_m, beacons, bias_m=0.0):
+    """Return a trial in which production errs by 100 m beside its bias, and the first `beacons` truths are known."""
+    sigmas_m = np.ones((len(truths_m), 1))
+    theirs = estimates(truths_m + bias_m + rng.normal(0, 100, truths_m.shape), 100 * sigmas_m)
+    truths = estimates(truths_m, sigmas_m)[:beacons] + [None] * (len(truths_m) - beacons)
+    samples = zip(theirs, estimates(ours_m, sigma_m * sigmas_m), truths, strict=True)
+    return trial_of([observation(*sample) for sample in samples])
+
+
+@pytest.mark.parametrize(("sigma_m", "verdict"), [(15, "fail"), (100, "pass")])
+def test_correcting_a_bad_production_version_does_not_excuse_small_ellipses(sigma_m, verdict):
+    """Production's ellipses contain hardly any beacon, so being no worse says nothing."""
+    rng = np.random.default_rng(0)
+    truths_m = rng.uniform(-1500, 1500, (300, 2))
+    ours_m = truths_m + rng.normal(0, 100, truths_m.shape)
+    assert decided(scattered(rng, truths_m, ours_m, sigma_m, beacons=300, bias_m=400))[0] == verdict
+
+
+def test_beacons_in_the_east_do_not_excuse_contradictions_in_the_west():
+    """The version is twice as accurate in the east, and swaps north and south in the west."""
+    rng = np.random.default_rng(0)
+    truths_m = np.vstack([rng.uniform((0, -1500), 1500, (200, 2)), rng.uniform(-1500, 1500, (300, 2))])
+    ours_m = np.where(truths_m[:, :1] < 0, truths_m * (1, -1), truths_m) + rng.normal(0, 50, truths_m.shape)
+    trial = scattered(rng, truths_m, ours_m, 55, beacons=200)
+    assert decided(trial)[0] == "fail"
+    assert decided(trial, expects_change=True)[0] == "too little evidence"
+    assert "beacons are needed where it differs" in str(points_of(trial, expects_change=True))
+
+
+def test_a_version_that_its_record_rejects_does_not_pass():
+    """One busy beacon sets the median and the coverage, but the tests by place see the other beacons."""
+    rng = np.random.default_rng(0)
+    truths_m = np.vstack([np.zeros((300, 2)), rng.uniform(-1500, 1500, (22, 2))])
+    verdict, points = decided(scattered(rng, truths_m, rng.normal(0, 10, truths_m.shape), 100, beacons=322))
+    assert (verdict, "beacon error" in points) == ("fail", True)
+
+
 def test_the_record_is_bounded_and_keeps_rare_places_and_all_times():
     """Here the time of a sample is its production's latitude."""
     busy, rare = observations(Area(1, lasting=1.0), "equal", 0, 1), observations(RETRAINED, "equal", 1, 20)

@@ -42,8 +42,11 @@ _MEDIAN_EFFICIENCY: Final = 2 / math.pi
 _MAD_EFFICIENCY: Final = 0.37
 """A median, and a median absolute deviation, are as precise as a mean and a standard deviation of this share of the
 Gaussian values."""
-_SAME_PLACES: Final = 0.8
-"""Share of a block's places that must be in `_MIN_PAST_BLOCKS` past blocks for a comparison place by place."""
+_SAME_PLACES: Final = 0.5
+"""Share of a block's places that must be in `_MIN_PAST_BLOCKS` past blocks for a comparison place by place.
+
+Fading scatters a fixed transmitter's fixes, so some of them always fall on places that are new.
+"""
 _STANDS_OUT: Final = 5.0
 _STANDS_OUT_LEVEL: Final = 0.999
 """At the same places, a change must exceed the others' scatter five times, or by Student's t if they are few."""
@@ -64,11 +67,13 @@ class Figure(NamedTuple):
         sign: 1 if only a rise is a fault, -1 if only a fall is, and 0 if both are.
         has_outliers: whether to use medians instead of means.
         lasting: the fall and the rise that count for any traffic if they last, in smallest changes that matter.
+        largest_echo: the most by which another receiver's fault can change it, in the same unit.
     """
 
     sign: int
     has_outliers: bool = False
     lasting: tuple[float, float] = (math.inf, math.inf)
+    largest_echo: float = math.inf
 
 
 class Where(NamedTuple):
@@ -76,6 +81,13 @@ class Where(NamedTuple):
 
     place: Hashable
     region: Hashable
+
+
+class _Reading(NamedTuple):
+    where: Where
+    value: float
+    least: float
+    in_place: float
 
 
 class _Block(NamedTuple):
@@ -105,16 +117,20 @@ class History:
     figure: Figure
     departure: float | None = None
     least: float = 0.0
-    _readings: list[tuple[Where, float, float]] = field(default_factory=list)
+    _readings: list[_Reading] = field(default_factory=list)
     _recent: deque[_Block] = field(default_factory=lambda: deque(maxlen=LASTING_BLOCKS))
     _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
     _past: _Block | None = None
     _familiar: set[Hashable] = field(default_factory=set)
     _extended_at: float = 0.0
 
-    def add(self, where: Where, value: float, least: float) -> None:
-        """Add a reading, with the smallest change of it that would matter."""
-        self._readings.append((where, value, least))
+    def add(self, where: Where, value: float, least: float, in_place: float | None = None) -> None:
+        """Add a reading, with the smallest change of it that would matter.
+
+        Args:
+            in_place: a form of the value that depends on the place but not on the fix, which a fault may shift.
+        """
+        self._readings.append(_Reading(where, value, least, value if in_place is None else in_place))
 
     @property
     def is_complete(self) -> bool:
@@ -124,10 +140,10 @@ class History:
     def close_block(self) -> None:
         """Turn the new readings into a block."""
         readings, self._readings = self._readings, []
-        self.least = median(least for _, _, least in readings)
-        places = self._averages((where.place, value) for where, value, _ in readings)
-        regions = self._averages((where.region, value) for where, value, _ in readings)
-        self._recent.append(_Block(places, regions, self._average([value for _, value, _ in readings])))
+        self.least = median(each.least for each in readings)
+        places = self._averages((each.where.place, each.in_place) for each in readings)
+        regions = self._averages((each.where.region, each.value) for each in readings)
+        self._recent.append(_Block(places, regions, self._average([each.value for each in readings])))
 
     def in_place(self) -> float | None:
         """Return the last block's change at the same places, or None if the transmitters have moved."""
@@ -225,8 +241,14 @@ def judge_block(histories: Iterable[History], now: float) -> None:
     for index, history in enumerate(complete):
         if index not in found:
             history.remember_block(now)
-        elif abs(found[index]) >= _ECHO * largest:
+        elif abs(found[index]) >= _echo(history, largest):
             history.begin_fault(found[index])
+
+
+def _echo(history: History, largest: float) -> float:
+    """Return the change that the largest fault may cause at a healthy receiver."""
+    most = history.figure.largest_echo
+    return _ECHO * largest if math.isinf(most) else min(_ECHO * largest, most * history.least)
 
 
 def _departure(comparisons: Sequence[_Comparison], figure: Figure) -> float | None:

@@ -44,7 +44,7 @@ class Reading(NamedTuple):
     Attributes:
         position_m: the receiver's position, in Cartesian coordinates.
         position_deg: the same position, as latitude and longitude.
-        power_db: its level, in dBm if all receivers state their full scale.
+        power_db: its level above the mean of all receivers' levels.
         is_dead: whether its samples are constant.
         is_excluded: whether the fix was made without it. It is None if too few receivers detect for that to happen.
         level_db: its level above what the other receivers' levels and its distance from the fix suggest.
@@ -139,17 +139,17 @@ def _detections(samples: NDArray[np.complex64]) -> list[bool | None]:
 def _levels_db(
     samples: NDArray[np.complex64], distances_m: NDArray[np.float64], is_alive: NDArray[np.bool_]
 ) -> tuple[list[float | None], list[float | None]]:
-    """Return each receiver's level, and its height above a line through all levels over the log of the distance."""
+    """Return each receiver's level above the mean, and above a line through all levels over the log of the distance."""
     powers = np.square(np.abs(samples)).mean(axis=1, dtype=np.float64)
     is_usable = is_alive & (powers > 0) & np.isfinite(powers)
     count = int(is_usable.sum())
     if count <= 1:
         return [None] * len(samples), [None] * len(samples)
     powers_db, decades = 10 * np.log10(powers[is_usable]), np.log10(distances_m[is_usable])
-    levels_db, decades = powers_db - powers_db.mean(), decades - decades.mean()
+    powers_db, decades = powers_db - powers_db.mean(), decades - decades.mean()
     spread = decades @ decades
-    slope = decades @ levels_db / spread if count >= _RECEIVERS_FOR_SLOPE and spread > 0 else _DB_PER_DECADE
-    return _by_channel(powers_db, is_usable), _by_channel(levels_db - slope * decades, is_usable)
+    slope = decades @ powers_db / spread if count >= _RECEIVERS_FOR_SLOPE and spread > 0 else _DB_PER_DECADE
+    return _by_channel(powers_db, is_usable), _by_channel(powers_db - slope * decades, is_usable)
 
 
 def _by_channel(values: NDArray[np.float64], is_usable: NDArray[np.bool_]) -> list[float | None]:

@@ -45,13 +45,13 @@ _FIGURES: Final = {
     "absent": Figure(sign=-1),
     "deaf": Figure(sign=-1),
     "excluded": Figure(sign=1),
-    "level": Figure(sign=0, lasting=(2.4, 3.6)),
+    "level": Figure(sign=0, lasting=(2.4, 3.6), largest_echo=2.4),
     "timing": Figure(sign=0, has_outliers=True, lasting=(10.0, 10.0)),
 }
 """The figure behind each kind of fault. The kind `dead` needs no past.
 
 On real walks, a healthy receiver's level stays about 10 dB low for minutes, and 13 dB high while the transmitter is
-near. So the limits for any traffic are 12 and 18 dB.
+near. So the limits for any traffic are 12 and 18 dB. A loss beyond that is no mere echo of another receiver's fault.
 Multipath does not delay a signal by ten sigmas for so long. The shares have no such limit, because a transmitter that
 moves out of a receiver's range changes them completely.
 """
@@ -78,12 +78,15 @@ class _Receiver:
     recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
     faults: dict[str, str] = field(default_factory=dict)
 
-    def note(self, kind: str, value: float | None, least: float, *, where: Where, is_judged: bool = True) -> None:
+    def note(
+        self, kind: str, value: float | None, least: float, where: Where | None, in_place: float | None = None
+    ) -> None:
+        """Record a reading. It is judged only if `where` is given."""
         if value is None:
             return
         self.recent[kind].append(value)
-        if is_judged:
-            self.histories[kind].add(where, value, least)
+        if where is not None:
+            self.histories[kind].add(where, value, least, in_place)
 
     def average(self, kind: str) -> float | None:
         values = self.recent[kind]
@@ -248,8 +251,8 @@ def _where(scene: Scene) -> Where:
 def _note(receiver: _Receiver, reading: Reading, scene: Scene) -> None:
     receiver.recent["dead"].append(reading.is_dead)
     # Constant samples explain all other figures, which must not be reported as faults of their own.
-    note = partial(receiver.note, where=_where(scene), is_judged=not reading.is_dead)
+    note = partial(receiver.note, where=None if reading.is_dead else _where(scene))
     note("deaf", reading.detects, _SHARE)
     note("excluded", reading.is_excluded, _SHARE)
-    note("level", reading.level_db, _LEVEL_DB)
+    note("level", reading.level_db, _LEVEL_DB, in_place=reading.power_db)
     note("timing", reading.residual_ns, scene.sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS)

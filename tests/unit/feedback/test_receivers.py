@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from scipy.special import softmax
 from structlog.testing import capture_logs
 
 from heimdall.geo.wgs84 import enu_to_wgs84
@@ -122,6 +123,34 @@ def test_a_fault_stays_named_until_it_is_repaired():
         desk.now += PAST_INTERVAL_S
     desk.watch([scene("abcd", rng) for _ in range(BLOCK_JOBS)])
     assert desk.faults() == {}
+
+
+def faded(seed, count, losses_db):
+    """Yield scenes of six fixed transmitters under 2 dB of fading. The fix is a centroid, which a loss shifts."""
+    layout, rng = np.random.default_rng(seed), np.random.default_rng([seed, len(losses_db)])
+    sites_m = np.pad(np.mgrid[-1000:1001:500, -1000:1001:500].reshape(2, -1).T, ((0, 0), (0, 1)))
+    distances_m = np.linalg.norm(sites_m[:, :2] - layout.uniform(-800, 800, (6, 1, 2)), axis=2)
+    usual_db = layout.normal(0, 6, distances_m.shape) - 35 * np.log10(np.hypot(distances_m, 100))
+    for powers_db in rng.choice(usual_db, count) + rng.normal(0, 2, (count, len(sites_m))):
+        powers_db[list(losses_db)] -= list(losses_db.values())
+        fix_m = softmax(powers_db / 4) @ sites_m
+        levels_db = powers_db + 35 * np.log10(np.hypot(np.linalg.norm(sites_m - fix_m, axis=1), 120))
+        rows = zip(sites_m.tolist(), levels_db - levels_db.mean(), powers_db - powers_db.mean(), strict=True)
+        readings = [
+            Reading(f"rx{index}", tuple(site_m), False, None, False, level_db, None, power_db)
+            for index, (site_m, level_db, power_db) in enumerate(rows)
+        ]
+        yield Scene(tuple(fix_m), 120.0, (7, *(fix_m // 128).astype(int).tolist()), True, readings)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_losses_at_fixed_transmitters_are_named_despite_fading_and_a_standing_fault(seed):
+    """Neither the fixes nor the levels repeat exactly, and a large fault must not hide a later, smaller one."""
+    desk = Desk()
+    assert desk.watch(faded(seed, 7 * BLOCK_JOBS, {})) == set()
+    assert desk.watch(faded(seed, 2 * BLOCK_JOBS, {12: 10})) == {("rx12", "level")}
+    assert desk.watch(faded(seed, 2 * BLOCK_JOBS, {12: 10, 7: 30})) == {("rx7", "level")}
+    assert desk.watch(faded(seed, 2 * BLOCK_JOBS, {12: 10, 7: 30, 16: 15})) == {("rx16", "level")}
 
 
 @pytest.mark.slow

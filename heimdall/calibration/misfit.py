@@ -174,15 +174,14 @@ def _disagree(sources: Mapping[str, Sequence[Reference]]) -> bool:
 def _changes_ns(sources: Mapping[str, Sequence[Reference]]) -> Iterator[tuple[bool, float]]:
     """Yield whether each reference has a neighbour in time from another source, and how far it is off their line."""
     ordered = sorted(((each, name) for name, own in sources.items() for each in own), key=lambda pair: pair[0].time_ns)
-    for triple in zip(ordered, ordered[1:], ordered[2:], strict=False):
-        (before, middle, after), names = zip(*triple, strict=True)
+    for (before, earlier), (middle, own), (after, later) in zip(ordered, ordered[1:], ordered[2:], strict=False):
         share = (middle.time_ns - before.time_ns) / max(after.time_ns - before.time_ns, 1)
         deviations_ns = [
             middle.sent_ns[receiver] - (1 - share) * before.sent_ns[receiver] - share * after.sent_ns[receiver]
             for receiver in middle.sent_ns.keys() & before.sent_ns.keys() & after.sent_ns.keys()
         ]
         if len(deviations_ns) > 1:
-            yield len(set(names)) > 1, max(deviations_ns) - min(deviations_ns)
+            yield not earlier == own == later, max(deviations_ns) - min(deviations_ns)
 
 
 def _uneven(fitted: Mapping[str, FittedClock]) -> list[str]:

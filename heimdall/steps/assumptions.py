@@ -88,8 +88,12 @@ def _roundings(fix: Fix, assumed: Assumptions) -> Iterator[tuple[str, str]]:
     (east_m2, _), (_, north_m2) = fix["covariance_m2"]
     sigma_m, is_inconsistent = math.sqrt(east_m2 + north_m2) / dop, "inconsistent" in fix["flags"]
     heard = [arrival["id"] for arrival in fix.get("arrivals") or () if arrival["heard"]]
+    left_out = {receiver["id"] for receiver in fix["receivers_ignored"]}.intersection(heard)
     for rounded in assumed.rounded:
-        if warning := rounded.warning(heard, sigma_m, is_inconsistent=is_inconsistent):
+        # If other receivers are to blame for the inconsistency, the rest still test the rounding.
+        is_explained = bool(left_out) and left_out.isdisjoint(rounded.sigmas_m)
+        used = [name for name in heard if not (is_explained and name in left_out)]
+        if warning := rounded.warning(used, sigma_m, is_inconsistent=is_inconsistent and not is_explained):
             yield rounded.code, warning
 
 

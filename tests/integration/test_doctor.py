@@ -136,7 +136,7 @@ def test_archive_folder_is_checked_without_being_created(examine: Callable[..., 
 def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagnosis]) -> None:
     """The doctor reports Redis keys that the worker needs but has no permission to access.
 
-    The keys that hold beacon accuracy scores are needed only if HEIMDALL_TRUTH_USERS is set.
+    Without the keys that hold trials and beacons' scores, jobs are still answered. That is a fault only with beacons.
     """
     with shipped_redis() as store, redis_client.Redis.from_url(store.url) as admin:
         url = with_login(store.url, "worker")
@@ -144,7 +144,8 @@ def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagn
         patterns = [f"~heimdall:{kind}:*" for kind in ("result", "cache", "probe", "publisher")]
         admin.execute_command("ACL", "SETUSER", "worker", "resetkeys", *patterns)
         diagnosis = examine("--only", "redis", REDIS_URL=url)
-        assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: the gateway's model pages"])
+        notes = ["Redis: the gateway's model pages", "Redis: trials of new versions"]
+        assert (diagnosis.code, list(diagnosis.of("note"))) == (0, notes)
         examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").one_fault("Redis: scores of beacons")
 
 

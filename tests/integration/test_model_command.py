@@ -344,7 +344,7 @@ def test_init_prints_the_draft_contract_to_stdout(run: Run) -> None:
     """Standard output is pure JSON and can be redirected; messages go to standard error."""
     ran = run("init", DEMO)
     assert ran.exit_code == 0
-    rare = {"max_batch", "measurement", "timing", "checks", "transmitter", "details"}
+    rare = {"frequency_range_hz", "max_batch", "measurement", "timing", "checks", "transmitter", "details"}
     assert set(json.loads(ran.stdout)) == set(ModelContract.model_fields) - rare
     assert "The model already contains a contract" in ran.stderr
 

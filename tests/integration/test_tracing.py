@@ -121,6 +121,7 @@ def attributes(span: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
+@pytest.mark.expects_log("Transient error", "Failed to export span")
 async def test_unreachable_collector_does_not_affect_the_worker(own_station: Station) -> None:
     """Jobs are located, and the worker exits in time, without a collector."""
     worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=f"http://{NOBODY}", OTEL_EXPORTER_OTLP_TIMEOUT="1")

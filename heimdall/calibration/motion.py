@@ -13,11 +13,10 @@ import numpy as np
 
 from heimdall.calibration.references import Reference
 from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, Ranges, fit_jointly, local_axes
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import point_m
 from heimdall.wire.geo import Receiver
-from heimdall.wire.time import NANOSECONDS
 
 _FEWEST_REFERENCES, _MOST_REFERENCES, _MOST_RECEIVERS = 8, 80, 16
 """Fewer references could fit by chance. More references or receivers would only take time."""
@@ -50,14 +49,14 @@ def excursion_m(references: Sequence[Reference], receivers: Sequence[Receiver], 
     sites_m = (np.array([point_m(sites[name].coordinates) for name in names]) - origin_m) @ axes
     place_m = np.array([0.0, 0.0, place.altitude_m if place.is_3d else np.median(sites_m[:, 2])])
     late_ns = np.array([[each.sent_ns.get(name, np.nan) for name in names] for each in chosen])
-    ranges_m = np.linalg.norm(sites_m - place_m, axis=1) + np.nan_to_num(late_ns) / NANOSECONDS * SPEED_IN_AIR_M_S
+    ranges_m = np.linalg.norm(sites_m - place_m, axis=1) + np.nan_to_num(late_ns) * METRES_PER_NS
     places_m = np.tile(place_m, (len(chosen), 1))
     still = Ranges(sites_m, ranges_m, np.isfinite(late_ns) * 1.0, places_m, np.full(3, _PINNED_M))
 
     times = np.array([each.time_ns - chosen[0].time_ns for each in chosen], np.float64)
     offsets = np.tile(np.eye(len(names)), (len(chosen), 1, 1))
     drifts = offsets * ((times - times.mean()) / (np.ptp(times) or 1.0))[:, np.newaxis, np.newaxis]
-    harmful_m = HARMFUL_SIGMAS * sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S
+    harmful_m = HARMFUL_SIGMAS * sigma_ns * METRES_PER_NS
     network_m, spare = float(np.linalg.norm(np.ptp(sites_m, axis=0))), float(np.median(still.degrees))
     found_m = _excursion_m(still, np.concatenate([offsets, drifts], axis=2), (harmful_m, network_m), spare)
     if found_m is None and spare > 1:

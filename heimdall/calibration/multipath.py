@@ -13,9 +13,8 @@ import numpy as np
 from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats
 from heimdall.dsp.arrival.searching.echoes import echo_variances
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.paths import METRES_PER_NS, earth_centred_m
 from heimdall.geo.sites import coordinates_of
-from heimdall.wire.time import NANOSECONDS
 
 _CENTRING_ROUNDS: Final = 10
 """Number of iterations used to subtract the spectral slope that all receivers see in a transmission.
@@ -40,7 +39,7 @@ def lasting_variances_ns2(
         sigma_ns: the expected multipath error. Positions are merged if the signal travels between them in about this
             time.
     """
-    cell_m = sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S
+    cell_m = sigma_ns * METRES_PER_NS
     placed = [(reference, place) for reference in references if (place := reference.place)]
     places_m = earth_centred_m(*coordinates_of(place for _, place in placed))
     by_cell: dict[Hashable, list[Reference]] = {}

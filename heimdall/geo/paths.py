@@ -44,6 +44,8 @@ measures the resulting errors.
 """
 SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
 """The speed of radio waves in air at sea level."""
+METRES_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
+"""The same speed, for converting a time of arrival into a range."""
 
 SEMI_MAJOR_AXIS_M: Final = 6_378_137.0
 """The equatorial radius of the WGS84 ellipsoid (EPSG:7030)."""

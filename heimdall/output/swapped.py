@@ -5,12 +5,11 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, path_length_m
+from heimdall.geo.paths import METRES_PER_NS, path_length_m
 from heimdall.geo.receiver_geometry import directions
 from heimdall.geo.wgs84 import degree_lengths_m
 from heimdall.output.places import Position, surface
 from heimdall.wire.result import Fix
-from heimdall.wire.time import NANOSECONDS
 
 _POLE_DEG: Final = 90.0
 _ADVICE: Final = "check whether the latitudes and longitudes are swapped (GeoJSON and SigMF put longitude first)"
@@ -48,7 +47,7 @@ def _agree_when_swapped(fix: Fix) -> bool:
     if len(arrivals) < _FEWEST_ARRIVALS:
         return False
     positions = np.array([(arrival.geolocation.latitude, arrival.geolocation.longitude) for arrival in arrivals])
-    ranges_m = np.array([arrival.delay_ns for arrival in arrivals]) / NANOSECONDS * SPEED_IN_AIR_M_S
+    ranges_m = np.array([arrival.delay_ns for arrival in arrivals]) * METRES_PER_NS
     start = (fix.position.latitude, fix.position.longitude)
     return _FAR_BETTER * _misfit_m(positions[:, ::-1], ranges_m, start[::-1]) < _misfit_m(positions, ranges_m, start)
 

@@ -9,14 +9,13 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.sites import separations_m, well_placed
 from heimdall.pooling.confirmation import usable
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
 from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival, Arrivals
-from heimdall.wire.time import NANOSECONDS
 
 PACKETS: Final = 8
 """Number of packets that are pooled. The variance that they can average out has then fallen by 7/8."""
@@ -181,7 +180,7 @@ class _Source:
             old = self._places.get(arrival.id)
             if old is not None and old.coordinates != arrival.geolocation.coordinates:
                 (apart_m,) = separations_m((Receiver(id=arrival.id, geolocation=old), arrival))
-                if apart_m > sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S:
+                if apart_m > sigma_ns * METRES_PER_NS:
                     self._forget_receiver(arrival.id)
             self._places[arrival.id] = _shared(arrival.geolocation)
 

@@ -8,14 +8,13 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Final
 
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.receivers.listed import frame_of
 from heimdall.receivers.rounding import Rounded
 from heimdall.support.pickles import reads_older_pickles
 from heimdall.wire.geo import Point, Receiver
-from heimdall.wire.time import NANOSECONDS
 
 SpanS = tuple[float, float]
 """A start and an end, in seconds from the beginning of a recording."""
@@ -114,4 +113,4 @@ def overridden_m(pairs: Iterable[tuple[Receiver, Point]]) -> dict[str, float]:
 def clock_sigma_m(receivers: Iterable[Receiver], default_ns: float | None = None) -> float:
     """Return the receivers' typical clock sigma as a distance. It stands in for a range's sigma if there is no fix."""
     sigmas_ns = [receiver.time_sigma_ns or default_ns or 0.0 for receiver in receivers]
-    return median(sigmas_ns or [0.0]) / NANOSECONDS * SPEED_IN_AIR_M_S
+    return median(sigmas_ns or [0.0]) * METRES_PER_NS

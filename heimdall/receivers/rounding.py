@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.geo.local_frame import is_local
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.geo.wgs84 import degree_lengths_m
@@ -92,7 +92,7 @@ def rounded_starts(starts_ns: Mapping[Receiver, int]) -> tuple[Rounded, ...]:
         for receiver, start_ns in starts_ns.items()
         if (step_ns := next((step_ns for step_ns in _START_STEPS_NS if not start_ns % step_ns), 0))
     }
-    step_m = min(steps_ns.values(), default=0) / NANOSECONDS * SPEED_IN_AIR_M_S
+    step_m = min(steps_ns.values(), default=0) * METRES_PER_NS
     return _harmful("start_rounded", [(receiver, step_m) for receiver in steps_ns])
 
 
@@ -100,7 +100,7 @@ def _harmful(code: str, steps_m: Iterable[tuple[Receiver, float]]) -> tuple[Roun
     sigmas_m = {
         receiver.id: step_m / STEPS_PER_SIGMA
         for receiver, step_m in steps_m
-        if step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or 0.0) / NANOSECONDS * SPEED_IN_AIR_M_S
+        if step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or 0.0) * METRES_PER_NS
     }
     return (Rounded(code, sigmas_m),) if sigmas_m else ()
 

@@ -13,14 +13,11 @@ from typing import Any, Final, NamedTuple, Self
 import numpy as np
 
 from heimdall.geo.joint_fit import Floats
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.sites import longest_baseline_ns, point_m
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrival, Arrivals
-from heimdall.wire.time import NANOSECONDS
 
-METRES_PER_NS: Final = SPEED_IN_AIR_M_S / NANOSECONDS
 _NORMAL_95: Final = 1.645
 _LOST_BY_CAP: Final = 0.1
 """Bias correction for χ² values that have been capped at their 95 % quantile.

@@ -14,9 +14,10 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 
 from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, JointFit, Ranges, fit_jointly, local_axes
+from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.sites import point_m
 from heimdall.model.propagation import PRIOR_RADII
-from heimdall.stamps.residuals import METRES_PER_NS, Residuals, sigma_ns, sigma_ratio
+from heimdall.stamps.residuals import Residuals, sigma_ns, sigma_ratio
 from heimdall.wire.job import Arrivals
 
 Cause = Literal["clock", "position", "height", "delays", "positions"]

@@ -47,6 +47,7 @@ def test_quick_chaos_run_loses_no_jobs(tmp_path: Path) -> None:
     last = done.stdout.strip().splitlines()[-1]
     assert last == f"chaos: scenarios={len(QUICK)} confirmed={confirmed} lost=0 unexpected=0 differing=0 left=0"
     assert confirmed > 1000
+    assert [row["size"] for row in report["scenarios"][:2]] == ["2 kills; workers: 1", "3 of 6 points"]
 
 
 @pytest.mark.timeout(900)

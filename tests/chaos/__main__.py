@@ -41,10 +41,11 @@ def _break(numbers: Sequence[int], scale: Scale, out: Path, command: str, kept: 
     rows = [row for row in kept if row.number in numbers]
     missing = [number for number in numbers if number not in {row.number for row in rows}]
     with site() as shared:
+        setting = shared.setting()
         for row in run_all(shared, missing, scale):
             rows = sorted([*rows, row], key=lambda row: row.number)
             _show(row)
-            write(out, rows, command, scale)
+            write(out, rows, command, scale, setting)
     if failed := [str(row.number) for row in rows if not row.clean]:  # The summary does not show broken bounds.
         print(f"failed scenarios: {', '.join(failed)}")
     print(summary(rows))
@@ -53,7 +54,9 @@ def _break(numbers: Sequence[int], scale: Scale, out: Path, command: str, kept: 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help=f"about a minute: scenarios {', '.join(map(str, QUICK))}")
+    parser.add_argument(
+        "--quick", action="store_true", help=f"smaller faults; by default only scenarios {', '.join(map(str, QUICK))}"
+    )
     parser.add_argument(
         "--scenarios", type=_numbers, help="numbers with commas, or all; default: all, or six with --quick"
     )
@@ -84,6 +87,8 @@ def _show(row: Row) -> None:
         f"differing={row.differing} left={row.left} re-inferred={row.re_inferred} in {row.took_s:.0f} s",
         flush=True,
     )
+    if row.size:
+        print(f"        size: {row.size}", flush=True)
     for check in row.checks:
         print(f"        {'  ' if check.holds else '! '}{check.what}: {check.measured} ({check.bound})", flush=True)
     for note in (*row.notes, row.failure):

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from docs.markers import release, replaced
-from tests.chaos.report import read_row, summary
+from tests.chaos.report import Row, read_row, summary
 from tests.chaos.scenarios import SCENARIOS
 
 PAGE: Final = Path("docs/reliability.md")
@@ -34,17 +34,21 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
     if failed := [str(row.number) for row in rows if not row.clean]:
         remark += f"**Failed: {', '.join(failed)}.**\n\n"
+    rates = " or ".join(dict.fromkeys(f"{report['scale']['rate']:g}" for report in reports))
     introduction = (
-        f"Measured with {release()}; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
+        f"Measured with Heimdall {release()}, {reports[-1]['setting']}.\n"
+        f"The scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total. "
+        f"The usual load was {rates} jobs a second."
     )
     commands = "\n".join(f"$ {report['command']}" for report in reports)
-    return f"{introduction}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table()}"
+    return f"{introduction}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table(rows)}"
 
 
-def scenario_table() -> str:
-    """Format every scenario's fault and expected behaviour as a Markdown table."""
-    rows = [f"| {number} | {scenario.name} | {scenario.expected} |\n" for number, scenario in SCENARIOS.items()]
-    return "| | fault | what must hold |\n|--:|---|---|\n" + "".join(rows)
+def scenario_table(rows: Sequence[Row]) -> str:
+    """Format every scenario's fault as a Markdown table, with the size that it had in `rows`."""
+    ran = {row.number: f"{row.size}|{row.confirmed:,}" for row in rows}
+    lines = [f"|{number}|{scenario.name}|{ran.get(number, 'not run|')}|\n" for number, scenario in SCENARIOS.items()]
+    return "||fault|size in this run|confirmed jobs|\n|--:|---|---|--:|\n" + "".join(lines)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -33,6 +33,7 @@ class Row:
     Attributes:
         recovery_s: longest time from the end of a fault to the next reply, or None if no reply followed.
         failure: the error that kept the scenario from being evaluated, or an empty string.
+        size: how large the faults and the load were in this run, or an empty string if they are always the same.
     """
 
     number: int
@@ -50,6 +51,7 @@ class Row:
     checks: tuple[Check, ...]
     notes: tuple[str, ...] = ()
     failure: str = ""
+    size: str = ""
 
     @property
     def clean(self) -> bool:
@@ -60,10 +62,10 @@ class Row:
 
 def row(number: int, name: str, expected: str, world: World, took_s: float, failure: str = "") -> Row:
     """Build the report row for a scenario, even if it was aborted before evaluation."""
-    verdict = world.verdict
+    verdict, size = world.verdict, "; ".join(world.sizes)
     if verdict is None:
-        checks, notes = tuple(world.checks), tuple(world.notes)
-        return Row(number, name, expected, 0, 0, 0, 0, 0, 0, 0, None, took_s, checks, notes, failure or "not settled")
+        checks, notes, failure = tuple(world.checks), tuple(world.notes), failure or "not settled"
+        return Row(number, name, expected, 0, 0, 0, 0, 0, 0, 0, None, took_s, checks, notes, failure, size)
     kinds = {"lost": verdict.lost, "unexpected": verdict.unexpected, "differing": verdict.differing}
     examples = [f"{kind}: {', '.join(jobs[:SHOWN])}" for kind, jobs in kinds.items() if jobs]
     return Row(
@@ -80,6 +82,7 @@ def row(number: int, name: str, expected: str, world: World, took_s: float, fail
         checks=tuple(world.checks),
         notes=(*world.notes, *examples),
         failure=failure,
+        size=size,
     )
 
 
@@ -90,10 +93,10 @@ def summary(rows: Sequence[Row]) -> str:
     return f"chaos: scenarios={len(rows)} {sums}"
 
 
-def document(rows: Sequence[Row], command: str, scale: Scale) -> dict[str, Any]:
-    """Return the report as a JSON-serialisable dict."""
+def document(rows: Sequence[Row], command: str, scale: Scale, setting: str) -> dict[str, Any]:
+    """Return the report as a JSON-serialisable dict. `setting` names the servers and the machine."""
     scenarios = [{**asdict(row), "clean": row.clean} for row in rows]
-    about = {"command": command, "commit": _commit(), "scale": asdict(scale)}
+    about = {"command": command, "commit": _commit(), "scale": asdict(scale), "setting": setting}
     return {**about, "summary": summary(rows), "scenarios": scenarios}
 
 
@@ -135,7 +138,7 @@ def table(rows: Sequence[Row]) -> str:
     """Format the report as two Markdown tables: job counts, and scenario-specific checks."""
     counts = ("confirmed", "lost", "unexpected", "differing", "inferred again", "left", "recovery, s", "bounds")
     bounds = [line for result in rows for line in _bounds(result)]
-    first = _markdown(("", "scenario", *counts), [_counts(result) for result in rows])
+    first = _markdown(("", "scenario", "size", *counts), [_counts(result) for result in rows])
     return f"{first}\n{_markdown(('', 'check', 'measured', 'bound'), bounds)}"
 
 
@@ -144,7 +147,7 @@ def _counts(result: Row) -> Sequence[object]:
     recovery = "-" if result.recovery_s is None else f"{result.recovery_s:.1f}"
     broken = result.failure or ("" if all(check.holds for check in result.checks) else "broken")
     counts = (f"{result.confirmed:,}", result.lost, result.unexpected, result.differing, again, result.left)
-    return result.number, result.name, *counts, recovery, f"**{broken}**" if broken else "held"
+    return result.number, result.name, result.size, *counts, recovery, f"**{broken}**" if broken else "held"
 
 
 def _bounds(result: Row) -> Iterator[Sequence[object]]:
@@ -164,10 +167,10 @@ def _markdown(head: Sequence[str], lines: Sequence[Sequence[object]]) -> str:
     return "".join(f"| {' | '.join(map(_cell, line))} |\n" for line in [head, ["---"] * len(head), *lines])
 
 
-def write(directory: Path, rows: Sequence[Row], command: str, scale: Scale) -> None:
+def write(directory: Path, rows: Sequence[Row], command: str, scale: Scale, setting: str) -> None:
     """Write `report.json` and `report.md`."""
     directory.mkdir(parents=True, exist_ok=True)
-    report = document(rows, command, scale)
+    report = document(rows, command, scale, setting)
     (directory / "report.json").write_text(json.dumps(report, indent=1, ensure_ascii=False) + "\n")
     text = f"`{command}`\n\n{table(rows)}\n`{report['summary']}`\n"
     (directory / "report.md").write_text(text)

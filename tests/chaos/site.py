@@ -1,5 +1,6 @@
 """The servers, model registry and job bodies that all chaos scenarios share."""
 
+import asyncio
 import base64
 import json
 import logging
@@ -10,6 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import redis
+
+from bench.setting import broker_version, machine
 from tests.chaos.jobs import LONGITUDE_DEG, Bodies
 from tests.support.models import expected_position, metadata, tone, write_model
 from tests.support.own_servers import given_by_url
@@ -37,6 +41,12 @@ class Site:
     registry: Path
     bodies: Path
     directory: Path
+
+    def setting(self) -> str:
+        """Name the servers' versions and the machine."""
+        with redis.Redis.from_url(self.store.url) as client:
+            store = client.info("server")["redis_version"]
+        return f"RabbitMQ {asyncio.run(broker_version(self.broker.url))} and Redis {store}, on {machine()}"
 
 
 @contextmanager

@@ -49,7 +49,10 @@ class Scale:
     soak_minutes: float = 30.0
 
     def pick(self, quick: Any, full: Any) -> Any:
-        """Return the argument `quick` if this is a `--quick` run, and the argument `full` otherwise."""
+        """Return the argument `quick` if this is a `--quick` run, and the argument `full` otherwise.
+
+        This is for pauses and background load. Choose the size of a fault with `World.size`, which reports it.
+        """
         return quick if self.quick else full
 
 
@@ -72,6 +75,7 @@ class World:
         expected: the expected error code of each job that should fail.
         excluded: jobs that the scenario accounts for itself.
         checks: results of the scenario's own checks.
+        sizes: how large the scenario's faults and load were, as phrases for the report.
         foreign: number of inferred items expected in addition to one per job, or None if unknown.
         dead: dead letters of the load generator's jobs.
         foreign_dead: dead letters of the hostile publisher's jobs.
@@ -96,6 +100,7 @@ class World:
     checks: list[Check] = field(default_factory=list)
     disturbances: list[tuple[float, float]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    sizes: list[str] = field(default_factory=list)
     fleets: list[Fleet] = field(default_factory=list)
     journals: list[Path] = field(default_factory=list)
     rng: random.Random = field(default_factory=lambda: random.Random(20))
@@ -113,6 +118,17 @@ class World:
     def tracking_uri(self) -> str:
         """URI of this chaos scenario's private MLflow model registry."""
         return f"sqlite:///{self.directory}/mlflow.db"
+
+    def size(self, phrase: str, quick: Any, full: Any) -> Any:
+        """Return `quick` or `full` as `Scale.pick` does, and report it in the `{}` of `phrase`."""
+        chosen = self.scale.pick(quick, full)
+        self.report_size(phrase.format(chosen))
+        return chosen
+
+    def report_size(self, phrase: str) -> None:
+        """Add a phrase to the scenario's size in the report, unless it is already there."""
+        if phrase not in self.sizes:
+            self.sizes.append(phrase)
 
     def inferred(self) -> int:
         """Return the number of job items that have been run through the model so far."""
@@ -158,6 +174,8 @@ class World:
         directory = self.directory / name
         arguments = {"url": self.amqp_url, "directory": directory, "bodies": self.site.bodies, "prefix": name}
         arguments |= {"rate": rate or self.scale.rate, **options}
+        if rate and rate != self.scale.rate:
+            self.report_size(f"{rate:,.0f} jobs/s")
         argv = [sys.executable, "-m", "tests.chaos.load", *_words(arguments)]
         process = OwnedProcess(name, argv, os.environ, self.directory / f"{name}.log")
         self.journals.append(directory)

@@ -35,7 +35,7 @@ class Scenario:
     """A fault to inject, and the behaviour expected in response.
 
     Attributes:
-        name: description of the fault.
+        name: description of the fault. It states no size that depends on the `Scale`: the run reports those.
         expected: what must hold in addition to the delivery guarantees that every scenario checks.
         run: function that injects the fault, waits for all jobs and makes the scenario's own checks.
     """
@@ -55,7 +55,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         crashes.kills_at_random,
     ),
     2: Scenario(
-        "A worker is killed at each point from delivery to acknowledgement",
+        "A worker is killed between delivery and acknowledgement",
         "Inferences and replies match the table of crash points",
         crashes.kills_at_each_point,
     ),
@@ -82,7 +82,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         network_faults.bad_network,
     ),
     9: Scenario(
-        "The connection is cut at each byte of a publish and an acknowledgement",
+        "The connection is cut within a publish or an acknowledgement",
         "Workers consume again",
         network_faults.cut_at_every_byte,
     ),
@@ -93,7 +93,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         broker_faults.deleted_queue,
     ),
     12: Scenario(
-        "Redis is stopped, frozen, full, slow or emptied",
+        "Redis fails in several ways",
         "Consumption pauses, and no job gets another's result",
         store_faults.redis_away,
     ),
@@ -130,7 +130,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         broker_faults.full_queue,
     ),
     21: Scenario(
-        "Mixed jobs run at 70 % load for a long time (soak test)",
+        "Mixed jobs run at 70 % load (soak test)",
         "Memory, task count and latency stay level",
         soak.soak,
     ),
@@ -138,7 +138,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         "Jobs demand all memory while connections break", "Memory stays within its budget", hostile.everything_at_once
     ),
     23: Scenario(
-        "Small jobs arrive among jobs that take minutes",
+        "Small jobs arrive among very large ones",
         "The small jobs' wait is bounded",
         hostile.neighbours_of_large_jobs,
     ),
@@ -156,7 +156,9 @@ SCENARIOS: Final[dict[int, Scenario]] = {
     27: Scenario(
         "Redis is configured to evict keys", "Workers refuse to use it, and log the cause", failover.evicting_store
     ),
-    28: Scenario("Redis is slow at 500 jobs/s", "Jobs take longer, but none fails", failover.slow_store_at_full_load),
+    28: Scenario(
+        "Redis is slow under heavy load", "Jobs take longer, but none fails", failover.slow_store_at_full_load
+    ),
     29: Scenario("The broker's consumer_timeout expires", "No job reaches the delivery limit", limits.consumer_timeout),
     30: Scenario(
         "The worker loses its permission to publish", "No job reaches the delivery limit", limits.may_not_publish
@@ -177,7 +179,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         versions.kept_disk_full,
     ),
     36: Scenario(
-        "100,000 jobs arrive that all differ", "Memory and the number of metric series stay level", hostile.no_two_alike
+        "Jobs arrive that all differ", "Memory and the number of metric series stay level", hostile.no_two_alike
     ),
     37: Scenario(
         "A model hangs or demands 100 GB during validation", "It is rejected in bounded time", versions.deadly_proofs
@@ -192,9 +194,7 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         "Other publishers are served, and servers stay within their limits",
         siege.siege,
     ),
-    42: Scenario(
-        "A model artifact is 3 GB in size", "It is rejected, and memory does not grow", versions.huge_artifact
-    ),
+    42: Scenario("A model artifact is huge", "It is rejected, and memory does not grow", versions.huge_artifact),
     43: Scenario(
         "Workers of two releases share a queue",
         "Both return the same bytes for a stored outcome",

@@ -29,7 +29,7 @@ def frozen_broker(world: World) -> None:
             began = time.monotonic()
             if not world.scale.quick:
                 world.within("it notices a silent broker", lambda: not worker.ready(), NOTICED_S)
-            world.calm(max(0.0, world.scale.pick(4.0, 60.0) - (time.monotonic() - began)))
+            world.calm(max(0.0, world.size("{:g} s", 4.0, 60.0) - (time.monotonic() - began)))
         world.within("it takes jobs again", worker.ready, CONSUMING_S)
     world.settle()
     check_no_dead_task(world, worker)
@@ -40,7 +40,7 @@ def restarted_broker(world: World) -> None:
     world.replies_lost = world.events_lost = True  # Replies and events are transient, so a restart loses queued ones.
     (worker,) = world.fleet(1)
     broker = world.site.broker
-    shutdowns = [broker.stop] * world.scale.pick(1, 5) + [broker.kill] * world.scale.pick(1, 3)
+    shutdowns = [broker.stop] * world.size("restarts: {}", 1, 5) + [broker.kill] * world.size("kills: {}", 1, 3)
     with world.load():
         world.answers(50)
         for end in shutdowns:
@@ -60,7 +60,7 @@ def _restart(world: World, worker: Worker, end: Callable[[], None]) -> None:
 
 def closed_connections(world: World) -> None:
     """Make the broker close all connections repeatedly (scenario 7)."""
-    rounds = world.scale.pick(8, 200)  # Enough for one leak per connection to exceed the slack.
+    rounds = world.size("{} times", 8, 200)  # Enough for one leak per connection to exceed the slack.
     tasks = world.directory / "tasks"
     (worker,) = world.fleet(1, env={injection.TASKS: str(tasks)})
     descriptors = []
@@ -100,7 +100,7 @@ def memory_alarm(world: World) -> None:
         with world.disturbance():
             broker.ctl("set_vm_memory_high_watermark", "absolute", "1MB")
             try:
-                world.silence(world.scale.pick(10.0, 60.0))
+                world.silence(world.size("{:g} s", 10.0, 60.0))
             finally:
                 broker.ctl("set_vm_memory_high_watermark", "0.4")
         world.within("it takes jobs again", worker.ready, CONSUMING_S + 20.0)

@@ -21,9 +21,11 @@ def clock_jumps(world: World) -> None:
     """Set the worker's wall clock an hour ahead, an hour behind and a day ahead (scenario 16)."""
     offset = world.directory / "offset"
     (worker,) = world.fleet(1, env={injection.CLOCK: str(offset)})
+    jumps_s = JUMPS_S[:2] if world.scale.quick else JUMPS_S
+    world.report_size(f"to {', '.join(f'{jump:+,}' for jump in jumps_s)} s")
     with world.load():
         world.answers(50)
-        for jump in JUMPS_S[:2] if world.scale.quick else JUMPS_S:
+        for jump in jumps_s:
             with world.disturbance():
                 offset.write_text(str(jump))
                 world.calm(_NOTICED_S)

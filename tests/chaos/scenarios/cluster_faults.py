@@ -30,7 +30,7 @@ class _Kill(NamedTuple):
 def killed_leader(world: World) -> None:
     """Kill the leader of a three-node quorum queue (scenario 18)."""
     world.replies_lost = True  # Replies are rejected while the reply queue has no leader.
-    count = world.scale.pick(1, 10)
+    count = world.size("kills: {}", 1, 10)
     with cluster.running() as brokers, through(*(member.url for member in brokers.members)) as (_, url):
         world.amqp_url = url
         (worker,) = world.fleet(1)

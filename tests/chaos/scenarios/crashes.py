@@ -22,8 +22,8 @@ The message crashes the worker twice as part of a batch, and twice more when it 
 
 def kills_at_random(world: World) -> None:
     """Kill randomly chosen workers with SIGKILL (scenario 1)."""
-    kills = 1 if world.broken else world.scale.pick(2, 20)
-    workers = world.fleet(world.scale.pick(1, 3))
+    kills = 1 if world.broken else world.size("{} kills", 2, 20)
+    workers = world.fleet(world.size("workers: {}", 1, 3))
     back = []
     with world.load():
         world.answers(50)
@@ -66,11 +66,13 @@ ROWS: Final[dict[Point, tuple[int, int]]] = {
 def kills_at_each_point(world: World) -> None:
     """Kill a worker at each stage between receiving and acknowledging a job (scenario 2)."""
     points: Sequence[Point] = world.scale.pick((Point.INFERRED, Point.STORED, Point.CONFIRMED), tuple(Point))
+    world.report_size(f"{len(points)} of {len(Point)} points")
     armed = world.directory / "armed"
     (worker,) = world.fleet(1, env={injection.ARMED: str(armed)})
     for point in points:
         _lone_job(world, worker, point, armed)
         if not world.scale.quick:
+            world.report_size("also under load")
             _under_load(world, worker, point, armed, world.scale.jobs // len(points))
     verdict = world.settle()
     _check_inferred_again(world, verdict, PREFETCH * len(worker.codes))
@@ -110,7 +112,7 @@ def rolling_replacement(world: World) -> None:
     codes, back = [], []
     with world.load():
         world.answers(50)
-        for turn in range(world.scale.pick(2, 10)):
+        for turn in range(world.size("{} replacements", 2, 10)):
             world.jittered(1.0)
             worker = workers[turn % 2]
             with world.disturbance():
@@ -130,7 +132,7 @@ def frozen_worker(world: World) -> None:
     with world.load():
         world.answers(50)
         with world.disturbance(), frozen(victim):
-            world.calm(world.scale.pick(45.0, 90.0) - 15.0)
+            world.calm(world.size("{:g} s", 45.0, 90.0) - 15.0)
             before = other.metric("heimdall_jobs_total")
             world.calm(15.0)
             more = other.metric("heimdall_jobs_total") - before

@@ -95,7 +95,7 @@ def slow_store_at_full_load(world: World) -> None:
             before = _mean_store_s(worker)
             with world.disturbance():
                 proxy.delay_s = _SLOW_S
-                world.answers(world.scale.pick(500, 10_000), 120.0)
+                world.answers(world.size("slow for {:,} jobs", 500, 10_000), 120.0)
                 slow = _mean_store_s(worker)
                 world.check("it lives", worker.page("/health/live")[0] == 200, "", "200")
                 proxy.restore()

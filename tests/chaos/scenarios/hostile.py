@@ -38,14 +38,14 @@ _FLAT_MIB: Final = 32
 
 def everything_at_once(world: World) -> None:
     """Send the most memory-hungry jobs while broker connections are repeatedly closed (scenario 22)."""
-    jobs = world.scale.pick(80, 160)
+    jobs = world.size("{} large jobs", 80, 160)
     (worker,) = world.fleet(1, env=_SMALL)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
         world.answers(50)
         base = _limit_memory(worker, _BUDGET * 3 // 2 + _MAPPED)
         with rogue(world, "overlap", jobs=jobs) as publishing:
             wait_for(lambda: not publishing.running, _DONE_S)
-            for _ in range(world.scale.pick(3, 10)):
+            for _ in range(world.size("{} breaks", 3, 10)):
                 world.calm(world.scale.pick(2.0, 5.0))
                 world.site.broker.ctl("close_all_connections", "closed by the fault suite")
             _until_ended(world, jobs)
@@ -61,7 +61,7 @@ def everything_at_once(world: World) -> None:
 
 def neighbours_of_large_jobs(world: World) -> None:
     """Send small jobs while the worker is busy with several minutes' worth of large jobs (scenario 23)."""
-    jobs = world.scale.pick(80, 120)
+    jobs = world.size("{} large jobs", 80, 120)
     (worker,) = world.fleet(1, env=_SMALL)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
         world.answers(50)
@@ -78,7 +78,7 @@ def neighbours_of_large_jobs(world: World) -> None:
 
 def fills_the_store(world: World) -> None:
     """Send small jobs whose very large results add up to twice Redis's memory limit (scenario 24)."""
-    limit, jobs = world.scale.pick(48, 512) * MIB, world.scale.pick(100, 1500)
+    limit, jobs = world.size("Redis of {} MiB", 48, 512) * MIB, world.size("{:,} such jobs", 100, 1500)
     with redis_server({"maxmemory": str(limit)}) as server:
         world.redis_url = server.url
         (worker,) = world.fleet(1, env={"HEIMDALL_CACHE_ENABLED": "true", "HEIMDALL_MAX_OVERLAP": "100"})
@@ -102,6 +102,7 @@ def fills_the_store(world: World) -> None:
 def no_two_alike(world: World) -> None:
     """Check that a worker accumulates no state when jobs differ in length, session id and receiver (scenario 36)."""
     first, more = world.scale.pick(300, 10_000), world.scale.pick(600, 90_000)
+    world.report_size(f"{first + more:,} such jobs")
     (worker,) = world.fleet(1)
     with world.load(rate=20.0, jobs=world.scale.pick(200, 1000)):
         world.answers(50)

@@ -32,7 +32,7 @@ def consumer_timeout(world: World) -> None:
                 world.check(
                     "the broker takes the jobs back", closed is not None, closed or "never", "yes: it took effect"
                 )
-                world.calm(world.scale.pick(2.0, 30.0))
+                world.calm(world.size("held {:g} s beyond the timeout", 2.0, 30.0))
                 proxy.restore()
             world.within("it takes jobs again", worker.ready, _READY_S)
             world.answers(50)
@@ -57,7 +57,7 @@ def may_not_publish(world: World) -> None:
             broker.ctl("close_all_connections", "closed by the fault suite")
             refused = wait_for(lambda: any(worker.events("broker.unavailable")), _READY_S)
             world.check("it says that it may not publish", refused is not None, refused or "never", "yes")
-            world.silence(world.scale.pick(5.0, 60.0))
+            world.silence(world.size("{:g} s", 5.0, 60.0))
             broker.ctl("set_permissions", _USER, ".*", ".*", ".*")
         world.within("it takes jobs again", worker.ready, _READY_S)
         world.answers(50)
@@ -68,7 +68,7 @@ def may_not_publish(world: World) -> None:
 
 def small_frames(world: World) -> None:
     """Send jobs whose dead-letter headers exceed 8 KiB, the minimum frame size of RabbitMQ 4 (scenario 31)."""
-    jobs = world.scale.pick(50, 1000)
+    jobs = world.size("{:,} such jobs", 50, 1000)
     with rabbitmq(config={"frame_max": str(_FRAME_MAX)}) as broker:
         world.amqp_url = broker.url
         (worker,) = world.fleet(1)

@@ -23,7 +23,7 @@ def bad_network(world: World) -> None:
             world.answers(50)
             with world.disturbance():
                 proxy.black_hole = True
-                world.silence(world.scale.pick(15.0, 45.0))
+                world.silence(world.size("drops for {:g} s", 15.0, 45.0))
                 proxy.restore()
             world.within("it takes jobs again after packets were dropped", worker.ready, 20.0)
             world.answers(50)
@@ -34,7 +34,7 @@ def bad_network(world: World) -> None:
             world.within("it takes jobs again after resets", worker.ready, 20.0)
             world.answers(50)
             proxy.bytes_per_s = MBIT_BYTES_PER_S
-            world.calm(world.scale.pick(5.0, 20.0))
+            world.calm(world.size("slow for {:g} s", 5.0, 20.0))
             world.answers(10)
             proxy.restore()
         world.settle()
@@ -58,5 +58,6 @@ def cut_at_every_byte(world: World) -> None:
                     world.calm(0.3)
                     wait_for(worker.ready, _TAKEN_S)
         world.settle()
+    world.report_size(f"{cuts_made} cuts")
     world.check("cuts made", cuts_made == len(cuts), cuts_made, len(cuts))
     check_no_dead_task(world, worker)

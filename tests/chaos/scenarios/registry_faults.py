@@ -44,7 +44,7 @@ def registry_down(world: World) -> None:
             world.within(
                 "a start without it lives", lambda: waiting.page("/health/live")[0] == 200, _STARTED_S, _STARTED_S
             )
-            world.calm(world.scale.pick(2.0, 10.0))
+            world.calm(world.size("down for {:g} s after the last start", 2.0, 10.0))
             world.check("and takes no jobs", not waiting.ready(), waiting.page("/health/ready")[1], "not ready")
         world.within("it serves when the registry is back", waiting.ready, _CONVERGED_S, _CONVERGED_S)
         answer = broker_side.command(world.amqp_url, "reload", timeout=60.0)

@@ -15,7 +15,7 @@ def nobody_listens(world: World) -> None:
     (worker,) = world.fleet(1)
     with world.load(no_reply_queue=SHARE):
         world.answers(20)
-        gone = world.scale.pick(50, 500)
+        gone = world.size("{} jobs of a client that left", 50, 500)
         _requester_leaves(world, worker, gone)
     confirmed = journal.confirmed(*world.journals)
     missing = sum(int(job.rpartition("-")[2]) % 100 < 100 * SHARE for job in journal.confirmed(world.journals[0]))

@@ -24,11 +24,12 @@ _SAMPLE_S: Final = 1.0
 
 def siege(world: World) -> None:
     """Run a hostile publisher with the `client` credentials against two default workers (scenario 41)."""
-    limit, seconds = world.scale.pick(32, 512) * MIB, world.scale.pick(40, 600)
+    limit, seconds = world.size("Redis of {} MiB", 32, 512) * MIB, world.size("{} s", 40, 600)
     innocent, hostile = world.scale.pick((5.0, 15.0), (10.0, 40.0))  # Jobs per second. Valid jobs fit their quota.
     servers = world.exits.enter_context(secured_servers(world.directory, {"maxmemory": str(limit)}))
     workers = _fleet(world, servers)
     jobs = int(seconds * hostile)
+    world.report_size(f"{jobs:,} hostile jobs")
     used, waiting, resident = [], [], []
     with world.load(rate=innocent, jobs=1):
         world.answers(20)

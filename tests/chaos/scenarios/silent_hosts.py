@@ -51,6 +51,7 @@ def host_of_a_redis_cluster_loses_power(world: World) -> None:
 def _rounds(world: World, victims: Sequence[int], *, power_cut: bool, cluster: bool) -> None:
     if obstacle := hosts.obstacle():
         world.notes.append(f"skipped: {obstacle}")
+        world.report_size("skipped")
         world.verdict = judge(Evidence(frozenset(), frozenset()))
         return
     with deployed(world.directory, world.tracking_uri, cluster=cluster) as deployment:
@@ -80,7 +81,7 @@ def _round(world: World, deployment: Deployment, victim: Host, *, power_cut: boo
             done = deployment.command(witness, "operator", *words)
             said = f"exit code {done.returncode} {done.stderr.strip()}".strip()
             world.check(f"without host {victim.number}: {' '.join(words)}", done.returncode == 0, said, "exit code 0")
-        world.calm(max(0.0, began + world.scale.pick(40.0, 120.0) - time.monotonic()))
+        world.calm(max(0.0, began + world.size("silent for {:g} s", 40.0, 120.0) - time.monotonic()))
         victim.plug_in()
         if power_cut:
             victim.power_on()

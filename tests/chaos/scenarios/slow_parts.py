@@ -113,7 +113,10 @@ def overload(world: World) -> None:
         set_job_s(job_s)
         began = time.monotonic()
         burst = await asyncio.gather(*(callers.call(client, 60.0) for _ in range(round(3 / job_s))))
-        capacity, seconds = len(burst) / (time.monotonic() - began), 2 * timeout_s + world.scale.pick(10.0, 30.0)
+        capacity, seconds = (
+            len(burst) / (time.monotonic() - began),
+            2 * timeout_s + world.size("{:g} s measured per load", 10.0, 30.0),
+        )
         began = time.monotonic()
         during = await callers.offer(client, load * capacity, seconds, timeout_s)
         after = await callers.offer(client, 2, timeout_s + 10.0, timeout_s)
@@ -198,7 +201,7 @@ def _one_of_three(
         usual_s = _p95(await (await callers.offer(client, 12, 10, samples=samples)), since=time.monotonic() - 8)
         slow_down()
         since = time.monotonic() + _NOTICE_S
-        calls = await callers.offer(client, 12, _NOTICE_S + world.scale.pick(30.0, 120.0), samples=samples)
+        calls = await callers.offer(client, 12, _NOTICE_S + world.size("{:g} s measured", 30.0, 120.0), samples=samples)
         slow_s, limit_s = _p95(await calls, since), 2 * usual_s + 0.1
         world.check("P95 from 10 s after the fault, s", slow_s <= limit_s, slow_s, f"≤ {limit_s:.3f}")
         restore()

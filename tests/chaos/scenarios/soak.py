@@ -64,6 +64,7 @@ def soak(world: World) -> None:
     room = {"HEIMDALL_CLAIM_SOURCES": claims.as_uri(), "HEIMDALL_MEMORY_BUDGET_BYTES": str(2048 * MIB)}
     (worker,) = world.fleet(1, env={injection.TASKS: str(tasks), **room})
     minutes = world.scale.soak_minutes
+    world.report_size(f"{minutes:g} minutes")
     rounds = max(1, round(minutes / _ROUND_MINUTES))
     capacity = _capacity(world, claims, world.scale.pick(5.0, 20.0))
     counted: list[int] = []

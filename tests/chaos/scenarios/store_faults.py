@@ -22,7 +22,7 @@ _READY_S: Final = 20.0
 
 def redis_away(world: World) -> None:
     """Make Redis fail in several ways, one after another (scenario 12)."""
-    seconds = world.scale.pick(2.0, 12.0)
+    seconds = world.size("{:g} s each", 2.0, 12.0)
     with shipped_redis() as server, through(with_login(server.url, "worker")) as (proxy, url):
         world.redis_url, world.store_emptied = server.url, True
         settings = {"HEIMDALL_REDIS_TIMEOUT_S": "1", "HEIMDALL_CACHE_ENABLED": "true", "HEIMDALL_REDIS_URL": url}
@@ -54,7 +54,9 @@ def _faults(server: RedisServer, proxy: Proxy, world: World) -> list[tuple[str, 
         ("slow", _slow(proxy)),
         ("restarted empty", _emptied(server, world)),
     ]
-    return [faults[1], faults[4]] if world.scale.quick else faults
+    chosen = [faults[1], faults[4]] if world.scale.quick else faults
+    world.report_size(", ".join(name for name, _ in chosen))
+    return chosen
 
 
 @contextmanager

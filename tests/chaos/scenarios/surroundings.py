@@ -19,7 +19,7 @@ def ended_while_starting(world: World) -> None:
     codes = []
     with world.load():
         world.answers(50)
-        for _turn in range(world.scale.pick(3, 20)):
+        for _turn in range(world.size("{} starts", 3, 20)):
             codes.append(starting.end(_READY_S))
             starting.process.start()
             caught = wait_for(lambda: _catches_sigterm(starting.process.pid), _READY_S, 0.005)
@@ -41,7 +41,7 @@ def silent_collector(world: World) -> None:
         (worker,) = world.fleet(1, env={"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint, "HEIMDALL_GRACE_S": "8"})
         with world.load():
             world.answers(50)
-            world.calm(world.scale.pick(3.0, 30.0))
+            world.calm(world.size("{:g} s", 3.0, 30.0))
         world.check("traces are on", any(worker.events("tracing.enabled")), "", "yes: else nothing was tried")
         worker.watched = False
         worker.process.terminate()

@@ -110,11 +110,15 @@ def deadly_proofs(world: World) -> None:
 
 
 def huge_artifact(world: World) -> None:
-    """Promote a model file that has a correct digest but exceeds the ONNX size limit (scenario 42)."""
+    """Promote a model file that has a correct digest but is padded with zeros (scenario 42).
+
+    Only the file of a full run exceeds the ONNX size limit.
+    """
     (worker,) = world.fleet(1)
     version = Registry(world.tracking_uri, "heimdall").register(write_model(world.directory / "huge.onnx"), alias=None)
     [artifact] = _artifacts(world, version)
     os.truncate(artifact, world.scale.pick(_HUGE_BYTES // 10, _HUGE_BYTES))
+    world.report_size(f"{artifact.stat().st_size / 1e6:,.0f} MB")
     client = MlflowClient(world.tracking_uri, registry_uri=world.tracking_uri)
     client.set_model_version_tag("heimdall", version, DIGEST_TAG, file_digest(artifact))
     with world.load():

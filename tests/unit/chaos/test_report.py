@@ -1,6 +1,7 @@
 """Tests of the fault suite's report: its summary line, JSON, Markdown table and documentation section."""
 
 import json
+import re
 from dataclasses import asdict
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,9 +11,11 @@ import pytest
 
 from docs.markers import release
 from tests.chaos import report
-from tests.chaos.publish import PAGE, scenario_table, section
+from tests.chaos.oracle import Evidence, judge
+from tests.chaos.publish import PAGE, section
 from tests.chaos.report import Row, finished, row, summary, table, write
-from tests.chaos.world import Check, Scale
+from tests.chaos.scenarios import SCENARIOS
+from tests.chaos.world import Check, Scale, World
 
 CHECK = Check("recovery", "3 s", "≤ 10 s", holds=True)
 ROW = Row(1, "kills", "few", 100, 0, 0, 0, 3, 2, 0, 1.5, 9.0, (CHECK,))
@@ -43,7 +46,7 @@ def test_any_violation_fails_the_scenario(fields: dict[str, Any]) -> None:
 
 def test_scenario_without_a_verdict_counts_as_failed() -> None:
     """A scenario that aborted before the oracle ran is never reported as clean."""
-    world: Any = SimpleNamespace(verdict=None, checks=[], notes=[])
+    world: Any = SimpleNamespace(verdict=None, checks=[], notes=[], sizes=[])
     assert not row(1, "kills", "few", world, 1.0).clean
 
 
@@ -56,7 +59,7 @@ def test_summary_line_totals_all_scenarios() -> None:
 def test_report_is_written_as_json_and_markdown(tmp_path: Path) -> None:
     """Both files list every scenario, and the Markdown table highlights exceeded bounds."""
     rows = [ROW, changed(number=2, checks=(Check("recovery", "30 s", "≤ 10 s", holds=False),))]
-    write(tmp_path, rows, "make chaos", Scale())
+    write(tmp_path, rows, "make chaos", Scale(), "a laptop")
     document = json.loads((tmp_path / "report.json").read_text())
     assert [found["clean"] for found in document["scenarios"]] == [True, False]
     assert document["commit"]
@@ -75,11 +78,11 @@ def test_resumed_run_reuses_only_passed_scenarios_of_the_same_commit(
     """
     monkeypatch.setattr(report, "_commit", lambda: "abc")
     assert finished(tmp_path, Scale()) == []
-    write(tmp_path, [ROW, changed(number=2, lost=1)], "make chaos", Scale())
+    write(tmp_path, [ROW, changed(number=2, lost=1)], "make chaos", Scale(), "a laptop")
     assert finished(tmp_path, Scale()) == [ROW]
     assert finished(tmp_path, Scale(jobs=1)) == []
     monkeypatch.setattr(report, "_commit", lambda: "abc-dirty")
-    write(tmp_path, [ROW], "make chaos", Scale())
+    write(tmp_path, [ROW], "make chaos", Scale(), "a laptop")
     assert finished(tmp_path, Scale()) == []
 
 
@@ -92,13 +95,15 @@ def test_routine_checks_are_listed_only_if_they_fail() -> None:
 
 def part(number: int, commit: str = "abc") -> dict[str, Any]:
     """Return the report of a single scenario that took one minute."""
-    return {"command": f"run {number}", "commit": commit, "scenarios": [asdict(changed(number=number, took_s=60.0))]}
+    about = {"command": f"run {number}", "commit": commit, "scale": asdict(Scale(rate=70.0)), "setting": "a laptop"}
+    return {**about, "scenarios": [asdict(changed(number=number, took_s=60.0))]}
 
 
 def test_docs_section_starts_with_release_duration_and_commands() -> None:
     """The generated section names the release, the total duration, the commands and their summary."""
     text = section([part(2), part(1)])
-    assert text.startswith(f"Measured with {release()}; the scenarios took 2 minutes in total:\n")
+    assert text.startswith(f"Measured with Heimdall {release()}, a laptop.\nThe scenarios took 2 minutes in total. ")
+    assert "The usual load was 70 jobs a second." in text
     assert "$ run 2\n$ run 1\nchaos: scenarios=2 confirmed=200 " in text
 
 
@@ -122,4 +127,21 @@ def test_failed_scenario_is_named_in_the_manual() -> None:
 
 def test_manual_lists_every_scenario() -> None:
     """The table in docs/reliability.md matches the scenarios in the code."""
-    assert scenario_table() in (Path(__file__).parents[3] / PAGE).read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / PAGE).read_text(encoding="utf-8")
+    listed = re.findall(r"^\|(\d+)\|([^|]+)\|", page, re.MULTILINE)
+    assert listed == [(str(number), scenario.name) for number, scenario in SCENARIOS.items()]
+
+
+@pytest.mark.parametrize(("scale", "size"), [(Scale(quick=True), "900 jobs"), (Scale(), "100,000 jobs")])
+def test_manual_gets_the_size_that_a_scenario_ran(scale: Scale, size: str, tmp_path: Path) -> None:
+    """The size that a scenario chose reaches the manual through the JSON report. Other scenarios are marked."""
+    unused: Any = None
+    world = World(unused, scale, tmp_path, unused, "", "")
+    for _ in range(2):
+        assert f"{world.size('{:,} jobs', 900, 100_000):,} jobs" == size
+    world.report_size("3 kills")
+    world.verdict = judge(Evidence(frozenset(), frozenset()))
+    write(tmp_path, [row(36, "varied", "level", world, 1.0)], "make chaos", scale, "a laptop")
+    text = section([json.loads((tmp_path / "report.json").read_text())])
+    assert f"|36|{SCENARIOS[36].name}|{size}; 3 kills|0|\n" in text
+    assert f"|37|{SCENARIOS[37].name}|not run||\n" in text

@@ -103,6 +103,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--scenes", type=int, default=SCENES, help="per point (default: %(default)s)")
     parser.add_argument("--out", type=Path, default=PICTURE, help="default: %(default)s")
     given = parser.parse_args(argv)
+    if given.scenes != SCENES and given.out == PICTURE:
+        parser.error(f"the manual says that {PICTURE} has {SCENES} scenes per point: name another file with --out")
     curves: dict[int, list[Medians]] = {clock_ns: [] for clock_ns in CLOCKS_NS}
     for clock_ns, curve in curves.items():
         for snr_db in SNRS_DB:

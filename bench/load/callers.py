@@ -16,7 +16,7 @@ from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES
 
 CALLERS: Final = 100
 BACKLOG: Final = 1500
-_BEHIND_BACKLOG: Final = 10
+_PER_BACKLOG: Final = 10
 _INTERVAL_S: Final = 0.2
 """Seconds between the calls behind a backlog: the five fixes a second that one source is meant to get."""
 _TIMEOUT_S: Final = 60.0
@@ -88,8 +88,16 @@ class Callers:
         return [call for burst in bursts[1:] for call in burst]
 
     async def _behind_backlog(self) -> list[Call]:
+        """Make as many calls as a burst has. One backlog is worked off too soon for that, so several are published."""
+        calls: list[Call] = []
+        while len(calls) < CALLERS:
+            calls += await self._behind_one_backlog(min(_PER_BACKLOG, CALLERS - len(calls)))
+        return calls
+
+    async def _behind_one_backlog(self, most: int) -> list[Call]:
+        """Publish a backlog, and make up to `most` calls until its last job is answered."""
         backlog = [replace(self._jobs.sigmf("normal"), reply_to=None) for _ in range(BACKLOG)]
-        urgent, last = [self._jobs.sigmf() for _ in range(_BEHIND_BACKLOG)], self._jobs.sigmf("normal")
+        urgent, last = [self._jobs.sigmf() for _ in range(most)], self._jobs.sigmf("normal")
         sender = self._client.sender()
         try:
             for job in backlog:
@@ -97,12 +105,16 @@ class Callers:
             await sender.drain()
         finally:
             await sender.close()
-        now = time.perf_counter()
-        calls = await asyncio.gather(
-            *(_call(self._ask, job, now + turn * _INTERVAL_S) for turn, job in enumerate(urgent))
-        )
-        await self._client.ask(last, timeout=_DRAIN_S)  # Leaves the deployment as it was.
-        return calls
+        drained = asyncio.create_task(self._client.ask(last, timeout=_DRAIN_S))
+        began, calls = time.perf_counter(), []
+        for turn, job in enumerate(urgent):
+            due = began + turn * _INTERVAL_S
+            await asyncio.sleep(due - time.perf_counter())
+            if turn and drained.done():
+                break
+            calls.append(asyncio.create_task(_call(self._ask, job, due)))
+        await drained  # Leaves the deployment as it was.
+        return await asyncio.gather(*calls)
 
     async def _ask(self, job: JobMessage) -> bytes:
         return (await self._client.ask(job, timeout=_TIMEOUT_S)).body

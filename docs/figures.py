@@ -91,10 +91,18 @@ def _measure(name: str, runs: dict[str, Any], run: Callable[[str], bool]) -> boo
     began = time.monotonic()
     if not all(run(module) for module in PARTS[name].modules):
         return False
-    head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, check=True, capture_output=True, text=True)
-    runs[name] = {"minutes": max(1, round((time.monotonic() - began) / 60)), "commit": head.stdout.strip()}
+    runs[name] = {"minutes": max(1, round((time.monotonic() - began) / 60)), "commit": _commit()}
     RUNS.write_text(json.dumps(runs, indent=2) + "\n")
     return True
+
+
+def _commit() -> str:
+    """Return the current commit, or an empty string in a copy without git."""
+    try:
+        head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, check=True, capture_output=True)
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+    return head.stdout.decode().strip()
 
 
 def _run(module: str) -> bool:

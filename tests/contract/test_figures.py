@@ -50,6 +50,13 @@ def test_failed_step_does_not_stop_the_other_steps(runs, capsys):
     assert "map" in json.loads(runs.read_text())
 
 
+def test_step_is_recorded_in_a_copy_without_git(runs, tmp_path, monkeypatch):
+    """Outside a repository, the duration is recorded without a commit."""
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / "missing"))
+    assert figures.main(["fuzz"], lambda _: True) == 0
+    assert json.loads(runs.read_text())["fuzz"] == {"minutes": 1, "commit": ""}
+
+
 def test_unknown_step_name_is_rejected(capsys):
     """The error message for an unknown step lists the valid names."""
     with pytest.raises(SystemExit):

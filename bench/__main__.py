@@ -2,23 +2,24 @@
 
 import argparse
 import json
-import os
 import platform
-import re
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 from bench.peers import PEERS
 from bench.place import place
 from bench.report import commit_table, load_table, quantisation_note, table
 from bench.run import Contest
+from bench.setting import cores, processor, stamp
 from bench.subjects import HEIMDALL, PLAIN_SCRIPT, UNQUANTISED, commit_subject, peer_subject
 from bench.traffic.control import traffic
 from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
+from docs import measured
 from docs.markers import replaced
 
 OUT: Final = Path("out/bench")
@@ -40,8 +41,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--against", metavar="COMMIT", help="also measure the worker of this commit")
     parser.add_argument("--rounds", type=int, help="turns of each subject; default 10")
     parser.add_argument("--turn-s", type=float, default=1.0, help="approximate length of a turn")
-    parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)), help="of each subject")
-    parser.add_argument("--publish", action="store_true", help=f"write the tables into {PAGE}")
+    parser.add_argument("--processes", type=int, default=cores(), help="of each subject")
+    parser.add_argument("--publish", action="store_true", help=f"write the tables into {PAGE} and README.md")
     options = parser.parse_args(argv)
     return run_command(lambda: _run(options))
 
@@ -52,7 +53,7 @@ def _run(options: argparse.Namespace) -> int:
     subjects += [commit_subject(options.against)] if options.against else []
     began, rounds = time.monotonic(), options.rounds or (3 if options.quick else 10)
     report: dict[str, Any] = {
-        "machine": f"{_processor()}, {len(os.sched_getaffinity(0))} cores, Python {platform.python_version()}",
+        "machine": f"{processor()}, {cores()} cores, Python {platform.python_version()}",
         "settings": {subject.name: subject.settings for subject in subjects},
         "turns": {},
         "failures": [],
@@ -68,20 +69,18 @@ def _run(options: argparse.Namespace) -> int:
             (OUT / "report.json").write_text(json.dumps(report, indent=1))  # An interrupted run keeps what it has.
             print(table({name: report["turns"][name]}), *failures, sep="\n", flush=True)
     minutes = (time.monotonic() - began) / 60
-    about = f"{report['machine']}; {options.processes} processes each; {rounds} rounds; {minutes:.0f} minutes."
+    size = f"{options.processes} processes each; {rounds} rounds with trials of about {options.turn_s:g} s"
+    about = f"{report['machine']}; {size}; {minutes:.0f} minutes."
     parts = [part(report["turns"]) for part in (table, quantisation_note, load_table)]
     text = "\n".join(filter(None, [*parts, about]))
     whole = "\n".join(filter(None, [commit_table(report["turns"]), text]))
     (OUT / "report.md").write_text(whole + "\n")
     if options.publish and not report["failures"]:
         PAGE.write_text(replaced(PAGE.read_text(), "<!-- bench:begin -->", "<!-- bench:end -->", text + "\n"))
+        rates = {name: round(median(turns[HEIMDALL.name]["jobs_per_s"])) for name, turns in report["turns"].items()}
+        measured.publish("throughput", {name: {**stamp(), "jobs_per_s": rate} for name, rate in rates.items()})
     print(f"{whole}\n\nbench: failed={len(report['failures'])}; report in {OUT}")
     return int(bool(report["failures"]))
-
-
-def _processor() -> str:
-    found = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return found[1] if found else platform.machine()
 
 
 if __name__ == "__main__":

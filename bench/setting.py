@@ -5,6 +5,7 @@ import platform
 import re
 from pathlib import Path
 
+from docs.markers import release
 from worker.amqp.connect import connect_to_any
 from worker.amqp.release import version_of
 
@@ -23,6 +24,11 @@ def cores() -> int:
 def machine() -> str:
     """Return a phrase such as `2 cores (AMD EPYC)`."""
     return f"{cores()} cores ({processor()})"
+
+
+def stamp() -> dict[str, str | int]:
+    """Return the release and the machine, as docs/measured.json stores them beside a figure."""
+    return {"release": release(), "cores": cores(), "processor": processor()}
 
 
 async def broker_version(url: str) -> str:

@@ -43,6 +43,13 @@ PARTS: Final = {
             "bench.local --parts wideband",
         ),
     ),
+    "load": Part(
+        "docs/benchmarks.md",
+        tuple(
+            f"bench.load --servers conda-forge --publish{workload}"
+            for workload in ("", " --workload resnet", " --workload resnet_int8")
+        ),
+    ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",

@@ -14,6 +14,7 @@ from typing import Final
 
 from docs.asyncapi import asyncapi_file
 from docs.json_schemas import schema_files
+from docs.measured import measured_pages
 from docs.tables import page_files
 
 ROOT: Final = Path(__file__).resolve().parent.parent
@@ -22,7 +23,7 @@ _SHOWN_LINES: Final = 20
 
 def generated_files() -> Iterator[tuple[str, str]]:
     """Yield each generated file's path, relative to the project root, and its text."""
-    yield from chain(schema_files(), [asyncapi_file()], page_files())
+    yield from chain(schema_files(), [asyncapi_file()], page_files(), measured_pages())
 
 
 def write(root: Path = ROOT) -> None:

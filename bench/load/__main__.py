@@ -1,6 +1,7 @@
 """`make load`: time 100 concurrent requests, and callers behind a backlog, against the promised latency.
 
 The exit code is 0 if every case keeps the promise, 1 if one does not, and 2 for a wrong option.
+With `--publish`, it is 1 only if a request failed, in which case nothing is published.
 """
 
 import argparse
@@ -9,7 +10,7 @@ import os
 import sys
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -21,15 +22,18 @@ import numpy as np
 import heimdall
 from bench.load.callers import CALLERS, Call, Callers
 from bench.load.jobs import Jobs, capture_of
+from bench.setting import broker_version, stamp
 from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
+from docs import measured
+from docs.measured import PROMISED_MS
 from heimdall.commands.common.messages import silence_amqp
 from worker.amqp.release import priority_note
 from worker.stack.installation import running
 from worker.stack.source import Source
 
-PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
 SCENE: Final = Path("examples/scene.sigmf-meta")
+_DEFAULT_RUN: Final = "scene"
 TOKEN_VARIABLE: Final = "HEIMDALL_GATEWAY_TOKEN"  # noqa: S105 - the name of a variable
 
 
@@ -49,7 +53,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--amqp-url", help="test this deployment instead of starting `heimdall up`")
     parser.add_argument("--gateway-url", help=f"that deployment's gateway; a token is read from {TOKEN_VARIABLE}")
     parser.add_argument("--rounds", type=int, default=3, help="bursts per case; default 3")
+    parser.add_argument("--publish", action="store_true", help="write the figures into the manual and README.md")
     options = parser.parse_args(argv)
+    is_own = options.model or options.recording or options.amqp_url
+    if options.publish and (is_own or (options.workload or _DEFAULT_RUN) not in measured.MODELS):
+        parser.error("--publish takes the default case, --workload resnet or --workload resnet_int8, on `heimdall up`")
     if options.workload and (options.model or options.recording):
         parser.error("--workload has its own model and recording: omit --model and --recording")
     if options.amqp_url and options.model:
@@ -77,9 +85,21 @@ def _run(options: argparse.Namespace) -> int:
             "| case | mean, ms | P95, ms | P99, ms | successes | cache hits | promise |\n|---|--:|--:|--:|--:|--:|---|"
         )
         print(f"| promised | {' | '.join(f'< {limit}' for limit in PROMISED_MS.values())} | all | | |", flush=True)
-        missed = asyncio.run(_measure(amqp_url, gateway_url, capture, options.rounds))
+        cases = asyncio.run(_measure(amqp_url, gateway_url, capture, options.rounds))
+        rabbitmq = asyncio.run(broker_version(amqp_url)) if options.publish else ""
+    missed = sum(not judged(calls)[1] for calls in cases.values())
     print(f"\nload: missed={missed}")
-    return int(missed > 0)
+    return publish(options.workload or _DEFAULT_RUN, cases, rabbitmq) if options.publish else int(missed > 0)
+
+
+def publish(name: str, cases: Mapping[str, Sequence[Call]], rabbitmq: str, root: Path = measured.ROOT) -> int:
+    """Store a run's figures under `name`, unless a request failed. Return the exit code."""
+    if any(call.error is not None for calls in cases.values() for call in calls):
+        print("error: nothing is published, because requests failed", file=sys.stderr)
+        return 1
+    figures = {case: {**_figures_ms(calls), "requests": len(calls)} for case, calls in cases.items()}
+    measured.publish("load", {name: {**stamp(), "rabbitmq": rabbitmq, "cases": figures}}, root)
+    return 0
 
 
 @contextmanager
@@ -101,35 +121,41 @@ def _deployment(options: argparse.Namespace) -> Iterator[tuple[str, str | None]]
         yield up.variables["HEIMDALL_AMQP_URL"], up.services["gateway"].http_url
 
 
-async def _measure(amqp_url: str, gateway_url: str | None, capture: heimdall.Capture, rounds: int) -> int:
-    """Print a row for each case, and return how many miss the promise."""
+async def _measure(
+    amqp_url: str, gateway_url: str | None, capture: heimdall.Capture, rounds: int
+) -> dict[str, list[Call]]:
+    """Print a row for each case, and return the calls of those that ran."""
     token = os.environ.get(TOKEN_VARIABLE)
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     async with (
         heimdall.HeimdallClient(amqp_url) as client,
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), headers=headers) as http,
     ):
-        missed = 0
+        cases = {}
         for name, case in Callers(client, http, gateway_url, Jobs(capture, client.user), rounds).cases().items():
             if isinstance(case, str):
                 print(f"| {name} | | | | | | not run: {case} |", flush=True)
                 continue
-            cells, is_kept = judged(await case())
-            print(f"| {name} | {' | '.join(cells)} |", flush=True)
-            missed += not is_kept
-    return missed
+            cases[name] = await case()
+            print(f"| {name} | {' | '.join(judged(cases[name])[0])} |", flush=True)
+    return cases
+
+
+def _figures_ms(calls: Sequence[Call]) -> dict[str, float]:
+    latencies_ms = 1000 * np.array([call.latency_s for call in calls])
+    figures = [latencies_ms.mean(), *np.quantile(latencies_ms, [0.95, 0.99])]
+    return {name: round(float(figure), 1) for name, figure in zip(PROMISED_MS, figures, strict=True)}
 
 
 def judged(calls: Sequence[Call]) -> tuple[list[str], bool]:
     """Return the table cells of a case, and whether it keeps the promise."""
-    latencies_ms = 1000 * np.array([call.latency_s for call in calls])
-    figures = [float(latencies_ms.mean()), *np.quantile(latencies_ms, [0.95, 0.99])]
+    figures = _figures_ms(calls)
     errors = [call.error for call in calls if call.error is not None]
-    late = [name for (name, limit), figure in zip(PROMISED_MS.items(), figures, strict=True) if figure >= limit]
+    late = measured.missed(figures)
     verdict = f"failed: {errors[0]}" if errors else f"missed: {', '.join(late)}" if late else "kept"
     hits = sum(call.cache_hit for call in calls) / len(calls)
     cells = [
-        *(f"{figure:,.0f}" for figure in figures),
+        *(f"{figure:,.0f}" for figure in figures.values()),
         f"{len(calls) - len(errors)} of {len(calls)}",
         f"{100 * hits:.0f} %",
     ]

@@ -10,6 +10,7 @@ import psutil
 import pytest
 from yarl import URL
 
+from docs import measured
 from heimdall.demo import TORINO_MODEL
 from tests.support.own_servers import given_by_url
 from tests.support.up import heimdall_up, terminal
@@ -137,4 +138,5 @@ def test_demo_locates_every_job_through_a_broker(tmp_path):
     ran = heimdall(tmp_path, "demo")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "the servers cannot be started" not in ran.stdout
-    assert ran.stdout.splitlines()[-1].startswith("demo: jobs=60 results=60 errors=0 median_error_m=34 ")
+    shown_m = measured.read()["accuracy"]["demo_m"]
+    assert ran.stdout.splitlines()[-1].startswith(f"demo: jobs=60 results=60 errors=0 median_error_m={shown_m} ")

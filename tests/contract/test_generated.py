@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from docs import generate
+from docs import generate, measured
 from docs.generate import drift, main, write
 
 
@@ -38,4 +38,6 @@ def test_every_generated_file_is_marked_as_generated() -> None:
     """Each generated file contains a note naming the command that generates it."""
     for path, text in generate.generated_files():
         note = json.loads(text)["$comment"] if path.endswith(".json") else text.splitlines()[0]
+        if measured.END in text:  # Only a part of the page is generated.
+            note = text.partition(measured.END)[0].rpartition("<!--")[2]
         assert "python -m docs.generate" in note, path

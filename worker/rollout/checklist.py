@@ -1,6 +1,6 @@
 """The checklist that a version must pass before it is promoted, applied to the record of its trial.
 
-docs/rollout.md, "Before you promote", explains each point.
+docs/rollout-reference.md, "The checklist", explains each point.
 """
 
 import math

@@ -51,61 +51,67 @@ validation:
 
 nav:
   - Start: README.md
-  - Tutorials:
-      - Recordings to fixes: docs/quickstart.md
-      - Positions in a web application: docs/tutorial-web.md
-      - From PyTorch to production: docs/tutorial-model.md
-      - Operate a worker: docs/tutorial-operator.md
-      - The demo network and its model: examples/README.md
-  - How-to:
-      - Publish and read results: docs/publishing.md
+  - Using the service:
       - Call workers from Python: docs/python.md
+      - Publish and read results: docs/publishing.md
       - Handle errors and retries: docs/retries.md
       - Test your application: docs/testing.md
-      - Timestamps instead of IQ: docs/arrivals.md
-      - Receivers without GPS: docs/clocks.md
-      - Tracks: docs/tracks.md
-      - Every transmitter in a band: docs/band.md
-      - Live receivers: docs/live.md
-      - Diagnose a bad fix: docs/bad-fix.md
+      - Positions in a web application: docs/tutorial-web.md
+      - Reference:
+          - The wire protocol: docs/wire.md
+          - SigMF extension: schemas/heimdall.sigmf-ext.md
+          - The gateway: docs/gateway.md
+          - Errors: docs/errors.md
+          - Python API: docs/api.md
+          - Commands: docs/commands.md
+          - Glossary: docs/glossary.md
+          - Changes: CHANGELOG.md
+  - Operating it:
+      - Operate a worker: docs/tutorial-operator.md
       - Deploy: docs/deployment.md
+      - Roll out a model: docs/rollout.md
+      - Runbook: docs/runbook.md
       - Scaling and high availability: docs/scaling.md
       - Batching and overload: docs/batching.md
-      - Operate: docs/operations.md
-      - Roll out a model: docs/rollout.md
-      - Receiver health: docs/receiver-health.md
       - Dead letters: docs/dead-letters.md
-      - Runbook: docs/runbook.md
-      - Users and permissions: docs/permissions.md
-      - Output formats: docs/outputs.md
-      - Watch the map: docs/map.md
+      - Receiver health: docs/receiver-health.md
+      - Reference:
+          - Health checks, tools and logs: docs/operations.md
+          - Settings: docs/configuration.md
+          - Metrics: docs/metrics.md
+          - Roll-out rules: docs/rollout-reference.md
+          - Users and permissions: docs/permissions.md
+          - Compatibility: docs/compatibility.md
+      - What to expect:
+          - Reliability: docs/reliability.md
+          - Security: docs/security.md
+          - Benchmarks: docs/benchmarks.md
+  - Bringing a model:
+      - From PyTorch to production: docs/tutorial-model.md
+      - The model contract: docs/model-contract.md
       - Evaluate a model: docs/evaluation.md
       - Serve a network faster: docs/faster-inference.md
       - Beacons and retraining: docs/beacons.md
-      - Real data: docs/data.md
+      - The demo network and its model: examples/README.md
+  - Locating without servers:
+      - Recordings to fixes: docs/quickstart.md
+      - Diagnose a bad fix: docs/bad-fix.md
+      - Timestamps instead of IQ: docs/arrivals.md
+      - Receivers without GPS: docs/clocks.md
+      - Every transmitter in a band: docs/band.md
+      - Live receivers: docs/live.md
+      - Tracks: docs/tracks.md
+      - Maps: docs/map.md
+      - Reference:
+          - File formats: docs/formats.md
+          - Output formats: docs/outputs.md
+          - The built-in model: docs/builtin-model.md
+          - Methods: docs/methods.md
+  - Contributing:
       - Contribute: CONTRIBUTING.md
+      - Architecture: docs/architecture.md
+      - Design: docs/design.md
+      - Real data: docs/data.md
       - Add a file reader: docs/new-reader.md
       - Cut a release: docs/releasing.md
       - Report a vulnerability: SECURITY.md
-  - Reference:
-      - File formats: docs/formats.md
-      - The wire protocol: docs/wire.md
-      - The gateway: docs/gateway.md
-      - SigMF extension: schemas/heimdall.sigmf-ext.md
-      - The built-in model: docs/builtin-model.md
-      - The model contract: docs/model-contract.md
-      - Commands: docs/commands.md
-      - Python API: docs/api.md
-      - Settings: docs/configuration.md
-      - Errors: docs/errors.md
-      - Metrics: docs/metrics.md
-      - Compatibility: docs/compatibility.md
-      - Glossary: docs/glossary.md
-      - Changes: CHANGELOG.md
-  - Explanation:
-      - Methods: docs/methods.md
-      - Architecture: docs/architecture.md
-      - Reliability: docs/reliability.md
-      - Security: docs/security.md
-      - Benchmarks: docs/benchmarks.md
-      - Design: docs/design.md

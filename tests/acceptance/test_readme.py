@@ -1,4 +1,4 @@
-"""Run the service examples of README.md as written: start a worker, send jobs and swap the model."""
+"""Run the service examples of README.md as written: start a worker, send jobs, read Redis, reload and swap."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from tests.support.station import Station
 
 pytestmark = pytest.mark.slow
 
-WORKER, OWN_CLIENT, CLIENT, SWAP = blocks("README.md")
+WORKER, OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, SWAP = blocks("README.md")
 (SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
@@ -38,14 +38,17 @@ def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_statio
 
     def use(log: str) -> bool:
         if "consumer.started" in log:
-            ran.extend(terminal.run(block) for block in (OWN_CLIENT, CLIENT, SWAP, CLIENT))
+            ran.extend(terminal.run(block) for block in (OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, SWAP, CLIENT))
         return bool(ran)
 
     code, log = terminal.run(WORKER._replace(text=serve, endless=True), use)
-    assert [code, *(code for code, _ in ran)] == [0] * 5, (ran, log)
-    printed, before, swapped, after = (output for _, output in ran)
+    assert [code, *(code for code, _ in ran)] == [0] * 7, (ran, log)
+    printed, before, stored, reloaded, swapped, after = (output for _, output in ran)
     assert "latitude=45.11" in printed
     assert rounded_like(json.loads(SHOWN), json.loads(before)) == json.loads(SHOWN)
+    assert json.loads(stored)["job_id"] == "scene-1"
+    assert f"latitude={json.loads(stored)['position']['latitude']}" in printed
+    assert json.loads(reloaded).items() >= {"command": "reload", "ok": True}.items()
     assert "1 of 1 workers agree" in swapped
     assert json.loads(after)["model_version"] == "2"
 

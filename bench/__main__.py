@@ -38,7 +38,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--under-load", nargs="*", choices=WORKLOADS, default=["timing"], help="also their overload and latency"
     )
     parser.add_argument("--peers", nargs="*", choices=names, help=f"default: {' '.join(USUAL_PEERS)}")
-    parser.add_argument("--against", metavar="COMMIT", help="also measure the worker of this commit")
+    parser.add_argument(
+        "--against",
+        metavar="COMMIT",
+        help="also measure the worker of this commit, which runs without compiled kernels; "
+        "for a fair comparison on builtin, set HEIMDALL_KERNELS=numpy",
+    )
     parser.add_argument("--rounds", type=int, help="turns of each subject; default 10")
     parser.add_argument("--turn-s", type=float, default=1.0, help="approximate length of a turn")
     parser.add_argument("--processes", type=int, default=cores(), help="of each subject")

@@ -95,7 +95,7 @@ def forget_registry(state: Path) -> None:
 
 
 def show(part: str, seconds: float) -> None:
-    """Print a row of the table in docs/benchmarks.md."""
+    """Print the breakdown."""
     print(f"| {part:48} | {seconds:5.2f} |")
 
 

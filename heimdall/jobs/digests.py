@@ -1,4 +1,7 @@
-"""Compute the digest that identifies a job's input: its publisher, content type, metadata and body."""
+"""Compute the digest that identifies a job's input: its publisher, content type, metadata and body.
+
+Job bodies are hashed with BLAKE3, because it is fast. Model files are hashed with SHA-256, which any shell can check.
+"""
 
 import struct
 from collections.abc import Iterator

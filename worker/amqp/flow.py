@@ -1,4 +1,8 @@
-"""Flow control that pauses and resumes the consumption of jobs."""
+"""Flow control that pauses and resumes the consumption of jobs.
+
+After a pause, the worker finishes the jobs that it holds before it consumes again. Otherwise the broker would send the
+new consumer a full prefetch of jobs on top of those still in progress.
+"""
 
 import asyncio
 

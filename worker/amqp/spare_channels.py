@@ -1,4 +1,8 @@
-"""Publish on further channels what the publisher's own channel cannot get through. This is rare, so aiormq does it."""
+"""Publish on further channels what the publisher's own channel cannot get through. This is rare, so aiormq does it.
+
+The worker never closes its connection over a rejected message. If it did, any client could halt the worker by letting
+its own reply queue fill up.
+"""
 
 import asyncio
 import time

@@ -2,6 +2,10 @@
 
 A store may be slow, so no other job waits for a fetch. Each dataset counts against a memory budget until its job
 leaves the worker. If the budget is used up, further claims wait.
+
+A claim includes the dataset's size and SHA-256, which error messages never reveal. They prove that the publisher knows
+the data. Otherwise, anyone who knew the URL of another user's dataset could submit it as a job. The files of several
+receivers must be equally long, because truncating them would hide that a receiver had lost samples.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""Change the rollout in the model registry, using the operator's credentials. All calls block."""
+"""Change the rollout in the model registry, using the operator's credentials. All calls block.
+
+Commands do not lock the registry, because a killed command would leave its lock behind. Instead, when a failed
+promotion is undone, it restores only those aliases and tags that nobody has changed since.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

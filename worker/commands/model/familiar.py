@@ -1,4 +1,9 @@
-"""`heimdall model familiar`: fit the contract's out-of-distribution check, which sets the `unfamiliar` flag."""
+"""`heimdall model familiar`: fit the contract's out-of-distribution check, which sets the `unfamiliar` flag.
+
+The threshold is a quantile of the scores of held-out jobs, because the theoretical χ² quantile would flag too many
+normal jobs. The score uses signal statistics in decibels, because on a linear scale multipath hides the difference
+between voice and a bare carrier.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path

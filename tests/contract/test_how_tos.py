@@ -5,11 +5,14 @@ import re
 import runpy
 import struct
 import subprocess
+from dataclasses import replace
 
+import numpy as np
 import pytest
 
 import heimdall
 from heimdall.files import sources
+from heimdall.simulation.situations import Situation, simulate
 from tests.support.pages import ROOT, blocks
 from tests.support.up import terminal
 from worker.config import Settings
@@ -22,11 +25,6 @@ def run_python(name, folder):
     script = folder / "example.py"
     script.write_text(EXAMPLES[name], encoding="utf-8")
     return runpy.run_path(str(script))
-
-
-def numbers(text):
-    """Return the numbers in a text, which may have thousands separators."""
-    return [float(number) for number in re.findall(r"\d[\d.]*", text.replace(",", ""))]
 
 
 @pytest.mark.slow
@@ -43,13 +41,19 @@ def test_diagnosis_commands_show_what_the_guide_describes(tmp_path):
     assert {"coherence", "residual_ns"} <= json.loads((tmp_path / "fix.json").read_bytes())["arrivals"][0].keys()
 
 
-def test_multipath_example_prints_the_figures_in_the_guide(tmp_path, capsys):
-    """Multipath widens the ellipse as much as the guide's table says, and raises no flag."""
-    multipath_result = run_python("multipath", tmp_path)["whole"]
-    page = (ROOT / "docs/bad-fix.md").read_text(encoding="utf-8")
-    table = " ".join(re.findall(r"^\| (?:direct|noise|multipath) \|.*", page, re.MULTILINE))
-    assert numbers(capsys.readouterr().out) == pytest.approx(numbers(table), rel=0.02)
-    assert not multipath_result.flags
+@pytest.mark.parametrize(
+    ("situation", "growth"),
+    [(Situation(receivers=5, snr_db=-3), 2.0), (Situation(receivers=5, echo_s=(2e-6, 20e-6)), 1.0)],
+    ids=["noise", "multipath"],
+)
+def test_the_guides_checks_tell_multipath_from_noise(situation, growth):
+    """Both widen the ellipse without a flag, but only with noise does a quarter of the signal double it."""
+    capture = simulate(situation, np.random.default_rng(1)).capture
+    whole = heimdall.locate(capture, confidence=0.95)
+    quarter = heimdall.locate(replace(capture, samples=capture.samples[:, :6000]), confidence=0.95)
+    assert not whole.flags
+    assert whole.ellipse.semi_major_m > 10 * (100 * whole.quality.dop * 0.7)
+    assert quarter.ellipse.semi_major_m / whole.ellipse.semi_major_m == pytest.approx(growth, rel=0.1)
 
 
 def test_batching_example_is_a_valid_configuration(monkeypatch):

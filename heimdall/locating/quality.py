@@ -1,7 +1,7 @@
 """Assess a fix: run the model contract's checks, and report warnings, ambiguity and per-receiver measurements.
 
-The tests are listed in docs/methods.md, "Flags and warnings". A fix has only a handful of receivers, so this module
-uses Python lists: numpy's call overhead would exceed the work.
+docs/wire.md lists the flags and warnings. A fix has only a handful of receivers, so this module uses Python lists:
+numpy's call overhead would exceed the work.
 """
 
 import math

@@ -2,7 +2,7 @@
 
 The pairs may share one reference receiver, form a ring, or cover all combinations. Around any loop of pairs, the
 differences must sum to zero, regardless of the clocks and the transmitter's position. Redundant pairs are therefore
-fitted by weighted least squares and tested for outliers. See docs/methods.md, "Pairs".
+fitted by weighted least squares and tested for outliers.
 """
 
 import math

@@ -1,7 +1,6 @@
 """Tell steady errors from scatter in the residuals of many transmissions, and find the explanations that fit them.
 
-Each explanation is a correction of the network with a few parameters, which is fitted together with all positions. See
-"Steady errors" in docs/methods.md.
+Each explanation is a correction of the network with a few parameters, which is fitted together with all positions.
 """
 
 import math

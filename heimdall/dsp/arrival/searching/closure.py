@@ -1,7 +1,7 @@
 """Detect a second transmitter from the closure phase of three receivers a, b and c.
 
 With one transmitter, the product of the coherences C_ab·C_bc·C_ca is real, regardless of noise, multipath and filters.
-In addition, |C_bc| is at least |C_ab|·|C_ac|. See "Two transmitters, or fading" in docs/methods.md.
+In addition, |C_bc| is at least |C_ab|·|C_ac|.
 """
 
 from typing import Final, NamedTuple

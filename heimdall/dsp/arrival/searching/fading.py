@@ -3,8 +3,6 @@
 With two transmitters and no fading, the power ratios between receivers vary along a single line. With fading, they vary
 in all directions. A single fading transmitter is still coherent within small time-frequency cells, across which the
 channel is constant, whereas two transmitters are not.
-
-See "Two transmitters, or fading" in docs/methods.md.
 """
 
 import math

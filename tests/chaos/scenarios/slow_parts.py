@@ -196,6 +196,7 @@ def _one_of_three(
     world: World, worker: Worker, slow_down: Callable[[], None], restore: Callable[[], None], samples: int
 ) -> None:
     callers = Callers(world)
+    world.report_size("12 calls/s")
 
     async def program(client: heimdall.HeimdallClient) -> None:
         usual_s = _p95(await (await callers.offer(client, 12, 10, samples=samples)), since=time.monotonic() - 8)

@@ -140,6 +140,7 @@ def _capacity(world: World, claims: Path, seconds: float) -> float:
         world.calm(seconds)
         took = time.monotonic() - began
         answered = len(journal.answered(*world.journals)) - before
+    world.sizes.pop()  # The rate that was offered here is not that of the soak test.
     return answered / took
 
 

@@ -2,7 +2,7 @@
 
 With one transmitter, the product of the coherences C_ab·C_bc·C_ca is real, regardless of noise, multipath and filters.
 In addition, |C_bc| is at least |C_ab|·|C_ac|. A second transmitter is also suspected if the parts of a signal give
-different delays. None of these tests is made if a recording is clipped.
+different delays. None is reported if a recording is clipped.
 """
 
 from typing import Final, NamedTuple

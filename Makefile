@@ -79,9 +79,11 @@ PYTEST := $(BIN)/$(if $(COVERAGE),coverage run -m )pytest -q
 
 .PHONY: test
 test: $(READY) ## Run lint, types, import contracts and all quick tests, on real servers, in minutes (COVERAGE=1)
-	@$(MAKE) -j2 types lint imports
+	@$(MAKE) -j2 lint imports
 	@$(if $(COVERAGE),$(BIN)/coverage erase)
-	@$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow$(if $(COVERAGE), or covered)" $(PYTEST_ARGS)
+	@$(MAKE) types & types=$$!; \
+		$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow$(if $(COVERAGE), or covered)" $(PYTEST_ARGS); tests=$$?; \
+		wait $$types || { echo "types: failed, see above or run make types"; exit 1; }; exit $$tests
 
 .PHONY: test-slow
 test-slow: $(READY) ## Run the slow tests: faults, load, the browser, installation, benchmarks, deployment, examples

@@ -248,7 +248,9 @@ class UrgentLane(Lane[Item]):
         pace, computing = self.pace, [batch for batch in self.running if batch.work]
         slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * pace.lone_s)
         in_flight_s = sum(pace.fixed_s + batch.work * pace.each_s for batch in computing)
-        if len(computing) > 1 and in_flight_s > slice_s:
+        # A batch that would only wait behind two others had better wait here, where it can grow.
+        can_grow = sum(map(len, self.queues.values())) < self.policy.max_batch_size
+        if len(computing) > 1 and in_flight_s > (_SLICE_S if can_grow else slice_s):
             return []
         size = self.policy.max_batch_size
         if pace.fixed_s + size * pace.each_s > slice_s:

@@ -51,6 +51,8 @@ class Pace:
         self.mean_job_s = batch_s / size
         if size >= _TELLING_SIZE:
             self.each_s = min(max(0.0, (batch_s - self._lone_s) / (size - 1)), self.mean_job_s)
-        else:  # The two costs keep their ratio.
-            self.each_s *= batch_s / (self.fixed_s + size * self.each_s)
+        else:
+            # A rise counts as fixed cost. If that is wrong, the next burst shows it. The opposite error would keep the
+            # batches small, and give up calls that could have been answered.
+            self.each_s = min(self.each_s, self.mean_job_s)
         self.fixed_s = batch_s - size * self.each_s

@@ -58,6 +58,29 @@ def test_burst_that_can_be_answered_in_time_succeeds_whole(model, jobs, seed):
     assert all(call.waited <= timeout for call in burst)
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("model", "timeout"), [(Model(0.001, 0.5), 2.5), (Model(0.1), 5.0)], ids=str)
+def test_first_burst_after_lone_calls_succeeds_whole(model, timeout, seed):
+    """Lone jobs cannot show whether their time is a fixed cost, or a cost per job."""
+    world = Simulation(model, seed)
+    for second in range(5):
+        world.call(second, timeout)
+    burst = world.offer(400, 6, 6.1, timeout)
+    world.run()
+    assert all(call.waited <= timeout for call in burst)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_model_with_a_high_fixed_cost_loses_no_call_below_its_capacity(seed):
+    """Its batches must grow at once when the calls begin, and stay large."""
+    world = Simulation(Model(0.001, 0.5), seed)
+    for second in range(3):
+        world.call(second, 2.0)
+    calls = world.offer(20, 3, 40, timeout=2.0)
+    world.run()
+    assert all(call.waited < math.inf for call in calls)
+
+
 def test_model_with_a_high_fixed_cost_keeps_its_large_batches():
     """Batches that were limited to a fixed time would hold one job each."""
     world = Simulation(ON_A_GPU)

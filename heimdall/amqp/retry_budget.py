@@ -4,6 +4,7 @@ A repeat rescues a job whose reply was lost, or whose worker has frozen. Under o
 two cases differ in what follows: overloaded workers answer every job in the end, but too late.
 """
 
+import math
 from typing import Final
 
 _CAPACITY: Final = 128.0
@@ -13,6 +14,11 @@ _LATE_REPLY: Final = 8.0
 _PER_ANSWER: Final = 0.1
 _PER_SECOND: Final = 1.0
 """What the budget regains with each answer in time, and with each second."""
+_CALM_S: Final = 4.0
+"""So long after the last late reply, the overload is over, and the budget is full again.
+
+A worker that thaws also sends late replies, and the next one that freezes must not have to pay for them.
+"""
 
 
 class RetryBudget:
@@ -20,6 +26,7 @@ class RetryBudget:
 
     def __init__(self, now: float) -> None:
         self._tokens, self._at = _CAPACITY, now
+        self._full_at = math.inf
 
     def take(self, now: float) -> bool:
         """Return whether a job may be sent again. If so, that repeat is counted."""
@@ -32,8 +39,12 @@ class RetryBudget:
     def note_reply(self, now: float, *, is_late: bool) -> None:
         """Count a reply. It is late if its call has timed out, or has been answered already."""
         self._add(-_LATE_REPLY if is_late else _PER_ANSWER, now)
+        if is_late:
+            self._full_at = now + _CALM_S
 
     def _add(self, tokens: float, now: float) -> None:
+        if now >= self._full_at:
+            self._tokens, self._full_at = _CAPACITY, math.inf
         # The debt bridges the time to the next late reply.
         saved = min(_CAPACITY, self._tokens + _PER_SECOND * (now - self._at))
         self._tokens, self._at = max(-_LATE_REPLY, min(_CAPACITY, saved + tokens)), now

@@ -63,4 +63,4 @@ def test_overload_uses_up_the_budget_which_returns_afterwards():
         repeats += is_late and budget.take(call / 15)
         budget.note_reply(call / 15, is_late=is_late)
     assert repeats < 20
-    assert budget.take(70.0)
+    assert sum(budget.take(65.0) for _ in range(200)) == 128

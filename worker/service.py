@@ -37,7 +37,7 @@ from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Rea
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
 from worker.operate.pages import FIGURES, SNAPSHOT, ServedModelPages, SharedPages
-from worker.operate.peers import Peers
+from worker.operate.peers import REPORT_TTL_S, Peers
 from worker.operate.relay import RollbackRelay
 from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
@@ -114,7 +114,7 @@ class Service:
             listen=lambda session, channel: self._control.listen(session, channel),  # noqa: PLW0108 - created below
             prefetch_count=settings.prefetch_count,
         )
-        self._peers = Peers(FleetBoard(self._store.commands, f"queue:{settings.queue}"), self._broker)
+        self._peers = Peers(FleetBoard(self._store.commands, f"queue:{settings.queue}", REPORT_TTL_S), self._broker)
         self._operations = Operations(
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )

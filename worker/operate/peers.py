@@ -17,6 +17,11 @@ from worker.store.fleet import FleetBoard
 log = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 1.0
+REPORT_TTL_S: Final = 2
+"""A frozen worker's last report counts for so long.
+
+Until then, the workers that stand aside for it get no jobs, not even those that callers send again.
+"""
 
 
 class Peers:

@@ -21,10 +21,15 @@ NOTICE_TTL_S: Final = 5
 
 
 class FleetBoard:
-    """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller."""
+    """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller.
 
-    def __init__(self, commands: RedisClient, group: str) -> None:
+    Args:
+        report_ttl_s: how long a process's statistics count after it has written them.
+    """
+
+    def __init__(self, commands: RedisClient, group: str, report_ttl_s: int = _REPORT_TTL_S) -> None:
         self._commands = commands
+        self._report_ttl_s = report_ttl_s
         self._prefix = f"{KEY_PREFIX}{group}:"
         self._process = token_hex(8)
 
@@ -35,7 +40,7 @@ class FleetBoard:
         two processes add themselves at the same time, one may be missing from that list until its next call.
         """
         roster = f"{self._prefix}processes"
-        publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", _REPORT_TTL_S)
+        publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", self._report_ttl_s)
         _, listed = await self._commands.pipeline([publish, ("GET", roster)])
         reports = await self._read("report", sorted({self._process, *(listed or b"").decode().split()}))
         await self._commands.execute("SET", roster, " ".join(reports), "EX", _REPORT_TTL_S)

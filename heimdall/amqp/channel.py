@@ -41,6 +41,8 @@ old leader returns.
 """
 REFUSES_ALL: Final = "the broker refuses every job"
 """The reason recorded when a channel is abandoned because the broker rejects every job on it."""
+ABANDONED: Final = "an upload was abandoned"
+"""The reason recorded when the client itself ends a link, since AMQP cannot withdraw a message that is partly sent."""
 
 BLOCKED: Final = "RabbitMQ is short of memory or disk space, and is blocking all publishers"
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
@@ -188,6 +190,11 @@ class JobChannel:
                 raise
             raise self._break("the broker stopped responding") from None
         self._confirmed = True
+
+    def abandon_upload(self) -> None:
+        """Give the link up if it is slowly sending only jobs that nobody waits for, ahead of any later job."""
+        if self._confirms.is_idle and self._confirms.slow_link():
+            self._break(ABANDONED)
 
     async def why_unconfirmed(self) -> str:
         """Return the likely reason why the broker has not confirmed a job."""

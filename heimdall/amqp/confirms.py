@@ -91,6 +91,11 @@ class Confirms:
                     wait.timer = None  # It refers to the wait, and so to the task and its job.
         self._last_confirm = wait.number, self._loop.time()
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no job waits for its confirm."""
+        return not self._sizes
+
     def slow_link(self) -> str | None:
         """Describe the upload if it is still in progress. Return None if it has ended, or stands still."""
         unsent = self._unsent_bytes()

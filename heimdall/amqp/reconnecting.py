@@ -7,7 +7,16 @@ import time
 from copy import copy
 from typing import Final
 
-from heimdall.amqp.channel import REFUSES_ALL, JobChannel, OnReply, check_routing_key, nodes_of, open_channel, user_of
+from heimdall.amqp.channel import (
+    ABANDONED,
+    REFUSES_ALL,
+    JobChannel,
+    OnReply,
+    check_routing_key,
+    nodes_of,
+    open_channel,
+    user_of,
+)
 from heimdall.amqp.connect import Nodes, with_heartbeat
 from heimdall.amqp.routing_check import RoutingCheck
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
@@ -109,7 +118,7 @@ class Connection:
         async with self._linking:
             self._check_open()
             if self._link is not None and self._link.lost.done():
-                if self._link.lost.result() != REFUSES_ALL:
+                if self._link.lost.result() not in {REFUSES_ALL, ABANDONED}:
                     self._lost_at = time.monotonic()
                     logger.warning("lost the connection to RabbitMQ (%s); reconnecting", self._link.lost.result())
                 lost, self._link = self._link, None

@@ -129,6 +129,8 @@ class RpcClient:
             ) from None
         finally:
             del self._waiting[job.correlation_id]
+            if call.unconfirmed_on is not None and not self._waiting:
+                call.unconfirmed_on.abandon_upload()
         connection.routing_check.is_unserved = False
         return reply
 

@@ -126,6 +126,7 @@ async def test_slow_worker_leaves_the_jobs_to_another_and_returns(own_station, m
 async def test_late_replies_stop_the_repeats(amqp_url, monkeypatch):
     """A lost reply is made good, until replies that come too late show that the workers are overloaded."""
     monkeypatch.setattr("heimdall.amqp.retry_budget._PER_SECOND", 0.0)
+    monkeypatch.setattr("heimdall.amqp.retry_budget._CALM_S", 3600.0)
     monkeypatch.setattr("heimdall.amqp.rpc._FIRST_ATTEMPT", 0.001)
     async with fake_worker(amqp_url) as worker, heimdall.HeimdallClient(amqp_url) as client:
         worker.answer = lambda message: result(message.message_id) if len(worker.jobs) >= 2 else None
@@ -151,14 +152,32 @@ async def test_backlog_is_published_once_over_a_link_that_needs_longer_than_the_
 
 
 @pytest.mark.slow
-async def test_timeout_says_that_the_link_is_slow(amqp_url):
-    """The broker is not blamed for an upload that is still going on."""
-    async with fake_worker(amqp_url):
+async def test_timeout_says_that_the_link_is_slow_and_ends_the_upload(amqp_url, caplog):
+    """The broker is not blamed for an upload that is still going on, and the next call does not wait behind it."""
+    async with fake_worker(amqp_url) as worker:
+        worker.answer = lambda message: result(message.message_id)
         with through(amqp_url) as (link, url):
             async with heimdall.HeimdallClient(url) as client:
                 link.bytes_per_s = 500_000
                 with pytest.raises(heimdall.LocalizationTimeout, match="the link to the broker is slow"):
                     await client.locate(of_size(15_000_000), timeout=8)
+                await client.locate(capture(), timeout=PATIENCE_S)
+    assert len(worker.jobs) == 1
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+async def test_frozen_worker_is_soon_no_reason_to_stand_aside(own_station):
+    """Its last report ends long before those that are only added up."""
+    store = connect(own_station.redis_url, PATIENCE_S)
+    frozen, other = (FleetBoard(store, "queue:frozen", peers.REPORT_TTL_S) for _ in range(2))
+    await frozen.exchange_reports(b"0.01")
+    assert await store.execute("TTL", f"{frozen._prefix}report:{frozen._process}") <= 2
+
+    async def is_alone():
+        return await other.exchange_reports(b"0.5") == [b"0.5"]
+
+    await until(is_alone)
+    await store.close()
 
 
 async def test_library_has_the_watchdog_that_the_client_turns_off(amqp_url):

@@ -19,7 +19,7 @@ from heimdall.amqp.connect import broker_errors, open_connection, was_cancelled
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.errors import BrokerUnreachable
 from heimdall.support.tasks import cancel_all
-from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
+from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, MODEL_HEADER, CommandReply
 
 ROLL_CALL_S: Final = 1.0
 """Seconds to wait for replies to a ping. Workers normally reply within milliseconds."""
@@ -113,8 +113,13 @@ class Fleet:
         await asyncio.sleep(ROLL_CALL_S)
         return await sent.until(bool, _PATIENCE_S - ROLL_CALL_S)
 
-    async def ask(self, command: str, key: str = ALL_WORKERS, **fields: str) -> SentCommand | None:
+    async def ask(
+        self, command: str, key: str = ALL_WORKERS, *, model: str | None = None, **fields: str
+    ) -> SentCommand | None:
         """Send a command. Returns None if there is no worker to receive it.
+
+        Args:
+            model: the registered model whose workers should act. The others only reply.
 
         Raises:
             BrokerUnreachable: the connection was lost.
@@ -123,6 +128,7 @@ class Fleet:
         sent = self._pending[document.command_id] = SentCommand(document.command_id)
         message = aio_pika.Message(
             document.model_dump_json(exclude_none=True).encode(),
+            headers=None if model is None else {MODEL_HEADER: model},
             content_type="application/json",
             correlation_id=document.command_id,
             message_id=document.command_id,

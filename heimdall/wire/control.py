@@ -12,6 +12,11 @@ from heimdall.wire.text import printable
 EXCHANGE: Final = "heimdall.control"
 ALL_WORKERS: Final = "worker.all"
 """Routing key for all workers; `worker.{instance}` addresses one."""
+MODEL_HEADER: Final = "heimdall-model"
+"""Optional AMQP header that limits a command to the workers of one registered model.
+
+It is not a field of the command, because workers up to release 0.7.0 refuse unknown fields.
+"""
 
 CommandId = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,128}$")]
 

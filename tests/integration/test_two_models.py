@@ -43,6 +43,29 @@ async def test_worker_without_a_version_belongs_only_to_its_own_model(own_statio
         assert {reply["instance"]: reply["ok"] for reply in replies} == {"ours": True, "theirs": False}
 
 
+async def test_pause_and_resume_leave_another_models_workers_alone(own_station):
+    """Such a worker neither stops, nor loses a pause of its own."""
+    async with (
+        running_service(own_station, instance="ours"),
+        running_service(own_station, ready=False, instance="theirs", **VHF) as theirs,
+        open_fleet(own_station.amqp_url) as fleet,
+    ):
+
+        async def both_answer():
+            return len(await fleet.roll_call()) == 2
+
+        await until(both_answer)
+        await fleet.roll_call("worker.theirs", "pause")
+        for command in ("pause", "resume"):
+            words = [command, "--url", own_station.amqp_url, "--tracking-uri", own_station.tracking_uri]
+            done = await asyncio.to_thread(CliRunner().invoke, ctl, words)
+            assert done.exit_code == 0, done.output
+        await until(lambda: any(entry["command"] == "resume" for entry in theirs.logged("control.command")))
+        states = {name: reply.state for name, reply in (await fleet.roll_call()).items()}
+    assert states["ours"] == "serving"
+    assert "paused by an operator" in states["theirs"]
+
+
 async def test_top_and_doctor_name_the_worker_with_another_redis_database(own_station, redis_server):
     """Another spelling of the same address is no fault, and neither is the other database of another queue."""
     environment = {"HEIMDALL_AMQP_URL": own_station.amqp_url, "HEIMDALL_REDIS_URL": own_station.redis_url}

@@ -262,7 +262,7 @@ class Site:
         """Ping all workers and return their replies, like `Fleet.roll_call`."""
         return await self._answers("ping", {})
 
-    async def ask(self, command: str, _: str, **fields: str) -> Any:
+    async def ask(self, command: str, _: str, *, model: str | None = None, **fields: str) -> Any:
         """Send a command to all workers and return a handle for their replies, like `Fleet.ask`."""
         answers = await self._answers(command, fields)
 

@@ -18,6 +18,7 @@ from heimdall.wire.control import (
     ALL_WORKERS,
     COMMAND,
     EXCHANGE,
+    MODEL_HEADER,
     Command,
     CommandReply,
     Drain,
@@ -199,6 +200,11 @@ class Control:
             command = COMMAND.validate_json(message.body)
         except ValidationError as error:
             return self._reply(None, ok=False, detail=f"not a valid command: {explain(error)}")
+        return await self._answer_valid(command, message)
+
+    async def _answer_valid(self, command: Command, message: AbstractIncomingMessage) -> CommandReply:
+        if (meant := message.headers.get(MODEL_HEADER, self._identity.model)) != self._identity.model:
+            return self._reply(command, ok=False, detail=f"the command is for the workers of the model {meant!r}")
         reply = self._replies.get(command.command_id)
         if reply is None:
             fleet = message.routing_key == ALL_WORKERS

@@ -105,7 +105,7 @@ async def ask_willing(
     """
     if not status.willing:
         return None
-    sent = await fleet.ask(command, status.order.key, **fields)
+    sent = await fleet.ask(command, status.order.key, model=status.order.model, **fields)
     if sent is None:
         return None
 
@@ -203,7 +203,7 @@ class _Steps:
             # On Ctrl-C too: otherwise production would name a version that no worker may have been told of.
             await asyncio.to_thread(self._undo, reason_of(error))
             with suppress(BrokerUnreachable):  # Workers also read the registry by themselves.
-                await self.fleet.ask("reload", self.status.order.key)
+                await self.fleet.ask("reload", self.status.order.key, model=self.status.order.model)
             raise
         serve = [parts_of(reply).get(PRODUCTION) == self.choice.version for reply in self.status.replies.values()]
         if self._enough(serve):

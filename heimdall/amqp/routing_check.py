@@ -7,6 +7,8 @@ length only to users with a permission on the queue; other users get no warning.
 
 import asyncio
 import logging
+import math
+import time
 
 from heimdall.amqp.channel import JobChannel
 from heimdall.wire.job import UNROUTED
@@ -22,8 +24,8 @@ class RoutingCheck:
         self._published = 0
         self._length_before: int | None = None
         self._reading = asyncio.Lock()
-        self.is_unserved = False
-        """Whether the checked job went to no job queue. A later reply disproves that."""
+        self.unserved_at = -math.inf
+        """The monotonic time at which the checked job was found in no job queue. A worker may have started since."""
 
     async def before_publishing(self, link: JobChannel) -> None:
         """Call this before each job. Concurrent calls return in order, so their jobs keep their order."""
@@ -39,7 +41,7 @@ class RoutingCheck:
             return
         after = await link.queue_length(UNROUTED)
         if after is not None and 0 < after - before <= self._published:  # More would be another publisher's jobs.
-            self.is_unserved = True
+            self.unserved_at = time.monotonic()
             logger.warning(
                 "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: set the "
                 "routing key to the value of the workers' HEIMDALL_ROUTING_KEY",

@@ -60,6 +60,7 @@ class _Call:
     is_budgeted: bool = True
     """Whether its repeats need the retry budget. Those that the caller has asked for with `attempt_timeout` do not."""
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+    began_at: float = field(default_factory=time.monotonic)
     publishes: int = 0
     refusals: list[PublishRefused] = field(default_factory=list)
     confirmed: bool = False
@@ -114,7 +115,7 @@ class RpcClient:
         self._waiting[job.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
-                reply = await self._until_answered(connection, call)
+                return await self._until_answered(connection, call)
         except TimeoutError:
             if call.unreachable is not None:
                 raise BrokerUnreachable(f"{call.unreachable}; gave up after {timeout:.3g} s") from None
@@ -131,8 +132,6 @@ class RpcClient:
             del self._waiting[job.correlation_id]
             if call.unconfirmed_on is not None and not self._waiting:
                 call.unconfirmed_on.abandon_upload()
-        connection.routing_check.is_unserved = False
-        return reply
 
     async def _until_answered(self, connection: Connection, call: _Call) -> RawReply:
         pause = _FIRST_WAIT_S
@@ -179,7 +178,7 @@ class RpcClient:
 def _story(waited: str, call: _Call, connection: Connection) -> str:
     """Explain a timeout, with the most certain cause first."""
     key = connection.routing_key
-    if call.confirmed and connection.routing_check.is_unserved:
+    if call.confirmed and call.began_at <= connection.routing_check.unserved_at:
         return (
             f"no worker serves the routing key {key}, so the job is in {UNROUTED}: correct the key, or start a worker "
             f"with HEIMDALL_ROUTING_KEY={key} ({waited})"

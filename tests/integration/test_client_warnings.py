@@ -154,6 +154,9 @@ async def test_timeout_begins_with_the_routing_key_only_if_that_is_the_cause(
     async with HeimdallClient(amqp_url, routing_key=routing_key) as client:
         with pytest.raises(LocalizationTimeout) as caught:
             await client.locate(capture(), job_id="a", timeout=PATIENCE_S, attempt_timeout=0.01)
+        with pytest.raises(LocalizationTimeout) as later:
+            await client.locate(capture(), timeout=PATIENCE_S, attempt_timeout=0.01)
+    assert "no worker serves" not in str(later.value)  # A worker may have started meanwhile.
     assert (
         str(caught.value).startswith(f"no answer to job a: no worker serves the routing key {routing_key}") is is_named
     )

@@ -469,6 +469,20 @@ def test_refusal_never_shows_a_login(monkeypatch, variable):
     assert SECRET not in "".join(refusals(refusal()))
 
 
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("HEIMDALL_PROVIDER_OPTIONS", f'{{"X": {{"api_key": "{SECRET}"'),
+        ("HEIMDALL_HTTP_PORT", f"host:6379,Password={SECRET}"),
+        ("HEIMDALL_KEEP_TO", f"https://host/bucket?X-Amz-Signature={SECRET}"),
+    ],
+)
+def test_refusal_never_shows_other_credentials(monkeypatch, variable, value):
+    """They may stand in options, in a connection string, or in a signed URL."""
+    monkeypatch.setenv(variable, value)
+    assert SECRET not in "".join(refusals(refusal()))
+
+
 @pytest.mark.parametrize("setting", Settings.model_fields)
 def test_every_setting_has_a_valid_example(monkeypatch, setting):
     """No example is empty, and the worker accepts each as a shell would pass it."""

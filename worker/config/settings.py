@@ -49,8 +49,8 @@ _OF_TOOLS = (
 )
 """Prefixes of variables that belong to other programs: tests, fault injection, `heimdall up`, the gateway."""
 _MIN_SIMILARITY = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
-_MAY_HOLD_A_SECRET = re.compile(r"@|://")
-"""Matches a value with a login or a URL. Any setting may be given one by mistake."""
+_MAY_HOLD_A_SECRET = re.compile(r"@|://|key|passw|secret|token", re.IGNORECASE)
+"""Matches a value with a login, a URL or a credential's name. Any setting may be given one by mistake."""
 _MAX_SHOWN = 200  # Characters of a refused value.
 _EXAMPLES = {
     "amqp_url": "amqp://USER:PASSWORD@rabbitmq/",

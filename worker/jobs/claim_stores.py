@@ -189,7 +189,7 @@ def source_prefix(text: str) -> str:
     """
     parts = text.split("/")
     if _SOURCE.fullmatch(text) is None or any(part in _NO_SEGMENTS[1:] for part in parts):
-        shown = "a URL with a login is not allowed: it" if "@" in text else repr(text[:100])
+        shown = "a URL with a login is not allowed: it" if "@" in text else repr(text.partition("?")[0][:100])
         raise ValueError(f"{shown} must be s3://bucket, s3://bucket/prefix or file:///folder")
     if any(USER in part and part != USER for part in parts):
         raise ValueError(f"{text[:100]!r}: {USER} must stand alone between slashes, as in s3://bucket/{USER}")

@@ -244,7 +244,8 @@ def _split_stores(answers: Mapping[str, CommandReply]) -> list[str]:
         majority, *others = sorted(by_database.values(), key=len, reverse=True)
         problems += [
             f"{', '.join(names)}: the Redis database differs from that of {', '.join(majority)}, so some results of "
-            f"{queue} cannot be looked up: give all its workers the same HEIMDALL_REDIS_URL"
+            f"{queue} cannot be looked up: give all its workers the same HEIMDALL_REDIS_URL. `heimdall doctor` shows "
+            "which of them use yours"
             for names in others
         ]
     return problems

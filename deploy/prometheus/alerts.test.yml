@@ -540,6 +540,8 @@ tests:
   - name: HeimdallRepliesUndeliverable
     interval: 1m
     input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x60
       - series: 'heimdall_undeliverable_replies_total{job="heimdall-worker",instance="w:8080"}'
         values: 0x20 0+5x40
     alert_rule_test:
@@ -662,16 +664,22 @@ tests:
   - name: HeimdallBeaconSilent
     interval: 1m
     input_series:
-      - series: 'heimdall_beacon_last_fix_timestamp_seconds{publisher="tower"}'
+      - series: 'heimdall_assignment_info{instance="w:8080",name="uhf",queue="heimdall.inference"}'
+        values: 1x20 stale
+      - series: 'heimdall_assignment_info{instance="v:8080",name="vhf",queue="heimdall.inference.vhf"}'
+        values: 1x60
+      - series: 'heimdall_beacon_last_fix_timestamp_seconds{instance="w:8080",publisher="tower"}'
         values: 0+60x20 stale
-      - series: 'heimdall_beacon_last_fix_timestamp_seconds{publisher="roof"}'
+      - series: 'heimdall_beacon_last_fix_timestamp_seconds{instance="v:8080",publisher="tower"}'
+        values: 0+60x60
+      - series: 'heimdall_beacon_last_fix_timestamp_seconds{instance="v:8080",publisher="roof"}'
         values: 0+60x60
     alert_rule_test:
       - { eval_time: 45m, alertname: HeimdallBeaconSilent, exp_alerts: [] }
       - eval_time: 55m
         alertname: HeimdallBeaconSilent
         exp_alerts:
-          - exp_labels: { severity: warning, publisher: tower }
+          - exp_labels: { severity: warning, name: uhf, publisher: tower }
             exp_annotations:
               summary: "The beacon of tower has given no fix for half an hour."
               runbook: docs/runbook.md#heimdallbeaconsilent

@@ -249,7 +249,9 @@ groups:
           summary: "Workers serve different production versions of {{ $labels.name }}."
           runbook: docs/runbook.md#heimdallversionsdiffer
       - alert: HeimdallRepliesUndeliverable
-        expr: sum(increase(heimdall_undeliverable_replies_total[10m])) > 10
+        expr: >-
+          sum by (name) (increase(heimdall_undeliverable_replies_total[10m])
+          * on (instance) group_left (name) heimdall:worker:info) > 10
         labels: { severity: warning }
         annotations:
           summary: Clients disconnect before their replies arrive. The results are in Redis.
@@ -280,7 +282,8 @@ groups:
       - alert: HeimdallBeaconSilent
         # Looks back a day, so that it outlasts a restart of the workers. Then the beacon counts as retired.
         expr: >-
-          time() - max by (publisher) (max_over_time(heimdall_beacon_last_fix_timestamp_seconds[1d])) > 1800 < 86400
+          time() - max by (name, publisher) (max_over_time(heimdall_beacon_last_fix_timestamp_seconds[1d])
+          * on (instance) group_left (name) heimdall:worker:info) > 1800 < 86400
         labels: { severity: warning }
         annotations:
           summary: "The beacon of {{ $labels.publisher }} has given no fix for half an hour."

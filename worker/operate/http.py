@@ -207,8 +207,12 @@ def _health(check: Renderer[list[str]]) -> Callable[[web.Request], Any]:
 
 def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
+        try:
+            content = await _rendered(page)
+        except Unavailable as error:
+            return web.Response(status=503, text=f"{error}\n")
         # One numpy value that is added to a metric makes its sum a numpy value for good.
-        body = orjson.dumps(await _rendered(page), option=orjson.OPT_SERIALIZE_NUMPY)
+        body = orjson.dumps(content, option=orjson.OPT_SERIALIZE_NUMPY)
         return web.Response(body=body, content_type="application/json")
 
     return handle

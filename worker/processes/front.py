@@ -71,14 +71,13 @@ class Front:
     async def live(self) -> list[str]:
         """Return the liveness problems of all running processes. The supervisor restarts dead processes anyway."""
         responses = await self._ask_all("/health/live")
-        silent = [f"{name}: no answer within {ANSWER_S:g} s" for name, answer in responses.items() if answer is _SILENT]
-        return silent + _problems(responses)
+        return _silences(name for name, answer in responses.items() if answer is _SILENT) + _problems(responses)
 
     async def ready(self) -> list[str]:
         """Return an empty list if at least one process is ready, or else the readiness problems of all processes."""
-        responses = await self._ask("/health/ready")
+        responses = await self._ask(path := "/health/ready")
         any_ready = any(not answer["problems"] for answer in responses.values())
-        return [] if any_ready else _problems(responses) or ["no process has started"]
+        return [] if any_ready else _silences(self._silent[path]) + _problems(responses) or ["no process has started"]
 
     async def startup(self) -> list[str]:
         """Return the problems of the processes that have not finished starting."""
@@ -87,7 +86,7 @@ class Front:
 
     async def info(self) -> Any:
         """Describe the production version, with statistics merged over all processes."""
-        responses = [answer for answer in (await self._ask(INFO)).values() if answer["model"] is not None]
+        responses = [answer for answer in (await self._ask_any(INFO)).values() if answer["model"] is not None]
         if not responses:
             return {"model": None}
         version = responses[0]["model"]["version"]
@@ -96,7 +95,7 @@ class Front:
     async def versions(self) -> list[Any]:
         """Describe the versions that any process serves, without duplicates."""
         unique: dict[tuple[str, str], Any] = {}
-        for version in chain.from_iterable((await self._ask(VERSIONS)).values()):
+        for version in chain.from_iterable((await self._ask_any(VERSIONS)).values()):
             unique.setdefault((version["version"], version["alias"]), version)
         return list(unique.values())
 
@@ -115,6 +114,13 @@ class Front:
         ]
         rate = {"cache_hit_rate": round(self._sums.cache_hit_rate, 4)}
         return {version: summarise(version, processes) | rate for version in versions}
+
+    async def _ask_any(self, path: str) -> dict[str, Any]:
+        """Like `_ask`, but raise `Unavailable` if only unresponsive processes run, whose models are then unknown."""
+        answers = await self._ask(path)
+        if not answers and self._silent[path]:
+            raise Unavailable("; ".join(_silences(self._silent[path])))
+        return answers
 
     async def _ask(self, path: str) -> dict[str, Any]:
         """Query an endpoint on all processes. Return the responses by worker name, omitting unresponsive processes."""
@@ -145,6 +151,10 @@ async def _ask(address: str, path: str) -> Any:
         return None
     except (aiohttp.ClientError, TimeoutError):  # It may have died during the response.
         return _SILENT
+
+
+def _silences(names: Iterable[str]) -> list[str]:
+    return [f"{name}: no answer within {ANSWER_S:g} s" for name in sorted(names)]
 
 
 def _problems(found: Mapping[str, Any]) -> list[str]:

@@ -8,7 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
 from worker.operate.http import HttpServer
-from worker.operate.pages import FIGURES, SNAPSHOT
+from worker.operate.pages import FIGURES, INFO, SNAPSHOT
 from worker.processes import front
 from worker.processes.front import Front
 from worker.telemetry.metrics import Metrics
@@ -199,4 +199,15 @@ async def test_scrape_without_any_process_fails():
         server = HttpServer(aggregator, aggregator, {})
         async with http.get(f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}/metrics") as answer:
             assert (answer.status, "no worker process" in await answer.text()) == (503, True)
+        await server.close()
+
+
+async def test_model_page_fails_if_only_unresponsive_processes_run():
+    """Status 200 would say that no model serves."""
+    failing = Process()
+    failing.pages[INFO] = object
+    async with answered(failing=failing) as aggregator, aiohttp.ClientSession() as http:
+        server = HttpServer(aggregator, aggregator, {INFO: aggregator.info})
+        async with http.get(f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}{INFO}") as answer:
+            assert (answer.status, "failing: no answer" in await answer.text()) == (503, True)
         await server.close()

@@ -12,8 +12,8 @@ _HZ_PER_MHZ: Final = 1e6
 def with_frequency_checked(
     assessment: Assessment, range_hz: tuple[float, float], frequency_hz: float | None
 ) -> Assessment:
-    """Add the out-of-distribution warning if the frequency is known, and outside the range."""
-    if frequency_hz is None or range_hz[0] <= frequency_hz <= range_hz[1]:
+    """Add the out-of-distribution warning if the frequency is outside the range. Recorders write 0 for "unknown"."""
+    if not frequency_hz or range_hz[0] <= frequency_hz <= range_hz[1]:
         return assessment
     centre, low, high = (f"{hz / _HZ_PER_MHZ:.9g}" for hz in (frequency_hz, *range_hz))
     reason = (

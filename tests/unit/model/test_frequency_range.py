@@ -20,7 +20,9 @@ CONTRACT = json.loads(read_onnx(MODEL).metadata[METADATA_KEY])
 
 
 @pytest.mark.parametrize("has_checks", [True, False])
-@pytest.mark.parametrize(("frequency_hz", "is_warned"), [(462.7e6, False), (470e6, False), (2.4e9, True), (1e6, True)])
+@pytest.mark.parametrize(
+    ("frequency_hz", "is_warned"), [(0.0, False), (462.7e6, False), (470e6, False), (2.4e9, True), (1e6, True)]
+)
 def test_job_outside_the_range_gets_the_out_of_distribution_warning(tmp_path, frequency_hz, is_warned, has_checks):
     """The warning names both frequencies, also if the contract has no check of its own."""
     contract = CONTRACT | {"frequency_range_hz": [450e6, 470e6]} | ({} if has_checks else {"checks": []})

@@ -1,5 +1,6 @@
 """Parse multipart uploads, and read the uploaded files as one recording, as `heimdall locate` would."""
 
+import logging
 import tempfile
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -29,6 +30,9 @@ _LONGEST_NAME: Final = 200
 """Maximum length of an uploaded file's name, in bytes. File systems allow 255."""
 _RECEIVERS: Final = ".receivers"
 """Temporary file name for the receiver table. It cannot collide, since upload names may not start with a dot."""
+
+# The parser logs each fault before it raises it. The client is told, and must not be able to fill the gateway's log.
+logging.getLogger("python_multipart").setLevel(logging.CRITICAL)
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,3 +60,10 @@ def test_malformed_form_is_rejected_with_status_400(content_type: str, sent: byt
     with pytest.raises(GatewayProblem, match=why) as refused:
         read_form(content_type, sent)
     assert refused.value.status == 400
+
+
+def test_malformed_form_is_refused_without_a_warning_in_the_log(caplog):
+    """The fault is the client's."""
+    with pytest.raises(GatewayProblem, match="not valid multipart"):
+        read_form(TYPE, body(b"Content\rDisposition: form-data\r\n\r\nx"))
+    assert not caplog.records

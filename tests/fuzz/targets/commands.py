@@ -41,6 +41,7 @@ class _Message:
     routing_key: str
     reply_to: str | None = "amq.gen-x"
     correlation_id: str | None = "c"
+    headers: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass

@@ -1,5 +1,6 @@
 """Tests for clock wander and for the uncertainty that a calibration reports."""
 
+import csv
 import json
 from dataclasses import replace
 from functools import partial
@@ -22,7 +23,7 @@ from heimdall.calibration.variances import own_variances
 from heimdall.calibration.wander import fit_wander
 from heimdall.cli import app
 from heimdall.receivers.table import receivers_table
-from tests.unit.calibration.test_fit import NOON_NS, arrival, references
+from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
 
 FREE = ([1e6, -1e6, 3e5], [2, -3, 0.5])
 
@@ -210,6 +211,40 @@ def test_reference_far_beyond_the_radio_horizon_is_rejected():
     assert "408 km from the nearest receiver" in out_of_reach(far, near, 227e6)
     assert "give --freq" in out_of_reach(far, near, None)
     assert out_of_reach(far, near, 77.5e3) is out_of_reach(Point(coordinates=(-2.7, 47.3, 11e3)), near, 1090e6) is None
+
+
+@pytest.mark.parametrize(
+    ("cells", "cause"),
+    [
+        ({"clock_offset_ns": "1e999"}, "clock_offset_ns|a clock offset of"),
+        ({"clock_offset_ns": "1e300"}, "a clock offset of 1e"),
+        ({"clock_drift_ppm": "-1000000"}, "a clock drift of"),
+        ({"clock_format": "3"}, "reads only up to 2"),
+        ({"clock_format": "2"}, "no clock_times_s"),
+        ({"clock_times_s": "0 30", "clock_wander_ns": "0", "clock_sigma_ns": "1 1"}, "differ in length"),
+        ({"clock_times_s": "0 9", "clock_wander_ns": "0 0", "clock_sigma_ns": "1 1"}, "ends before clock_until"),
+    ],
+)
+def test_corrupt_clock_table_is_rejected_with_the_cause(tmp_path, cells, cause):
+    """The error for a corrupt clock table gives the line number and the cause."""
+    row = next(csv.DictReader(receivers_table([receiver("A", latitude=0, longitude=0)], {"A": CLOCK}).splitlines()))
+    (tmp_path / "clocks.csv").write_text("\n".join(map(",".join, zip(*(row | cells).items(), strict=True))))
+    with pytest.raises(CaptureError, match=f"line 2: .*({cause})"):
+        Calibration.read(tmp_path / "clocks.csv")
+
+
+def test_clock_table_in_format_1_is_still_supported(tmp_path):
+    """A clock table in format version 1 still corrects timestamps, but leaves their sigma unchanged.
+
+    Its dates may have a space in place of the "T" of ISO 8601.
+    """
+    (tmp_path / "clocks.csv").write_text(
+        "id,latitude,longitude,time_sigma_ns,clock_offset_ns,clock_drift_ppm,clock_epoch,clock_from,clock_until\n"
+        "A,0,0,100.0,2000.00,1.5000000,2026-03-04 12:00:00Z,2026-03-04T11:59:30Z,2026-03-04T12:00:30Z\n"
+    )
+    job = Arrivals(receivers=[arrival("A", 0, NOON_NS + 10**10 + 17_000, time_sigma_ns=100)])
+    (corrected,) = Calibration.read(tmp_path / "clocks.csv").correct(job).receivers
+    assert (corrected.time_error_ns, corrected.time_sigma_ns) == (pytest.approx(17_000), 100)
 
 
 @pytest.fixture

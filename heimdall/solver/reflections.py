@@ -51,6 +51,12 @@ _CLEARLY_DISBELIEVED: Final = 0.03
 
 Far from the network, noise alone would reach the other limit in one fix of a hundred, and flag it.
 """
+_UNDERSTATED_IF_LATE: Final = 0.9
+"""Probability of understated sigmas up to which a refit is taken if it blames only late arrivals. Otherwise it is 0.5.
+
+The two mistakes differ in cost. A needless refit adds about a tenth to the error, and the ellipse allows for it. Least
+squares through several reflections have ten times the error.
+"""
 _MOVED_SHARE: Final = 0.1
 """Share of its distance from the network's centre by which a consistent fix must move for the refit to replace it.
 
@@ -141,8 +147,10 @@ class _RobustFit(Fit):
         has_moved = moved.dot(moved) > outwards.dot(outwards) * _MOVED_SHARE**2
         is_new = has_failed | has_moved | is_set((disbelieved - left_out).squared().sum())
         believed = self._count - disbelieved.sum()
+        blames_early = is_set((disbelieved * (new_residual < 0.0).double()).sum())
+        is_likely = understated < blames_early.where(0.5, _UNDERSTATED_IF_LATE)
         # Any three arrivals fit, so a refit that believes only three has guessed which receivers are to blame.
-        is_proven = ~is_set(understated) & ~fewer(believed, UNKNOWNS + 1)
+        is_proven = is_likely & ~fewer(believed, UNKNOWNS + 1)
         # Outside the network, least squares turn a reflection into a far larger error, so even a guess is safer.
         is_safer = is_proven | (outwards.dot(outwards) > self._radius.squared())
         is_better = is_new & is_safer & ~fewer(believed, UNKNOWNS)

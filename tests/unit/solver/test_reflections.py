@@ -46,6 +46,18 @@ def test_two_reflections_among_seven_receivers_are_left_out_and_named(late_m):
     assert residuals_m == pytest.approx(list(late_m.values()), abs=0.3)
 
 
+@pytest.mark.slow
+def test_several_long_reflections_are_not_taken_for_an_understated_sigma(plain):
+    """Least squares are metres off in most of these fixes. The refit's ellipses must be just as reliable."""
+    rng, receivers, reflections = np.random.default_rng(5), 6, 2
+    layouts = [Layout.of(WAREHOUSE_M[:receivers], rng.uniform((2, 2), (29, 22))) for _ in range(60)]
+    late_m = [rng.uniform(2, 8, receivers) * (rng.permutation(receivers) < reflections) for _ in layouts]
+    jobs = [layout.arrivals(layout.ground_m() + late, 0.33, rng) for layout, late in zip(layouts, late_m, strict=True)]
+    (_, old_m, before), (_, new_m, after) = (located(locator, layouts, jobs) for locator in (plain, builtin()))
+    assert np.median(new_m) < np.median(old_m) / 5
+    assert after >= before - 0.03
+
+
 @pytest.mark.parametrize(("receivers", "blamed"), [((0, 2, 4, 6), []), ((0, 2, 3, 5, 6), ["rx1"])])
 def test_one_early_clock_is_not_explained_by_reflections_at_healthy_receivers(receivers, blamed):
     """Leaving out late receivers until three remain would fit as well, but nothing could check it."""

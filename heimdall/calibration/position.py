@@ -81,7 +81,7 @@ def position_rounded(place: Point, sigma_m: float) -> str | None:
     if rounding_m <= HARMFUL_SIGMAS * sigma_m:
         return None
     return (
-        f"the reference's coordinates have few decimals. If they are rounded, that biases every later fix by about "
+        f"the reference's coordinates look rounded. If they are, that biases every later fix by about "
         f"{rounding_m:,.0f} m: give five decimals or more"
     )
 

@@ -26,6 +26,12 @@ _DECIMALS: Final = (1, 2, 3, 4)
 """Numbers of decimals that count as rounding. Five decimals of a degree are a metre, and as good as a survey."""
 _WRITTEN_DEGREES: Final = 5e-8
 """Error of a coordinate that was written with seven decimals."""
+_SEXAGESIMAL_STEPS: Final = (1 / 60, 1 / 3600)
+_CONVERTED_DEGREES: Final = 5e-7
+"""Whole minutes and seconds of arc count as rounding too, if they were converted to six decimals or more.
+
+A precise position is that close to whole seconds in one case of 77,000.
+"""
 _START_STEPS_NS: Final = (100_000, 10_000, 1000)
 """Steps to which start times may be rounded. A precise one is a multiple of the finest in one case of 1,000."""
 _PASSING_SIGMAS: Final = 2.6
@@ -34,7 +40,7 @@ _UNNOTICED: Final = 0.25
 """Largest probability that rounding passes the consistency test, for a pass to count as its refutation."""
 _WORDS: Final = {
     "position_rounded": (
-        "the coordinates of {names} have few decimals. If they are rounded, that causes range errors of about "
+        "the coordinates of {names} look rounded. If they are, that causes range errors of about "
         "{sigma_m:,.0f} m, which the ellipse does not include: give five decimals or more"
     ),
     "start_rounded": (
@@ -108,11 +114,16 @@ def _harmful(code: str, steps_m: Iterable[tuple[Receiver, float]]) -> tuple[Roun
 @lru_cache(maxsize=4096)
 def position_step_m(place: Point) -> float:
     """Return the step to which both coordinates may be rounded, or 0. Local metres are often round by design."""
-    if not is_local(place.latitude, place.longitude):
-        for decimals in _DECIMALS:
-            if _is_rounded(place.latitude, decimals) and _is_rounded(place.longitude, decimals):
-                return 10.0**-decimals * math.hypot(*degree_lengths_m(place.latitude)) / math.sqrt(2)
-    return 0.0
+    if is_local(place.latitude, place.longitude):
+        return 0.0
+    step_deg = max(_steps_deg(place.latitude) & _steps_deg(place.longitude), default=0.0)
+    return step_deg and step_deg * math.hypot(*degree_lengths_m(place.latitude)) / math.sqrt(2)
+
+
+def _steps_deg(degrees: float) -> set[float]:
+    """Return the usual steps of which a coordinate is a multiple."""
+    decimal = {10.0**-decimals for decimals in _DECIMALS if _is_rounded(degrees, decimals)}
+    return decimal | {step for step in _SEXAGESIMAL_STEPS if abs(math.remainder(degrees, step)) <= _CONVERTED_DEGREES}
 
 
 def _is_rounded(degrees: float, decimals: int) -> bool:

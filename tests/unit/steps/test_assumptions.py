@@ -319,6 +319,11 @@ def survey(cell="{:.5f},{:.5f},400".format, header="latitude,longitude,altitude"
     return " ".join(warnings(fixes[-1])) + ran.stderr, is_covered
 
 
+def rounded_to(step_deg):
+    """Return a `cell` for `survey` that rounds a position, and then writes it with six decimals."""
+    return lambda *site: "{:.6f},{:.6f},400".format(*np.round(np.divide(site, step_deg)) * step_deg)
+
+
 def recorded(*line, **table):
     """Locate recordings, and return the codes of the warnings."""
     return " ".join(warnings(locate(*line, **table)[0][0])), False
@@ -374,13 +379,15 @@ COVERS = {
     ),
     "positions as locators": (VARIANCE, lambda: survey(locator, "locator")),
     "positions in degrees": ("position_rounded", lambda: survey("{:.2f},{:.2f},400".format)),
+    "positions in minutes of arc": ("position_rounded", lambda: survey(rounded_to(1 / 60))),
+    "positions in seconds of arc": ("position_rounded", lambda: survey(rounded_to(1 / 3600))),
     "positions in local metres": (
         "steady_error",
         lambda: survey(
             lambda *site: "{:.0f},{:.0f}".format(*np.round(wgs84_to_enu(*INSIDE, *site), -3)), "x_m,y_m", **MANY
         ),
     ),
-    "a reference's position": ("few decimals", lambda: calibrated("46.21,6.12,400")),
+    "a reference's position": ("look rounded", lambda: calibrated("46.21,6.12,400")),
     "start times in microseconds": (
         "start_rounded",
         lambda: recorded(*started_at("00.000001", "00.000002", "00.000001")),

@@ -63,7 +63,7 @@ def test_each_transmission_gives_a_fix_from_the_last_eight(way):
     assert [fix["pooled"] for fix in fixes] == [1, 2, 3, 4, 5, 6, 7, 8, 8, 8]
     assert [len(ids(fix)) for fix in fixes[:4]] == [3, 4, 5, 5]
     # Three gateways cannot show that their round coordinates are exact.
-    assert [line for line in ran.stderr.splitlines() if "warning" in line and "few decimals" not in line] == []
+    assert [line for line in ran.stderr.splitlines() if "warning" in line and "look rounded" not in line] == []
     assert tuple(fixes[-1]["position"].values()) == pytest.approx(stamps.DEVICE, abs=1e-4)
     assert way != "table" or (fixes[-1]["transmission"], fixes[-1]["capture_time"][11:16]) == ("t9", "21:00")
 

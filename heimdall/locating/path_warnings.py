@@ -7,9 +7,9 @@ from heimdall.geo.receiver_geometry import range_sigma_m, unit_vectors
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.altitudes import (
     Place,
+    ground_altitudes,
     height_below_receivers,
     missing_altitudes,
-    raised_altitudes,
     seems_above_ground,
 )
 from heimdall.model.hops import hop_counts
@@ -97,7 +97,7 @@ def altitude_warnings(
     if known == len(used) and is_straight and seems_above_ground(used, prior.height_m):
         code, check = "height_below_receivers", height_below_receivers
     elif known < len(used) and (prior.height_m or known) and prior.propagation != "sky":
-        code, check = "altitudes_assumed", missing_altitudes if is_straight else raised_altitudes
+        code, check = "altitudes_assumed", missing_altitudes if is_straight else ground_altitudes
     else:
         return
     places = [receiver.geolocation.coordinates[1::-1] for receiver in used]

@@ -56,7 +56,26 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
     )
 
 
-def raised_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+def ground_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Return a warning if the altitudes that the solver assumes for a ground wave can spoil the fix."""
+    return _raised_altitudes(receivers, transmitter, sigma_m) or _blank_altitudes(receivers, transmitter, sigma_m)
+
+
+def _blank_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Receivers without an altitude are put as high as the lowest other one. They may be as high as the highest."""
+    known_m = {each.id: each.geolocation.altitude_m - transmitter.height_m for each in filter(has_altitude, receivers)}
+    blank = [receiver.id for receiver in receivers if not receiver.geolocation.is_3d]
+    highest_m = known_m | dict.fromkeys(blank, max(known_m.values(), default=0.0))
+    assumed_m, possible_m = ([rises_m.get(each.id, 0.0) for each in receivers] for rises_m in (known_m, highest_m))
+    if not is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
+        return None
+    return (
+        f"no altitude is given for {', '.join(blank)}, so the lowest other altitude ({transmitter.height_m:,.0f} m) "
+        "was assumed. If that is wrong, it biases the result: give every receiver's altitude"
+    )
+
+
+def _raised_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
     """Return a warning if a ground wave's receivers at 0 m were put as high as the others, and that matters.
 
     Many programs write 0 for an unknown altitude. Beside higher receivers, the solver therefore puts such a receiver,

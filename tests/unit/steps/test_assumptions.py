@@ -260,6 +260,13 @@ def test_altitude_of_zero_that_a_ground_wave_does_not_use_is_named():
     assert heimdall.locate(coastal_job([0.1, 400, 400, 450, 500], 0)).warnings == []
 
 
+@pytest.mark.parametrize(("hill_m", "codes"), [(450, ["altitudes_assumed"]), (40, [])])
+def test_blank_altitude_is_named_if_the_other_receivers_show_hills(hill_m, codes):
+    """The receiver may stand on one too. Here it does not, so the fix is right, and has no flag."""
+    fix = heimdall.locate(coastal_job([None, 1, 20, 30, hill_m], 0))
+    assert ([warning.code for warning in fix.warnings], fix.flags) == (codes, [])
+
+
 def test_gateways_that_report_no_altitude_are_named_if_a_height_is_given():
     """Network servers omit an unknown altitude, which the job then states as 0."""
     event = stamps.chirpstack(stamps.stamps())

@@ -188,10 +188,7 @@ class _LimitedConnection(asyncio.Protocol):
 
 def _metrics(render: Renderer[bytes]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        try:
-            return web.Response(body=await _rendered(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
-        except Unavailable as error:
-            return web.Response(status=503, text=f"{error}\n")
+        return web.Response(body=await _rendered(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
 
     return handle
 
@@ -207,17 +204,17 @@ def _health(check: Renderer[list[str]]) -> Callable[[web.Request], Any]:
 
 def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        try:
-            content = await _rendered(page)
-        except Unavailable as error:
-            return web.Response(status=503, text=f"{error}\n")
         # One numpy value that is added to a metric makes its sum a numpy value for good.
-        body = orjson.dumps(content, option=orjson.OPT_SERIALIZE_NUMPY)
+        body = orjson.dumps(await _rendered(page), option=orjson.OPT_SERIALIZE_NUMPY)
         return web.Response(body=body, content_type="application/json")
 
     return handle
 
 
 async def _rendered(render: Renderer[ContentT]) -> ContentT:
-    content = render()
-    return await content if isawaitable(content) else content
+    """Return an endpoint's content. If that is unavailable, end the request with status 503."""
+    try:
+        content = render()
+        return await content if isawaitable(content) else content
+    except Unavailable as error:
+        raise web.HTTPServiceUnavailable(text=f"{error}\n") from None

@@ -213,6 +213,11 @@ class UrgentLane(Lane[Item]):
     def __iter__(self) -> Iterator[Ticket[Item]]:
         return (ticket for queue in self.queues.values() for ticket in queue)
 
+    @property
+    def jobs_waiting(self) -> int:
+        """Number of jobs in all callers' queues."""
+        return sum(map(len, self.queues.values()))
+
     def put(self, ticket: Ticket[Item]) -> None:
         """Add a waiting job."""
         if not self.queues and not self.running:
@@ -249,7 +254,7 @@ class UrgentLane(Lane[Item]):
         slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * pace.lone_s)
         in_flight_s = sum(pace.fixed_s + batch.work * pace.each_s for batch in computing)
         # A batch that would only wait behind two others had better wait here, where it can grow.
-        can_grow = sum(map(len, self.queues.values())) < self.policy.max_batch_size
+        can_grow = self.jobs_waiting < self.policy.max_batch_size
         if len(computing) > 1 and in_flight_s > (_SLICE_S if can_grow else slice_s):
             return []
         size = self.policy.max_batch_size

@@ -37,7 +37,7 @@ class Scheduler(Generic[Item]):
     @property
     def waiting(self) -> int:
         """Number of jobs that are not yet in a batch."""
-        return len(self._suspects) + len(self.normal.waiting) + sum(map(len, self.urgent.queues.values()))
+        return len(self._suspects) + len(self.normal.waiting) + self.urgent.jobs_waiting
 
     @property
     def batches(self) -> list[Batch[Item]]:

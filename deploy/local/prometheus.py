@@ -19,7 +19,7 @@ from worker.stack.service import read_page
 
 PACKAGE = "prometheus"
 START_TIMEOUT_S = 300.0
-TOOL_TIMEOUT_S = 60.0
+TOOL_TIMEOUT_S = 300.0
 
 
 @contextmanager

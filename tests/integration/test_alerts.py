@@ -42,7 +42,9 @@ def test_rule_tests_fail_when_a_rule_is_broken(tmp_path: Path) -> None:
     """Misspelling a metric in an alert rule makes promtool's rule tests fail."""
     rules = (FOLDER / "alerts.yml").read_text().replace("heimdall_consuming", "heimdall_consumes")
     (tmp_path / "alerts.yml").write_text(rules)
-    (tmp_path / "alerts.test.yml").write_text((FOLDER / "alerts.test.yml").read_text())
+    document = yaml.safe_load((FOLDER / "alerts.test.yml").read_text())
+    document["tests"] = [test for test in TESTS if test["name"] == "HeimdallNobodyConsumes"]
+    (tmp_path / "alerts.test.yml").write_text(yaml.safe_dump(document))
     with pytest.raises(LocalStackError, match="HeimdallNobodyConsumes"):
         promtool(["test", "rules", "alerts.test.yml"], tmp_path)
 

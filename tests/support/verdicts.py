@@ -105,9 +105,9 @@ def differences(area, candidate, seed, jobs):
 def withdrawn_after(area, candidate, seed, jobs):
     """Return the number of comparisons after which the candidate is withdrawn, or None."""
     contradictions = Contradictions()
-    for count, found in enumerate(differences(area, candidate, seed, jobs), 1):
-        contradictions.observe(found)
-        if found.contradicts and contradictions.finding():
+    for count, seen in enumerate(observations(area, candidate, seed, jobs), 1):
+        contradictions.observe(seen.difference)
+        if seen.difference.contradicts and contradictions.finding():
             return count
     return None
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from tests.support.verdicts import Area, differences, estimates, withdrawn_after
+from tests.support.verdicts import Area, differences, estimates, observations, withdrawn_after
 from worker.rollout.contradiction import PLACES, Contradictions, Difference, contradict_together, difference
 
 AREAS = [
@@ -26,6 +26,15 @@ def test_distance_is_measured_by_both_ellipses():
     assert (found.distance_m, found.width_ratio, found.sigma_m) == pytest.approx((1000, 4 / 3, 300), rel=1e-4)
     assert found.offset_sigmas == pytest.approx((2, 0), abs=1e-3)
     assert [difference([fix(0, 300)], [fix(east_m, 400)]).contradicts for east_m in (1850, 1870)] == [False, True]
+
+
+@pytest.mark.parametrize("candidate", ["equal", "far better", "swapped"])
+def test_differences_on_the_ellipsoid_are_those_of_the_simulations_plane(candidate):
+    """The long simulations use the plane, which is much faster."""
+    trial = Area(), candidate, 0, 50
+    for real, seen in zip(differences(*trial), observations(*trial), strict=True):
+        for name in ("distance_m", "sigmas", "width_ratio", "sigma_m"):
+            assert getattr(real, name) == pytest.approx(getattr(seen.difference, name), rel=1e-4)
 
 
 def test_an_ambiguous_fix_agrees_if_either_position_does():

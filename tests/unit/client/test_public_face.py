@@ -1,5 +1,6 @@
 """Tests for the type information that the installed wheel provides."""
 
+import os
 import subprocess
 import sys
 import sysconfig
@@ -27,7 +28,8 @@ def installed(tmp_path_factory):
     pytest.importorskip("hatchling")
     folder = tmp_path_factory.mktemp("wheel")
     command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
-    subprocess.run(command, check=True, capture_output=True, timeout=120)
+    without_kernels = os.environ | {"HEIMDALL_KERNELS": "numpy"}  # They carry no types, and take long to compile.
+    subprocess.run(command, env=without_kernels, check=True, capture_output=True, timeout=120)
     (wheel,) = folder.glob("*.whl")
     venv.create(folder / "venv")
     (site,) = folder.glob("venv/lib/python*/site-packages")

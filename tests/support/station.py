@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -26,6 +27,12 @@ STATE = "state"
 """Name of the pre-filled worker state directory, which lies next to the model registry's database."""
 AS_IN_SERVICE = {"COVERAGE_PROCESS_CONFIG": "", "HEIMDALL_LOG_LEVEL": "INFO"}
 """Worker settings that disable code coverage and debug logging, since each costs more time than the job itself."""
+
+
+def without_pandas() -> dict[str, str]:
+    """Return the environment variable that hides pandas from a service and its children."""
+    folders = str(Path(__file__).with_name("not_installed")), os.environ.get("PYTHONPATH")
+    return {"PYTHONPATH": os.pathsep.join(filter(None, folders))}
 
 
 @dataclass
@@ -76,6 +83,7 @@ class Station:
             "HEIMDALL_CONTROL_USERS": "guest",
             "HEIMDALL_RELOAD_JITTER_S": "0",
             "HEIMDALL_LOG_LEVEL": "DEBUG",
+            **without_pandas(),
         }
         return ServiceProcess(argv or self.argv, env | self._kept_state() | self.settings | settings)
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.clean_logs import watch
+from tests.support.station import without_pandas
 from worker.stack.process import OwnedProcess
 
 _PATIENCE_S = 600.0
@@ -29,7 +30,7 @@ def heimdall_up(folder: Path, *options: str) -> Iterator[OwnedProcess]:
     """Start `heimdall up`, yield its process once it is ready, and stop it on exit."""
     log = folder / "up.log"
     log.unlink(missing_ok=True)
-    process = OwnedProcess("heimdall up", ["heimdall", "up", *options], terminal(folder), log)
+    process = OwnedProcess("heimdall up", ["heimdall", "up", *options], terminal(folder) | without_pandas(), log)
     with process.serving(lambda: "In another terminal" in log.read_text(), _PATIENCE_S, "its guide", stop_s=120):
         for watched in (folder / "up/logs").glob("*.log"):
             watch(watched, lambda: process.running)

@@ -217,7 +217,7 @@ venv: $(READY) ## Create the virtual environment from requirements/dev.lock
 
 .PHONY: venv-torch
 venv-torch: $(READY) ## Add PyTorch and its ONNX exporter to .venv (1.3 GB)
-	@$(BIN)/pip install --quiet --disable-pip-version-check -r requirements/train.txt onnxscript
+	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -r requirements/train.txt onnxscript
 
 # The lock is complete. Without --no-deps, pip 23 ignores it for packages that require `name[extra]`, and refuses the whole
 # file as soon as a newer release of that name exists.

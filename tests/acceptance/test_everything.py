@@ -2,23 +2,28 @@
 
 import asyncio
 import json
-import subprocess
+import os
 from itertools import count
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import httpx
 import numpy as np
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from typer.testing import CliRunner
 
 import heimdall
+from heimdall.cli import app
 from heimdall.outcomes import Outcomes
 from tests.integration.test_tracing import collector  # noqa: F401
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.own_servers import given_by_url
 from tests.support.station import Station
 from tests.support.up import heimdall_up, terminal
-from tests.support.waiting import until
+from tests.support.waiting import until, wait_until
+from worker.rollout.registry.mlflow_library import load_mlflow
 from worker.stack.service import read_page
 
 pytestmark = [
@@ -64,9 +69,10 @@ class Site:
     async def command(self, *words):
         """Run a `heimdall` command, which must succeed, and return its output."""
         patience = ["--timeout", str(PATIENCE_S)] if words[0] == "ctl" else []  # Workers load models at low priority.
-        options = {"env": terminal(self.folder), "capture_output": True, "text": True}
-        done = await asyncio.to_thread(subprocess.run, ["heimdall", *words, *patience], **options)
-        assert done.returncode == 0, done.stdout + done.stderr
+        load_mlflow()  # It sets MLflow's variables only once, so they must not be removed below.
+        with patch.dict(os.environ, terminal(self.folder)):  # This also removes the addresses that the command adds.
+            done = await asyncio.to_thread(CliRunner().invoke, app, [*words, *patience])
+        assert done.exit_code == 0, done.output
         return done.stdout
 
     def capture(self):
@@ -82,7 +88,12 @@ class Site:
 
     def metric(self, name, **labels):
         """Return the values of the worker's series that have this name and these labels."""
-        page = httpx.get(f"{self.urls['worker']}/metrics", timeout=PATIENCE_S, trust_env=False)
+
+        def scrape():
+            page = httpx.get(f"{self.urls['worker']}/metrics", timeout=PATIENCE_S, trust_env=False)
+            return page.is_success and page
+
+        page = wait_until(scrape, "status 200 from /metrics")
         samples = (sample for family in text_string_to_metric_families(page.text) for sample in family.samples)
         return [sample.value for sample in samples if sample.name == name and labels.items() <= sample.labels.items()]
 

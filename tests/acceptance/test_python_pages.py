@@ -12,7 +12,7 @@ import heimdall
 from heimdall.solver import BUILTIN
 from tests.support.pages import ROOT, blocks
 from tests.support.station import command
-from tests.unit.client.test_public_face import installed  # noqa: F401
+from tests.support.wheels import install_wheel
 
 pytestmark = pytest.mark.slow
 
@@ -41,10 +41,10 @@ async def readers_folder(shared_station, jobs, tmp_path, monkeypatch):
     monkeypatch.setenv("HEIMDALL_AMQP_URL", shared_station.amqp_url)
 
 
-@pytest.fixture
-def python(installed):  # noqa: F811
+@pytest.fixture(scope="module")
+def python(tmp_path_factory):
     """Return the interpreter of an environment in which the wheel is installed."""
-    return installed.parents[2] / "bin/python"
+    return install_wheel(tmp_path_factory.mktemp("wheel")).parents[2] / "bin/python"
 
 
 @pytest.mark.parametrize("name", PROGRAMS)

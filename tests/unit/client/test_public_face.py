@@ -1,16 +1,12 @@
 """Tests for the type information that the installed wheel provides."""
 
-import os
 import subprocess
 import sys
-import sysconfig
-import venv
-import zipfile
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.support.wheels import install_wheel
+
 SCRIPT = """\
 from heimdall import Capture, HeimdallClient, LocalizationResult, load
 
@@ -24,19 +20,8 @@ async def located(url: str, path: str) -> LocalizationResult:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    """Install the wheel in a virtual environment that borrows its dependencies from the current one."""
-    pytest.importorskip("hatchling")
-    folder = tmp_path_factory.mktemp("wheel")
-    command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
-    without_kernels = os.environ | {"HEIMDALL_KERNELS": "numpy"}  # They carry no types, and take long to compile.
-    subprocess.run(command, env=without_kernels, check=True, capture_output=True, timeout=120)
-    (wheel,) = folder.glob("*.whl")
-    venv.create(folder / "venv")
-    (site,) = folder.glob("venv/lib/python*/site-packages")
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(site)
-    (site / "needed.pth").write_text(sysconfig.get_path("purelib"))
-    return site
+    """Install the wheel without the C kernels, which carry no types and take long to compile."""
+    return install_wheel(tmp_path_factory.mktemp("wheel"), with_kernels=False)
 
 
 @pytest.mark.slow

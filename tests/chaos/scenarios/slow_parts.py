@@ -111,12 +111,8 @@ def overload(world: World) -> None:
 
     async def trial(client: heimdall.HeimdallClient, job_s: float, load: float, timeout_s: float) -> None:
         set_job_s(job_s)
-        began = time.monotonic()
-        burst = await asyncio.gather(*(callers.call(client, 60.0) for _ in range(round(3 / job_s))))
-        capacity, seconds = (
-            len(burst) / (time.monotonic() - began),
-            2 * timeout_s + world.size("{:g} s measured per load", 10.0, 30.0),
-        )
+        capacity = 1 / job_s  # An upper bound. The rate of a short burst is up to a fifth too low.
+        seconds = 2 * timeout_s + world.size("{:g} s measured per load", 10.0, 30.0)
         began = time.monotonic()
         during = await callers.offer(client, load * capacity, seconds, timeout_s)
         after = await callers.offer(client, 2, timeout_s + 10.0, timeout_s)

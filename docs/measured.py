@@ -6,7 +6,7 @@ and `make kiwi` print.
 
 import json
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -83,10 +83,16 @@ def _headlines(figures: Figures) -> str:
             "[accuracy](docs/builtin-model.md#accuracy)",
         ),
     ]
-    runs = [*load.values(), *(throughput[key] for key in _THROUGHPUT)]
-    machines = " and ".join(dict.fromkeys(f"{run['cores']} cores ({run['processor']})" for run in runs))
+    of_latency, of_throughput = _machines(load.values()), _machines(throughput[key] for key in _THROUGHPUT)
+    measured = f"Speed was measured on {of_latency}"
+    if of_latency != of_throughput:
+        measured = f"Latency was measured on {of_latency}, and throughput on {of_throughput}"
     table = _table(("what was measured", "figure", "method"), rows)
-    return f"{table}\nSpeed was measured on {machines}, shared with the servers and the callers.\n"
+    return f"{table}\n{measured}.\nThe servers and the callers shared those cores.\n"
+
+
+def _machines(runs: Iterable[Figures]) -> str:
+    return " and ".join(dict.fromkeys(f"{run['cores']} cores ({run['processor']})" for run in runs))
 
 
 def _verdict(case: Figures | None) -> str:

@@ -46,6 +46,13 @@ def test_published_run_shows_its_verdict_size_and_machine(root: Path, latency_s:
     assert measured.read(root)["load"]["scene"] == measured.read()["load"]["scene"]
 
 
+def test_readme_says_which_figures_come_from_which_machine(root: Path):
+    """Latency and throughput are published separately, so their machines can differ."""
+    for model in measured.MODELS:
+        load.publish(model, {"behind 1,500 jobs": [Call(0.1)]}, "5.1", root)
+    assert "Latency was measured on 4 cores (Z80), and throughput on " in (root / "README.md").read_text("utf-8")
+
+
 def test_run_with_a_failed_request_is_not_published(root: Path):
     """The manual says that all requests succeeded."""
     assert load.publish("scene", {"queue, SigMF": [Call(0.1), Call(0.1, "expired")]}, "5.1", root) == 1

@@ -96,7 +96,7 @@ class Callers:
 
     async def _behind_one_backlog(self, most: int) -> list[Call]:
         """Publish a backlog, and make up to `most` calls until its last job is answered."""
-        backlog = [replace(self._jobs.sigmf("normal"), reply_to=None) for _ in range(BACKLOG)]
+        backlog = await asyncio.to_thread(self._backlog)  # It can take longer than the broker waits for a heartbeat.
         urgent, last = [self._jobs.sigmf() for _ in range(most)], self._jobs.sigmf("normal")
         sender = self._client.sender()
         try:
@@ -115,6 +115,9 @@ class Callers:
             calls.append(asyncio.create_task(_call(self._ask, job, due)))
         await drained  # Leaves the deployment as it was.
         return await asyncio.gather(*calls)
+
+    def _backlog(self) -> list[JobMessage]:
+        return [replace(self._jobs.sigmf("normal"), reply_to=None) for _ in range(BACKLOG)]
 
     async def _ask(self, job: JobMessage) -> bytes:
         return (await self._client.ask(job, timeout=_TIMEOUT_S)).body

@@ -8,6 +8,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import count
 from typing import Final
 
@@ -50,10 +51,8 @@ class Callers:
     async def call(self, client: heimdall.HeimdallClient, timeout_s: float, samples: int = 1024) -> Call:
         """Locate one capture. The only error that is expected is the timeout."""
         job, began = f"call-{next(self.numbers)}", time.monotonic()
-        receivers = [heimdall.receiver("a", latitude=45, longitude=7.5)]
-        capture = heimdall.Capture(samples=tone(n=samples), sample_rate=SAMPLE_RATE, receivers=receivers)
         try:
-            await client.locate(capture, job_id=job, timeout=timeout_s)
+            await client.locate(_capture(samples), job_id=job, timeout=timeout_s)
         except heimdall.LocalizationTimeout as error:
             self.confirmed |= {job} if error.confirmed else set()
         except heimdall.HeimdallError as error:
@@ -219,6 +218,13 @@ def _adjustable_worker(world: World, workers: int = 1) -> tuple[Worker, Callable
     file = world.directory / f"job-s-{len(world.fleets)}"
     file.write_text("0")
     return world.fleet(workers, env={injection.SLOW: str(file)})[0], lambda job_s: file.write_text(str(job_s))
+
+
+@cache
+def _capture(samples: int) -> heimdall.Capture:
+    """Make each capture once. Otherwise, the callers would be overloaded before the worker on a slow machine."""
+    receivers = [heimdall.receiver("a", latitude=45, longitude=7.5)]
+    return heimdall.Capture(samples=tone(n=samples), sample_rate=SAMPLE_RATE, receivers=receivers)
 
 
 def _p95(calls: Sequence[Call], since: float = 0.0) -> float:

@@ -50,6 +50,8 @@ _GRACE_S: Final = 0.05
 
 Otherwise the error `expired` could reach the caller before its timeout does.
 """
+_GATHER_S: Final = 0.025
+"""An expired job waits so much longer for others, because each batch costs round trips to Redis and the broker."""
 _CAUTION: Final = 1.5
 """Under overload, a job starts only if it has this multiple of its estimated time left. Estimates err by a third."""
 _SIZE: Final = attrgetter("size")
@@ -230,7 +232,7 @@ class UrgentLane(Lane[Item]):
 
     def due_in(self) -> float | None:
         """Return the seconds until waiting jobs must be looked at again, or None if a running batch will cause that."""
-        return _GRACE_S if self.queues and not self.running else None
+        return _GATHER_S if self.queues and self.is_free else None
 
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch should start yet."""
@@ -238,6 +240,8 @@ class UrgentLane(Lane[Item]):
             return []
         expired = [ticket for ticket in self if ticket.deadline + _GRACE_S < now]
         chosen = self._choose(now)
+        if not chosen and all(now < ticket.deadline + _GRACE_S + _GATHER_S for ticket in expired):
+            return []
         if len(chosen) == 1 and not self.work_in_flight:
             self.timed_at = now
         # Expired jobs need no computation. They fill the room that the others leave.

@@ -36,6 +36,15 @@ def test_overloaded_worker_answers_nearly_as_many_calls_as_it_can_compute(model,
     assert p95([call for call in later if call.sent > 30 + timeout + catch_up_s]) < 0.1 + 4 * model.job_s
 
 
+def test_jobs_that_are_given_up_share_their_round_trips():
+    """Rejecting them one by one would take the processor from the jobs that can still be answered."""
+    world = Simulation(Model(0.01))
+    world.offer(300, 0, 3, timeout=1.0)
+    world.run()
+    rejected_at = [call.ended for call in world.calls if not call.computed]
+    assert len(rejected_at) > 4 * len(set(rejected_at))
+
+
 @pytest.mark.parametrize("clock_error_s", [-0.3, 0.3])
 def test_goodput_survives_a_small_error_of_the_clock(clock_error_s):
     """Answers do not arrive at the last moment, so they are in time even if the worker misjudges the deadline."""

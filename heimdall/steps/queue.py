@@ -5,6 +5,7 @@ import logging
 import math
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Protocol
 
 from heimdall.amqp.job_message import JobMessage, make_job
@@ -71,7 +72,9 @@ class QueueTransport:
 
     async def _ask(self, request: Request, timeout: float, options: JobOptions) -> JobResult:
         expires = options.get("expire", True) and math.isfinite(timeout)
-        message = self.message(request, options, deadline_ms=int((time.time() + timeout) * 1000) if expires else None)
+        message = self.message(request, options, deadline_ms=_deadline_ms(timeout) if expires else None)
+        if expires:  # Encoding takes time, and the job must not expire before the call's timer, which starts only now.
+            message = replace(message, headers={**message.headers, "deadline_ms": _deadline_ms(timeout)})
         reply = await self._messenger.ask(message, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
         if request.within is not None:
             amended = noting_unused_within(reply)
@@ -90,6 +93,10 @@ class QueueTransport:
                 " and ".join(unused),
             )
         return result
+
+
+def _deadline_ms(timeout: float) -> int:
+    return int((time.time() + timeout) * 1000)
 
 
 def is_batch(job: object) -> bool:

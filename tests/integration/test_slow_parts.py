@@ -13,6 +13,7 @@ import heimdall
 from heimdall.amqp import watched
 from heimdall.amqp.control import open_fleet
 from heimdall.doctor.finding import Part, State
+from heimdall.steps import queue
 from heimdall.store.client import connect
 from tests.chaos.passages import through
 from tests.support.gateways import running_gateway
@@ -204,6 +205,21 @@ async def test_doctor_remarks_on_round_trips_that_break_the_promise(per_job, sta
     """What counts is their sum over one job."""
     finding = await examine_round_trip(Part("Redis"), lambda: asyncio.sleep(0.005), per_job=per_job)
     assert finding.state is state
+
+
+async def test_time_for_encoding_a_job_does_not_bring_its_deadline_forward(amqp_url, monkeypatch):
+    """Otherwise, an overloaded worker's `expired` would reach the caller before its timeout."""
+    make_job, encoded_at = queue.make_job, []
+
+    def make_slowly(*arguments, **options):
+        time.sleep(0.01)
+        encoded_at.append(time.time())
+        return make_job(*arguments, **options)
+
+    monkeypatch.setattr(queue, "make_job", make_slowly)
+    async with fake_worker(amqp_url) as worker, heimdall.HeimdallClient(amqp_url) as client:
+        await client.locate(capture(), timeout=50)
+    assert worker.jobs[0].headers["deadline_ms"] >= int(1000 * (encoded_at[0] + 50))
 
 
 async def test_gateway_names_the_caller_and_sets_a_deadline_only_on_request(amqp_url, redis_url, teller):

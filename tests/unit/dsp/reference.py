@@ -35,22 +35,21 @@ def stft_power(x: npt.NDArray, n_fft: int, hop: int, window_name: str, sides: st
     return np.abs(dft @ frames.T) ** 2
 
 
-def to_mel(hz: float, scale: str) -> float:
-    """Convert a frequency to mels. Negative frequencies map to negative mels."""
+def to_mel(hz: npt.NDArray[np.float64], scale: str) -> npt.NDArray[np.float64]:
+    """Convert frequencies to mels. Negative frequencies map to negative mels."""
     if scale == "linear":
         return hz
-    if hz < 0:
-        return -to_mel(-hz, scale)
+    sign, hz = np.sign(hz), np.abs(hz)
     if scale == "htk":
-        return 2595 * np.log10(1 + hz / 700)
-    return 3 * hz / 200 if hz < 1000 else 15 + 27 * np.log(hz / 1000) / np.log(6.4)
+        return sign * 2595 * np.log10(1 + hz / 700)
+    return sign * np.where(hz < 1000, 3 * hz / 200, 15 + 27 * np.log(np.maximum(hz, 1000) / 1000) / np.log(6.4))
 
 
 def filterbank(spec: LogMelSpec) -> npt.NDArray[np.float64]:
     """Compute the mel filters (n_mels, bins), finding their corners by inverting `to_mel` numerically."""
-    mels = np.linspace(to_mel(spec.fmin_hz, spec.mel_scale), to_mel(spec.fmax_hz, spec.mel_scale), spec.n_mels + 2)
     table_hz = np.linspace(spec.fmin_hz, spec.fmax_hz, 400_001)
-    corners = np.interp(mels, [to_mel(hz, spec.mel_scale) for hz in table_hz], table_hz)
+    table_mels = to_mel(table_hz, spec.mel_scale)
+    corners = np.interp(np.linspace(table_mels[0], table_mels[-1], spec.n_mels + 2), table_mels, table_hz)
     frequencies = bins(spec.n_fft, spec.sides) * spec.sample_rate_hz / spec.n_fft
     rows = [np.interp(frequencies, corners[m : m + 3], [0, 1, 0], 0, 0) for m in range(spec.n_mels)]
     areas = [2 / (corners[m + 2] - corners[m]) if spec.filter_norm == "slaney" else 1.0 for m in range(spec.n_mels)]

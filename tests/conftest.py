@@ -40,7 +40,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # The servers need Linux. Elsewhere, only the client's unit tests are run.
 _SERVERS = ["tests.support.clean_logs", "tests.support.shared_brokers", "tests.support.stack", "tests.support.worlds"]
-pytest_plugins = [*_SERVERS, "tests.support.shared_solver"] if sys.platform == "linux" else []
+pytest_plugins = [*_SERVERS, "tests.support.shared_startup"] if sys.platform == "linux" else []
 collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
 

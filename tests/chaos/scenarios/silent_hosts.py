@@ -79,7 +79,8 @@ def _round(world: World, deployment: Deployment, victim: Host, *, power_cut: boo
         world.calm(_MAX_PAUSE_S)
         for words in (("ctl", "ping"), ("top", "--once")):
             done = deployment.command(witness, "operator", *words)
-            said = f"exit code {done.returncode} {done.stderr.strip()}".strip()
+            printed = done.stderr + done.stdout if done.returncode else done.stderr
+            said = f"exit code {done.returncode} {printed.strip()}".strip()
             world.check(f"without host {victim.number}: {' '.join(words)}", done.returncode == 0, said, "exit code 0")
         world.calm(max(0.0, began + world.size("silent for {:g} s", 40.0, 120.0) - time.monotonic()))
         victim.plug_in()

@@ -8,10 +8,10 @@ import time
 import aio_pika
 import numpy as np
 import pytest
+from typer.testing import CliRunner
 
 import heimdall
 from heimdall.amqp import watched
-from heimdall.amqp.control import open_fleet
 from heimdall.doctor.finding import Part, State
 from heimdall.steps import queue
 from heimdall.store.client import connect
@@ -24,6 +24,7 @@ from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker, result
 from worker.batch.executor import Executor
 from worker.commands.doctor.round_trip import examine_round_trip
+from worker.commands.top.cli import app as top
 from worker.operate import peers, standing
 from worker.store.fleet import FleetBoard
 
@@ -102,9 +103,11 @@ async def test_slow_worker_leaves_the_jobs_to_another_and_returns(own_station, m
         await until(stands_aside)
         await until(lambda: worker.logged("consumer.stopped"))
         assert not await worker.problems()
-        async with open_fleet(own_station.amqp_url, PATIENCE_S) as fleet:
-            (reply,) = (await fleet.roll_call(command="info")).values()
-        assert "it is slow" in str(reply.slow)
+        once = ["--once", "--interval", "0.2", "--url", own_station.amqp_url]
+        shown = await asyncio.to_thread(CliRunner().invoke, top, once)
+        assert (shown.exit_code, "it is slow" in shown.stdout) == (0, True)  # Health checks rely on the exit code.
+        view = json.loads((await asyncio.to_thread(CliRunner().invoke, top, [*once, "--json"])).stdout)
+        assert [slow["worker"] for slow in view["slow"]] == [view["workers"][0]["worker"]]
         model_gate.set()
         await until(lambda: len(worker.logged("consumer.started")) == 2)
         alone = await jobs.publish(tone())

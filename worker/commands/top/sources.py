@@ -16,7 +16,7 @@ from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import REQUEST_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
-from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback
+from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback, Slowness
 from heimdall.wire.job import EXCHANGE, UNROUTED
 from worker.amqp.management import get, queue_details
 from worker.amqp.topology import DEAD
@@ -72,6 +72,7 @@ class View:
         problems: what could not be read, and why.
         rollbacks: versions that have an alias, but were rolled back.
         receivers: the health of each receiver, faulty ones first.
+        slow: the workers that stand aside. They are not among the problems, because the others take their jobs.
     """
 
     queues: list[QueueFigures]
@@ -79,6 +80,7 @@ class View:
     problems: list[str]
     rollbacks: Sequence[Rollback] = ()
     receivers: Mapping[str, ReceiverFigures] = field(default_factory=dict)
+    slow: Mapping[str, Slowness] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
         """Return the snapshot as the JSON document that `--json` prints."""
@@ -99,6 +101,7 @@ class View:
             "problems": self.problems,
             "rollbacks": [rollback.model_dump() for rollback in self.rollbacks],
             "receivers": [{"receiver": name, **health.model_dump()} for name, health in self.receivers.items()],
+            "slow": [{"worker": name, **slowness.model_dump()} for name, slowness in self.slow.items()],
         }
 
 
@@ -142,7 +145,9 @@ class Sources:
                 queues, answered, measured = await asyncio.gather(
                     self._look_at_queues(http, problems), self._ask_workers(problems), self._measure(http, problems)
                 )
-        return View(queues, _joined(answered, measured), problems, rollbacks_of(answered), merged(answered.values()))
+        workers = _joined(answered, measured)
+        slow = {name: reply.slow for name, reply in sorted(answered.items()) if reply.slow}
+        return View(queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow)
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]
@@ -208,7 +213,6 @@ class Sources:
         problems += [f"{name} refuses: {answers[name].detail}" for name in refused]
         problems += [f"{name}: {SHARED_NAME}" for name in sorted(filter(is_duplicate, answers))]
         problems += [f"{name}: {found}" for name, reply in sorted(answers.items()) if (found := difference(reply))]
-        problems += [f"{name}: {reply.slow}" for name, reply in sorted(answers.items()) if reply.slow]
         problems += _split_stores(answers)
         return answers
 

@@ -29,6 +29,7 @@ def render(view: View, width: int | None = None) -> RenderableType:
     parts += _workers(view.workers, width) if view.workers else [_line("no worker answers", "bold red")]
     parts += _receivers(view.receivers)
     parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
+    parts += [Text(f"{printable(name)}: {slowness}", "yellow") for name, slowness in view.slow.items()]
     parts += [_line(printable(problem), "yellow") for problem in view.problems]
     if view.workers and not any(worker.measured for worker in view.workers):
         parts.append(_line("for rates and latencies, give the workers' HTTP servers with --worker", "dim"))

@@ -52,8 +52,11 @@ Otherwise the error `expired` could reach the caller before its timeout does.
 """
 _GATHER_S: Final = 0.025
 """An expired job waits so much longer for others, because each batch costs round trips to Redis and the broker."""
-_CAUTION: Final = 1.5
-"""Under overload, a job starts only if it has this multiple of its estimated time left. Estimates err by a third."""
+_CAUTION: Final = 2.0
+"""Under overload, a job starts only if it has this multiple of its estimated time left.
+
+The estimates for short batches can be half of the true time, and busy callers read their replies late.
+"""
 _SIZE: Final = attrgetter("size")
 _DEADLINE: Final = attrgetter("deadline")
 

@@ -36,6 +36,15 @@ def test_overloaded_worker_answers_nearly_as_many_calls_as_it_can_compute(model,
     assert p95([call for call in later if call.sent > 30 + timeout + catch_up_s]) < 0.1 + 4 * model.job_s
 
 
+def test_answers_are_in_time_for_a_busy_caller_even_if_the_prefetch_is_full():
+    """Jobs then reach the worker shortly before their deadline. The caller reads each reply 0.2 s late."""
+    world = Simulation(Model(0.01))
+    world.offer(300, 0, 6, timeout=1.0)
+    world.run()
+    in_time = [call for call in world.calls if 3 <= call.ended < 6 and call.waited + 0.2 < call.timeout]
+    assert len(in_time) / 3 >= 0.8 * world.model.capacity
+
+
 def test_jobs_that_are_given_up_share_their_round_trips():
     """Rejecting them one by one would take the processor from the jobs that can still be answered."""
     world = Simulation(Model(0.01))

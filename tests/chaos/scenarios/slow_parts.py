@@ -4,6 +4,7 @@ Callers use `HeimdallClient` and the workers' default settings. The figures are 
 """
 
 import asyncio
+import gc
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -84,7 +85,11 @@ class Callers:
             async with heimdall.HeimdallClient(url or self.world.amqp_url) as client:
                 await program(client)
 
-        asyncio.run(connected())
+        gc.freeze()  # With MLflow imported, a full collection would stop all callers for half a second.
+        try:
+            asyncio.run(connected())
+        finally:
+            gc.unfreeze()
 
     def account(self) -> None:
         """Check that every confirmed job has a stored outcome."""

@@ -83,7 +83,8 @@ def fills_the_store(world: World) -> None:
         world.redis_url = server.url
         (worker,) = world.fleet(1, env={"HEIMDALL_CACHE_ENABLED": "true", "HEIMDALL_MAX_OVERLAP": "100"})
         used: list[int] = []
-        with world.load(rate=20.0, jobs=world.scale.pick(200, 2000)):
+        # The small Redis gives the good publisher a quota of about 2,000 results, which must last on a slow machine.
+        with world.load(rate=world.scale.pick(5.0, 20.0), jobs=world.scale.pick(200, 2000)):
             world.answers(50)
             with rogue(world, "rings", jobs=jobs, rate=world.scale.pick(10.0, 5.0)):
                 while not used or (_foreign_jobs(world, worker) < jobs and len(used) < _DONE_S):

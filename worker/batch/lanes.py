@@ -233,9 +233,12 @@ class UrgentLane(Lane[Item]):
         """Remove all other waiting jobs."""
         self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
 
-    def due_in(self) -> float | None:
-        """Return the seconds until waiting jobs must be looked at again, or None if a running batch will cause that."""
-        return _GATHER_S if self.queues and self.is_free else None
+    def due_in(self, now: float) -> float | None:
+        """Return the seconds until expired jobs may have to be rejected, or None if no timer is needed for that."""
+        if not self.queues or not self.is_free:
+            return None
+        first_deadline = min(map(_DEADLINE, self))
+        return None if first_deadline == math.inf else max(_GATHER_S, first_deadline + _GRACE_S - now)
 
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch should start yet."""

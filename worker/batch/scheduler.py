@@ -70,7 +70,7 @@ class Scheduler(Generic[Item]):
         """Return the seconds until a batch may be due, or None if only a job or a batch can make one due."""
         if self._is_isolating:
             return None
-        return self.urgent.due_in() or self.normal.due_in(now)
+        return self.urgent.due_in(now) or self.normal.due_in(now)
 
     def busy_lanes(self) -> list[Lane[Item]]:
         """Return the lanes that have batches in progress."""

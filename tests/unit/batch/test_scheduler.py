@@ -6,6 +6,7 @@ import math
 import pytest
 
 from tests.unit.batch.simulation import PREFETCH, Model, Simulation, p95
+from worker.batch.lanes import Ticket
 
 ON_A_GPU = Model(job_s=0.002, fixed_s=0.3)
 
@@ -174,3 +175,19 @@ def test_fast_model_fills_its_batches_in_a_burst():
         world.call(1, timeout=10.0)
     world.run()
     assert max(world.batch_sizes) == 32
+
+
+@pytest.mark.parametrize(("deadline", "due_in"), [(30.0, pytest.approx(20.0, abs=0.1)), (math.inf, None)])
+def test_jobs_behind_running_batches_set_no_timer_before_their_deadline(deadline, due_in):
+    """The end of a batch wakes the dispatcher, so polling would only take time from the model."""
+    world = Simulation(Model(0.4))
+    world.call(0)
+    world.run()
+    scheduler = world.scheduler
+    for job in range(3):
+        scheduler.put(Ticket(job, 10.0, urgent=True, deadline=deadline))
+        for batch in scheduler.start_due(10.0):
+            batch.lane.leave_features(batch)
+    assert scheduler.urgent.is_free
+    assert scheduler.urgent.jobs_waiting == 1
+    assert scheduler.due_in(10.0) == due_in

@@ -8,7 +8,7 @@ import asyncio
 import re
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from aio_pika.abc import AbstractChannel, AbstractConnection
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
@@ -132,6 +132,7 @@ class JobChannel:
         self._opened_at = time.monotonic()
         self._confirmed = False  # Whether the broker has accepted a job.
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._waiters: set[asyncio.Event] = set()
         self._watched = connection if isinstance(connection, WatchedConnection) else None
         counts = (self._watched.unsent_bytes, self._watched.received_bytes) if self._watched else (int, int)
         self._confirms = Confirms(*counts)
@@ -191,6 +192,28 @@ class JobChannel:
             raise self._break("the broker stopped responding") from None
         self._confirmed = True
 
+    async def wait_for(self, reply: asyncio.Future[Any], timeout: float) -> None:
+        """Wait until the reply has come, the link is lost, or `timeout` seconds have passed.
+
+        With `asyncio.wait` on `lost`, the end of each wait would search the callbacks of all other waiting calls.
+        """
+        if reply.done() or self.lost.done():
+            return
+        waiter = asyncio.Event()
+
+        def wake(_: object) -> None:
+            waiter.set()
+
+        timer = asyncio.get_running_loop().call_later(timeout, waiter.set)
+        reply.add_done_callback(wake)
+        self._waiters.add(waiter)
+        try:
+            await waiter.wait()
+        finally:
+            self._waiters.remove(waiter)
+            reply.remove_done_callback(wake)
+            timer.cancel()
+
     def abandon_upload(self) -> None:
         """Give the link up if it is slowly sending only jobs that nobody waits for, ahead of any later job."""
         if self._confirms.is_idle and self._confirms.slow_link():
@@ -246,6 +269,8 @@ class JobChannel:
     def _break(self, reason: str) -> LinkLost:
         if not self.lost.done():
             self.lost.set_result(reason)
+            for waiter in self._waiters:
+                waiter.set()
         return LinkLost(reason)
 
 

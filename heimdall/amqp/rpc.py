@@ -6,7 +6,7 @@ import math
 import random
 import time
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.job_message import JobMessage
@@ -159,11 +159,10 @@ class RpcClient:
         await _publish(link, call, is_failing_over=connection.is_failing_over)
         if is_unanswered:
             await connection.routing_check.after_confirm(link)
-        either: set[asyncio.Future[Any]] = {call.reply, link.lost}
         wait_s = call.attempt_timeout
         while True:
-            ended, _ = await asyncio.wait(either, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-            if ended or not call.is_budgeted or self._budget.take(time.monotonic()):
+            await link.wait_for(call.reply, wait_s)
+            if call.reply.done() or link.lost.done() or not call.is_budgeted or self._budget.take(time.monotonic()):
                 break
             call.trouble, wait_s = _OVERLOADED, _ASK_AGAIN * call.attempt_timeout
         if call.reply.done():

@@ -321,3 +321,17 @@ async def test_rejected_publishes_are_retried_for_longer_after_a_node_failure(
     with pytest.raises(PublishRefused):
         await RpcClient().ask(connection, job(), timeout=60.0)
     assert publish.call_count == attempts
+
+
+async def test_each_wait_ends_with_its_reply_its_timeout_or_the_link() -> None:
+    """None of these cancels a reply, which may still come after the job is sent again."""
+    shared = link(AsyncMock())
+    replies = [asyncio.get_running_loop().create_future() for _ in range(3)]
+    answered, *others = (asyncio.create_task(shared.wait_for(reply, 3600)) for reply in replies)
+    await shared.wait_for(replies[1], 0.001)
+    replies[0].set_result("reply")
+    await answered
+    assert not any(wait.done() for wait in others)
+    await shared.close()
+    await asyncio.gather(*others, shared.wait_for(replies[1], 3600))
+    assert [reply.done() for reply in replies] == [True, False, False]

@@ -48,6 +48,13 @@ BLOCKED: Final = "RabbitMQ is short of memory or disk space, and is blocking all
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
 _ASKING_S: Final = 1.0
 """Seconds that a job may be held up by a question about a queue."""
+_PIPELINED_BYTES: Final = 64 * 1024
+"""While the link keeps up, jobs up to this size are written without waiting for the socket to drain.
+
+The size is asyncio's limit for a write buffer. Each wait locks the channel for three turns of the event loop, so a busy
+client would fall behind until it sent only jobs that are about to expire. A slow link needs the wait, because a job
+cannot be withdrawn once it is written.
+"""
 
 OnReply = Callable[[str, RawReply], None]
 """A callback that receives a job's correlation id and its reply."""
@@ -154,12 +161,13 @@ class JobChannel:
         try:
             async with self._confirms.awaited(len(job.body), timeout, on_progress):
                 with keeping_cancellation():
-                    await self._bare.basic_publish(
+                    await self._bare.basic_publish(  # type: ignore[call-arg]  # The abstract channel lacks `wait`.
                         job.body,
                         exchange=EXCHANGE,
                         routing_key=self._routing_key,
                         properties=job.properties(),
                         mandatory=True,
+                        wait=len(job.body) > _PIPELINED_BYTES or not self._confirms.keeps_up,
                     )
         except PublishError:
             raise PublishRefused(

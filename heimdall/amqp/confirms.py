@@ -25,6 +25,8 @@ _IDLE_BYTES: Final = 2048
 """Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""
 _MOVING_S: Final = 5.0
 """A link that has made progress within so many seconds is slow, and not silent."""
+_RECENT_S: Final = 1.0
+"""Time constant of the link's measured rate. A link keeps up if it can clear its backlog within so many seconds."""
 
 OnProgress = Callable[[float], None]
 """Receives the loop time of a job's last progress."""
@@ -70,6 +72,9 @@ class Confirms:
         self._last_confirm = (-1, -math.inf)
         """The number of the job that was confirmed last, and the time of that."""
         self._moved_at = -math.inf
+        self._unconfirmed_bytes = 0
+        self._confirmed_bytes = 0.0
+        """The exponentially decaying sum of the confirmed jobs' sizes, as of the last confirm."""
 
     @asynccontextmanager
     async def awaited(self, size: int, limit_s: float, on_progress: OnProgress | None = None) -> AsyncIterator[None]:
@@ -81,15 +86,22 @@ class Confirms:
         async with asyncio.timeout(None) as timeout:
             wait = _Wait(next(self._numbers), limit_s, timeout, on_progress, self._loop.time(), self._received_bytes())
             self._sizes[wait.number] = size
+            self._unconfirmed_bytes += size
             self._check_later(wait, limit_s)
             try:
                 yield
             finally:
-                del self._sizes[wait.number]
+                self._unconfirmed_bytes -= self._sizes.pop(wait.number)
                 if wait.timer is not None:
                     wait.timer.cancel()
                     wait.timer = None  # It refers to the wait, and so to the task and its job.
+        self._confirmed_bytes = self._recently_confirmed_bytes() + size
         self._last_confirm = wait.number, self._loop.time()
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether the broker has recently confirmed at least as many bytes as are now unconfirmed."""
+        return self._unconfirmed_bytes <= self._recently_confirmed_bytes()
 
     @property
     def is_idle(self) -> bool:
@@ -102,6 +114,10 @@ class Confirms:
         if unsent <= _IDLE_BYTES or self._loop.time() > self._moved_at + _MOVING_S:
             return None
         return f"the link to the broker is slow, and at least {unsent / 1000:,.0f} kB are still waiting to be sent"
+
+    def _recently_confirmed_bytes(self) -> float:
+        _, confirmed_at = self._last_confirm
+        return self._confirmed_bytes * math.exp((confirmed_at - self._loop.time()) / _RECENT_S)
 
     def _check_later(self, wait: _Wait, left_s: float) -> None:
         wait.timer = self._loop.call_later(min(_CHECK_S, wait.limit_s / _CHECKS, left_s), self._check, wait)

@@ -335,3 +335,28 @@ async def test_each_wait_ends_with_its_reply_its_timeout_or_the_link() -> None:
     await shared.close()
     await asyncio.gather(*others, shared.wait_for(replies[1], 3600))
     assert [reply.done() for reply in replies] == [True, False, False]
+
+
+async def test_small_jobs_are_pipelined_only_as_far_as_the_link_has_kept_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new link, a burst beyond the recent rate, a link that has stalled, and large jobs all wait for the socket."""
+    loop, waits = asyncio.get_running_loop(), []
+    now = loop.time()
+
+    async def publish(*_: Any, wait: bool, **__: Any) -> None:
+        waits.append(wait)
+        await asyncio.sleep(0)
+
+    async def burst(jobs: list[JobMessage]) -> list[bool]:
+        await asyncio.gather(*(channel.publish(each, 60.0) for each in jobs))
+        return waits[-len(jobs) :]
+
+    channel = link(publish)
+    large = make_job(Capture(samples=np.ones(10_000, np.complex64), sample_rate=1e3), user_id=None)
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: now)
+        assert await burst([job()] * 3) == [True] * 3
+        assert await burst([job()] * 5) == [False] * 3 + [True] * 2
+        now += 5
+        assert await burst([job()]) == [True]
+        await burst([large] * 3)
+        assert await burst([large, job()]) == [True, False]

@@ -58,7 +58,7 @@ _ERRORS_HEAD: Final = """\
 A job that cannot be located ends with one of these codes. The error is sent as the reply, stored in Redis at
 `heimdall:result:{{job_id}}`, and published as the event `localization.failed`. Its format is RFC 9457 problem details
 ([example](wire.md#error), [schema](../schemas/problem.schema.json)) with the `type` `{prefix}` followed by the code. In
-programs, use `code`; the texts may change.
+programs, use `code`; the texts may change. An error is not stored if the job's id is invalid or belongs to another job.
 
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 

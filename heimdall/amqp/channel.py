@@ -187,6 +187,8 @@ class JobChannel:
             refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel with {error}") from error
         except TimeoutError:
+            if self.lost.done():
+                raise LinkLost(self.lost.result()) from None
             raise self._break(
                 f"the broker sent no confirmation within {timeout:.3g} s: {await self.why_unconfirmed()}"
             ) from None
@@ -268,6 +270,7 @@ class JobChannel:
         """Close the connection. This never raises or blocks for long, even if the connection is broken."""
         self._break("closed")
         await self._connection.close()
+        self._confirms.give_up()  # The library does not wake the jobs that wait for room in its write queue.
         for question in self._questions:
             question.cancel()
 

@@ -43,6 +43,7 @@ class _Wait:
     """
 
     number: int
+    size: int
     limit_s: float
     timeout: asyncio.Timeout
     on_progress: OnProgress | None
@@ -67,8 +68,8 @@ class Confirms:
         self._unsent_bytes = unsent_bytes
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()
-        self._sizes: dict[int, int] = {}
-        """The sizes of the unconfirmed jobs by their numbers, oldest first."""
+        self._waits: dict[int, _Wait] = {}
+        """The waits of the unconfirmed jobs by their numbers, oldest first."""
         self._last_confirm = (-1, -math.inf)
         """The number of the job that was confirmed last, and the time of that."""
         self._moved_at = -math.inf
@@ -84,19 +85,28 @@ class Confirms:
             TimeoutError: the job has made no progress for `limit_s` seconds.
         """
         async with asyncio.timeout(None) as timeout:
-            wait = _Wait(next(self._numbers), limit_s, timeout, on_progress, self._loop.time(), self._received_bytes())
-            self._sizes[wait.number] = size
+            number = next(self._numbers)
+            wait = _Wait(number, size, limit_s, timeout, on_progress, self._loop.time(), self._received_bytes())
+            self._waits[number] = wait
             self._unconfirmed_bytes += size
             self._check_later(wait, limit_s)
             try:
                 yield
             finally:
-                self._unconfirmed_bytes -= self._sizes.pop(wait.number)
+                del self._waits[number]
+                self._unconfirmed_bytes -= size
                 if wait.timer is not None:
                     wait.timer.cancel()
                     wait.timer = None  # It refers to the wait, and so to the task and its job.
         self._confirmed_bytes = self._recently_confirmed_bytes() + size
         self._last_confirm = wait.number, self._loop.time()
+
+    def give_up(self) -> None:
+        """Let all waits time out now."""
+        for wait in self._waits.values():
+            if wait.timer is not None and not wait.timeout.expired():
+                wait.timer.cancel()
+                wait.timeout.reschedule(self._loop.time())
 
     @property
     def keeps_up(self) -> bool:
@@ -106,7 +116,7 @@ class Confirms:
     @property
     def is_idle(self) -> bool:
         """Whether no job waits for its confirm."""
-        return not self._sizes
+        return not self._waits
 
     def slow_link(self) -> str | None:
         """Describe the upload if it is still in progress. Return None if it has ended, or stands still."""
@@ -135,7 +145,7 @@ class Confirms:
             self._moved_at = max(self._moved_at, confirmed_at)
         if (received := self._received_bytes()) != wait.received:
             wait.received, wait.heard_at = received, now
-        hidden_s = next(iter(self._sizes.values())) / _SLOWEST_BYTES_PER_S - wait.limit_s
+        hidden_s = next(iter(self._waits.values())).size / _SLOWEST_BYTES_PER_S - wait.limit_s
         progress_at = max(wait.began_at, wait.progress_at)
         explained_at = max(progress_at, min(wait.heard_at, progress_at + hidden_s))
         if wait.on_progress is not None and explained_at > wait.began_at:

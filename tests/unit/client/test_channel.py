@@ -360,3 +360,16 @@ async def test_small_jobs_are_pipelined_only_as_far_as_the_link_has_kept_up(monk
         assert await burst([job()]) == [True]
         await burst([large] * 3)
         assert await burst([large, job()]) == [True, False]
+
+
+async def test_closing_ends_the_publishes_that_the_library_leaves_waiting() -> None:
+    """They fail with the link's reason, and do not wait for their confirm timeout."""
+
+    async def publish(*_: Any, **__: Any) -> None:
+        await asyncio.Event().wait()
+
+    stuck = link(publish)
+    publishes = asyncio.gather(*(stuck.publish(job(), 3600) for _ in range(3)), return_exceptions=True)
+    await asyncio.sleep(0)
+    await asyncio.gather(stuck.close(), stuck.close())
+    assert [(type(error), str(error)) for error in await publishes] == [(LinkLost, "closed")] * 3

@@ -55,6 +55,8 @@ The size is asyncio's limit for a write buffer. Each wait locks the channel for 
 client would fall behind until it sent only jobs that are about to expire. A slow link needs the wait, because a job
 cannot be withdrawn once it is written.
 """
+_PIPELINED_JOBS: Final = 2
+"""A job does wait if so many others are about to be written, since asyncio warns of many writes to a broken socket."""
 
 OnReply = Callable[[str, RawReply], None]
 """A callback that receives a job's correlation id and its reply."""
@@ -167,7 +169,7 @@ class JobChannel:
                         routing_key=self._routing_key,
                         properties=job.properties(),
                         mandatory=True,
-                        wait=len(job.body) > _PIPELINED_BYTES or not self._confirms.keeps_up,
+                        wait=not self._can_pipeline(job),
                     )
         except PublishError:
             raise PublishRefused(
@@ -187,11 +189,8 @@ class JobChannel:
             refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel with {error}") from error
         except TimeoutError:
-            if self.lost.done():
-                raise LinkLost(self.lost.result()) from None
-            raise self._break(
-                f"the broker sent no confirmation within {timeout:.3g} s: {await self.why_unconfirmed()}"
-            ) from None
+            self._break(f"the broker sent no confirmation within {timeout:.3g} s: {await self.why_unconfirmed()}")
+            raise LinkLost(self.lost.result()) from None  # An earlier reason is the true one.
         except Exception as error:
             raise self._break(why_lost(error) or repr(error)) from error
         except asyncio.CancelledError:
@@ -201,6 +200,13 @@ class JobChannel:
                 raise
             raise self._break("the broker stopped responding") from None
         self._confirmed = True
+
+    def _can_pipeline(self, job: JobMessage) -> bool:
+        return (
+            len(job.body) <= _PIPELINED_BYTES
+            and self._confirms.keeps_up
+            and self._bare.connection.write_queue.qsize() < _PIPELINED_JOBS
+        )
 
     async def wait_for(self, reply: asyncio.Future[Any], timeout: float) -> None:
         """Wait until the reply has come, the link is lost, or `timeout` seconds have passed.

@@ -39,10 +39,12 @@ def job() -> JobMessage:
     return make_job(Capture(samples=np.ones(4, np.complex64), sample_rate=1e3), user_id=None)
 
 
-def link(publish: Any) -> JobChannel:
+def link(publish: Any, write_queue: asyncio.Queue[bytes] | None = None) -> JobChannel:
     """Build a `JobChannel` that uses the given function to publish."""
     callbacks = SimpleNamespace(add=lambda _: None)
-    channel, bare = SimpleNamespace(close_callbacks=callbacks), SimpleNamespace(basic_publish=publish)
+    channel = SimpleNamespace(close_callbacks=callbacks)
+    connection = SimpleNamespace(write_queue=write_queue or asyncio.Queue(), ready=AsyncMock())
+    bare = SimpleNamespace(basic_publish=publish, connection=connection)
     return JobChannel(SimpleNamespace(close=AsyncMock()), channel, bare)  # type: ignore[arg-type]
 
 
@@ -350,7 +352,7 @@ async def test_small_jobs_are_pipelined_only_as_far_as_the_link_has_kept_up(monk
         await asyncio.gather(*(channel.publish(each, 60.0) for each in jobs))
         return waits[-len(jobs) :]
 
-    channel = link(publish)
+    channel = link(publish, write_queue := asyncio.Queue())
     large = make_job(Capture(samples=np.ones(10_000, np.complex64), sample_rate=1e3), user_id=None)
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: now)
@@ -360,6 +362,9 @@ async def test_small_jobs_are_pipelined_only_as_far_as_the_link_has_kept_up(monk
         assert await burst([job()]) == [True]
         await burst([large] * 3)
         assert await burst([large, job()]) == [True, False]
+        for _ in range(2):
+            write_queue.put_nowait(b"an unwritten job")
+        assert await burst([job()]) == [True]
 
 
 async def test_closing_ends_the_publishes_that_the_library_leaves_waiting() -> None:

@@ -101,4 +101,7 @@ def _verdict(status: OrderStatus) -> Text:
     if failed := next((each for each in rollbacks_of(status.replies) if each.version in planned), None):
         return Text(f"{title}: version {failed.version} has already been rolled back", "bold red")
     names = sorted({*status.complaints, *status.missing})
-    return Text(f"{title}: workers disagree; see the rows of {', '.join(names)}", "bold red")
+    trouble = f"workers disagree; see the rows of {', '.join(names)}"
+    if status.change and not status.replies:
+        trouble = "the registry was changed, but no worker confirmed that in time; check with `heimdall model list`"
+    return Text(f"{title}: {trouble}", "bold red")

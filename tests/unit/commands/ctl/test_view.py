@@ -39,6 +39,7 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
     [
         (AGREED, ["registry: production is version 2, was 1", "production 2", "promote 2: 2 of 2 workers agree"]),
         (replace(AGREED, replies={"a": reply("a")}), ["b missing", "no answer", "workers disagree; see the rows of b"]),
+        (replace(AGREED, replies={}), ["a missing", "the registry was changed, but no worker confirmed that in time"]),
         (
             replace(AGREED, replies={"a": reply("a"), "b": reply("b", "1")}),
             ["serves production 1, not production 2", "workers disagree; see the rows of b"],

@@ -163,12 +163,12 @@ def _state(*, fails: bool) -> State:
 
 def _samples(trial: TrialFigures) -> Point:
     count = trial.fixes + trial.failures
-    detail = f"both versions have run on {count:,} samples; {SAMPLES} are needed"
+    detail = f"{SAMPLES} samples are needed, and both versions have run on {count:,}"
     return Point("samples", "pass" if count >= SAMPLES else "unknown", detail)
 
 
 def _failures(trial: TrialFigures) -> Point:
-    detail = f"it failed in {trial.failures:,} cases in which production gave a fix"
+    detail = f"it failed in {trial.failures:,} of the cases in which production gave a fix"
     return Point("failures", _state(fails=trial.failures > 0), detail)
 
 
@@ -201,7 +201,7 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     yield Point(
         "places",
         "pass" if has_places else "unknown",
-        f"compared at {places:,} places; {PLACES} are needed",
+        f"{PLACES} places are needed, and the versions were compared at {places:,}",
     )
     if median is None:
         return

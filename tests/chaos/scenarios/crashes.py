@@ -147,7 +147,8 @@ def deadly_job(world: World) -> None:
     (worker,) = world.fleet(1, env={injection.DEADLY: str(DEADLY_ABOVE_DB)})
     number = world.scale.jobs // 4
     with world.load(loud=number, jobs=2 * world.scale.jobs):
-        wait_for(lambda: len(worker.codes) >= MAX_SOLO_DEATHS, 120.0)
+        wait_for(lambda: len(worker.codes) >= MAX_SOLO_DEATHS, MAX_SOLO_DEATHS * READY_S)
+        _check_ready(world, [wait_for(worker.ready, READY_S)])
         world.expected = {f"{world.journals[-1].name}-{number:07d}": "crashes_worker"}
     world.settle()
     world.check("deaths", worker.codes == [SIGKILL] * MAX_SOLO_DEATHS, worker.codes, f"{MAX_SOLO_DEATHS} times -9")

@@ -94,7 +94,7 @@ class WatchedConnection(aio_pika.Connection):
         return self._stream.protocol.silent_s
 
     async def close(self, exc: ExceptionType | None = ConnectionClosed) -> None:
-        """Close the connection within `CLOSE_TIMEOUT_S`, even if it is broken, silent or blocked. Never raises."""
+        """Close the connection in about `CLOSE_TIMEOUT_S`, even if it is broken, silent or blocked. Never raises."""
         closing = asyncio.ensure_future(super().close(exc))
         closing.add_done_callback(self._on_closed)
         try:
@@ -102,6 +102,9 @@ class WatchedConnection(aio_pika.Connection):
         finally:
             self._stream.abort()
             _cancel_later(closing)
+        if not closing.done():
+            # The library now rejects pending calls. If the program ended in the middle, asyncio would log their errors.
+            await asyncio.wait({closing}, timeout=_TICK_S)
 
     def _on_closed(self, closing: asyncio.Task[None]) -> None:
         if not closing.cancelled() and (error := closing.exception()) is not None:

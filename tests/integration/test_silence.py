@@ -14,6 +14,7 @@ from yarl import URL
 
 import heimdall
 from heimdall.amqp import watched
+from heimdall.amqp.connect import open_connection
 from heimdall.amqp.control import open_fleet
 from heimdall.amqp.reconnecting import FirstConnection
 from heimdall.doctor.finding import State
@@ -157,6 +158,25 @@ async def test_client_moves_on_from_a_silent_node_with_unsent_data(amqp_url, mon
         async with heimdall.HeimdallClient(urls, connect_timeout=PATIENCE_S) as client, asyncio.timeout(25):
             job_id = await client.publish(large(), patience_s=3600)
         await until(lambda: [job.message_id for job in worker.jobs] == [job_id])
+
+
+async def test_closing_a_silent_connection_leaves_no_task(amqp_url, monkeypatch):
+    """If the program ended while the library was still rejecting a pending call, asyncio would log a traceback."""
+    monkeypatch.setattr(watched, "CLOSE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(watched, "_TICK_S", PATIENCE_S)
+
+    async def program(url):
+        connection = await open_connection(URL(url))
+        channel = await connection.channel()
+        pending = asyncio.create_task(channel.declare_queue(exclusive=True, timeout=PATIENCE_S))
+        await asyncio.wait({pending}, timeout=0.1)
+        await connection.close()
+        left = asyncio.all_tasks() - {asyncio.current_task(), pending}
+        await asyncio.gather(pending, return_exceptions=True)
+        return left
+
+    async with falling_silent(amqp_url) as url:
+        assert await asyncio.to_thread(asyncio.run, program(url)) == set()
 
 
 class Outage(Proxy):

@@ -97,11 +97,14 @@ class Fleet:
         self._channel = channel
         self._pending: WeakValueDictionary[str, SentCommand] = WeakValueDictionary()
 
-    async def roll_call(self, key: str = ALL_WORKERS, command: str = "ping") -> Replies:
+    async def roll_call(
+        self, key: str = ALL_WORKERS, command: str = "ping", *, enough: Callable[[Replies], bool] = bool
+    ) -> Replies:
         """Ping the workers and return their replies. Each says whether that worker accepts this user's commands.
 
         Args:
             command: another command that workers answer at once, such as `info`.
+            enough: whether all expected workers have replied. Until then, a call to all waits a few seconds longer.
         """
         sent = await self.ask(command, key)
         if sent is None:
@@ -111,7 +114,7 @@ class Fleet:
             await asyncio.sleep(_TOGETHER_S)
             return dict(sent.replies)
         await asyncio.sleep(ROLL_CALL_S)
-        return await sent.until(bool, _PATIENCE_S - ROLL_CALL_S)
+        return await sent.until(enough, _PATIENCE_S - ROLL_CALL_S)
 
     async def ask(
         self, command: str, key: str = ALL_WORKERS, *, model: str | None = None, **fields: str

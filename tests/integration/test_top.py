@@ -9,12 +9,14 @@ import pytest
 from typer.testing import CliRunner
 from yarl import URL
 
+from heimdall.amqp import control
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import tone
 from tests.support.services import NOBODY, running_service
 from tests.support.stack import EVERYTHING, management
-from tests.support.station import Publisher, Station
+from tests.support.station import PATIENCE_S, Publisher, Station
 from worker.commands.top.cli import app
+from worker.operate.control import Control
 from worker.stack import BrokerServer
 
 
@@ -127,3 +129,22 @@ def test_top_command_reports_an_invalid_or_unreachable_broker(url: str, code: in
     text = top(Station(url, "", ""), code=code)
     assert message in text
     assert "secret" not in text
+
+
+async def test_top_waits_for_a_late_worker_and_counts_a_silent_one(own_station, monkeypatch):
+    """A slow worker replies after the others, and is the very one that the operator is looking for."""
+    answer, delays_s = Control._answer, {"quick": 0, "late": 0.5}
+
+    async def delayed(self, message):
+        await asyncio.sleep(delays_s[self._identity.instance])
+        return await answer(self, message)
+
+    monkeypatch.setattr(Control, "_answer", delayed)
+    monkeypatch.setattr(control, "ROLL_CALL_S", 0)
+    async with running_service(own_station, instance="quick"), running_service(own_station, instance="late"):
+        with monkeypatch.context() as patch:
+            patch.setattr(control, "_PATIENCE_S", PATIENCE_S)
+            view = json.loads(await asyncio.to_thread(top, own_station, "--json"))
+        assert ([row["worker"] for row in view["workers"]], view["unanswered"]) == (["late", "quick"], 0)
+        delays_s["late"] = 3600
+        assert "1 of the job queue's consumers did not answer" in await asyncio.to_thread(top, own_station)

@@ -87,7 +87,7 @@ async def _watch(  # noqa: PLR0913 - a command's options
     """
     async with await connect(url) as connection:
         sources = Sources(connection, check_url(url), queue, management_url, workers)
-        await sources.look()  # The baseline for rates.
+        await sources.take_baseline()
         if once:
             await asyncio.sleep(interval)
             view = await sources.look()

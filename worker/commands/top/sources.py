@@ -24,7 +24,7 @@ from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollba
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
 from worker.commands.top.receivers import merged
 
-_TIMEOUT_S: Final = 5.0
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=5.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +73,7 @@ class View:
         rollbacks: versions that have an alias, but were rolled back.
         receivers: the health of each receiver, faulty ones first.
         slow: the workers that stand aside. They are not among the problems, because the others take their jobs.
+        unanswered: how many consumers of the job queue did not reply in time.
     """
 
     queues: list[QueueFigures]
@@ -81,6 +82,7 @@ class View:
     rollbacks: Sequence[Rollback] = ()
     receivers: Mapping[str, ReceiverFigures] = field(default_factory=dict)
     slow: Mapping[str, Slowness] = field(default_factory=dict)
+    unanswered: int = 0
 
     def document(self) -> dict[str, Any]:
         """Return the snapshot as the JSON document that `--json` prints."""
@@ -102,6 +104,7 @@ class View:
             "rollbacks": [rollback.model_dump() for rollback in self.rollbacks],
             "receivers": [{"receiver": name, **health.model_dump()} for name, health in self.receivers.items()],
             "slow": [{"worker": name, **slowness.model_dump()} for name, slowness in self.slow.items()],
+            "unanswered": self.unanswered,
         }
 
 
@@ -132,6 +135,11 @@ class Sources:
         self._worker_urls = worker_urls
         self._readings: dict[str, Reading] = {}
 
+    async def take_baseline(self) -> None:
+        """Read the workers' counters, so that the next `look` has rates."""
+        async with aiohttp.ClientSession(timeout=_TIMEOUT) as http:
+            await self._measure(http, [])
+
     async def look(self) -> View:
         """Read all sources. Rates are relative to the previous call; the first call has none.
 
@@ -139,15 +147,16 @@ class Sources:
             BrokerUnreachable: the connection was lost.
         """
         problems: list[str] = []
-        timeout = aiohttp.ClientTimeout(total=_TIMEOUT_S)
         with broker_errors("the connection was lost"):
-            async with aiohttp.ClientSession(timeout=timeout) as http:
-                queues, answered, measured = await asyncio.gather(
-                    self._look_at_queues(http, problems), self._ask_workers(problems), self._measure(http, problems)
+            async with aiohttp.ClientSession(timeout=_TIMEOUT) as http:
+                queues, measured = await asyncio.gather(
+                    self._look_at_queues(http, problems), self._measure(http, problems)
                 )
+            answered = await self._ask_workers(queues[0], problems)
         workers = _joined(answered, measured)
         slow = {name: reply.slow for name, reply in sorted(answered.items()) if reply.slow}
-        return View(queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow)
+        unanswered = _unanswered(queues[0], answered)
+        return View(queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow, unanswered)
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]
@@ -203,12 +212,17 @@ class Sources:
             out_per_s=stats.get("ack_details", {}).get("rate"),
         )
 
-    async def _ask_workers(self, problems: list[str]) -> dict[str, CommandReply]:
+    async def _ask_workers(self, jobs: QueueFigures, problems: list[str]) -> dict[str, CommandReply]:
+        """Ask the workers for their state. Wait for every consumer of `jobs`, because a slow worker replies late."""
+
+        def is_complete(answers: Mapping[str, CommandReply]) -> bool:
+            return bool(answers) and not _unanswered(jobs, answers)
+
         # On its own channel, which closes if no worker has created the control exchange yet.
         async with self._connection.channel(publisher_confirms=True, on_return_raises=True) as channel:
             fleet = Fleet(channel, self._user)
             await fleet.listen()
-            answers = await fleet.roll_call(command="info")
+            answers = await fleet.roll_call(command="info", enough=is_complete)
         refused = sorted(name for name, answer in answers.items() if not answer.ok)
         problems += [f"{name} refuses: {answers[name].detail}" for name in refused]
         problems += [f"{name}: {SHARED_NAME}" for name in sorted(filter(is_duplicate, answers))]
@@ -235,6 +249,12 @@ class Sources:
         before = self._readings.get(url, reading)
         self._readings[url] = reading
         return figures(before, reading)
+
+
+def _unanswered(jobs: QueueFigures, answers: Mapping[str, CommandReply]) -> int:
+    """Count the consumers of the job queue that have not replied. Older workers do not name their queue."""
+    consuming = sum(reply.queue in {jobs.name, None} and "paused" not in reply.state for reply in answers.values())
+    return max(0, (jobs.consumers or 0) - consuming)
 
 
 def _split_stores(answers: Mapping[str, CommandReply]) -> list[str]:

@@ -30,6 +30,9 @@ def render(view: View, width: int | None = None) -> RenderableType:
     parts += _receivers(view.receivers)
     parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
     parts += [Text(f"{printable(name)}: {slowness}", "yellow") for name, slowness in view.slow.items()]
+    if view.unanswered:
+        late = f"{view.unanswered} of the job queue's consumers did not answer: a worker may be frozen or very slow"
+        parts.append(Text(late, "yellow"))
     parts += [_line(printable(problem), "yellow") for problem in view.problems]
     if view.workers and not any(worker.measured for worker in view.workers):
         parts.append(_line("for rates and latencies, give the workers' HTTP servers with --worker", "dim"))

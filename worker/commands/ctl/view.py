@@ -75,6 +75,8 @@ def _table(status: OrderStatus, *, ended: bool) -> Table:
         known = reply or status.called[instance]
         if complaint := complaints.get(instance):
             mark, detail = Text("no", "bold red"), Text(complaint)
+        elif status.refused:
+            mark, detail = Text("-"), Text("the command was not sent", "dim")
         elif reply is None:
             mark, detail = Text("missing", "bold red") if ended else Text("…", "yellow"), Text("no answer", "dim")
         else:

@@ -51,9 +51,13 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
         (
             OrderStatus(
                 replace(ORDER, change=lambda: CHANGED),
-                {"a": reply("a", ok=False, detail="user 'x' may not command this worker")},
+                {"a": reply("a", ok=False, detail="user 'x' may not command this worker"), "b": reply("b")},
             ),
-            ["may not command this worker", "promote 2: refused, nothing was changed; see the rows of a"],
+            [
+                "may not command this worker",
+                "serving the command was not sent",
+                "promote 2: refused, nothing was changed; see the rows of a",
+            ],
         ),
         (
             replace(AGREED, reverted=Change(("production is version 1 again",), {"production": "1"})),

@@ -17,7 +17,7 @@ from aiormq.abc import DeliveredMessage
 from yarl import URL
 
 from heimdall.amqp.confirms import Confirms, OnProgress
-from heimdall.amqp.connect import Nodes, connect, was_cancelled, why_lost
+from heimdall.amqp.connect import Nodes, connect, is_lost, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.library_log import quiet_library
 from heimdall.amqp.replies import RawReply
@@ -268,7 +268,7 @@ class JobChannel:
                 self._asking = await self._bare.connection.channel(publisher_confirms=False)
             return (await self._asking.queue_declare(name, passive=True)).message_count
         except Exception as error:
-            if why_lost(error) is None:
+            if not is_lost(error):
                 raise
             return None
 

@@ -88,7 +88,7 @@ class Nodes:
 
     def _failure(self, errors: dict[URL, Exception]) -> Exception:
         for error in errors.values():
-            if why_lost(error) is None and not isinstance(error, BrokerUnreachable):
+            if not is_lost(error) and not isinstance(error, BrokerUnreachable):
                 return error
         if all(isinstance(error, BrokerUnreachable) for error in errors.values()):
             return errors.popitem()[1]
@@ -99,7 +99,7 @@ class Nodes:
         errors = self._rotation.errors
         if not errors:
             return _SILENT
-        reasons = {url: _explained(errors[url], url) if url in errors else _SILENT for url in self.urls}
+        reasons = {url: why_failed(errors[url], url) if url in errors else _SILENT for url in self.urls}
         return "; ".join(f"{url.host_port_subcomponent}: {reason}" for url, reason in reasons.items())
 
 
@@ -117,7 +117,7 @@ async def connect(
     """
     failures: list[BaseException] = []
     retrying = AsyncRetrying(
-        retry=retry_if_exception(lambda error: why_lost(error) is not None),
+        retry=retry_if_exception(is_lost),
         stop=stop_after_delay(timeout),
         wait=wait_random_exponential(_FIRST_WAIT_S, _LONGEST_WAIT_S),
         after=lambda state: failures.append(_error_of(state)),
@@ -126,7 +126,7 @@ async def connect(
         async with asyncio.timeout(timeout):
             return await retrying(nodes.first, partial(_connect_once, prepare=prepare), timeout)
     except (RetryError, TimeoutError) as error:
-        last = _explained(failures[-1], nodes.urls[0]) if failures else nodes.reasons()
+        last = why_failed(failures[-1], nodes.urls[0]) if failures else nodes.reasons()
         raise BrokerUnreachable(f"no connection to {nodes} within {timeout:.3g} s: {last}") from (
             failures[-1] if failures else error
         )
@@ -212,14 +212,25 @@ def broker_errors(message: str) -> Iterator[None]:
         raise BrokerUnreachable(f"{message}: {reason}") from error
 
 
+def is_lost(error: BaseException) -> bool:
+    """Return whether the AMQP libraries raise this error for a failed connection or channel."""
+    if type(error) is Exception:  # For calls that are pending when the peer ends the connection without a reason.
+        return True
+    return isinstance(error, AMQPError | OSError | RuntimeError) and not isinstance(error, BrokerUnreachable)
+
+
+def is_interruption(error: BaseException) -> bool:
+    """Return whether a call was ended by the broker's failure, and neither by a bug nor by its task's cancellation."""
+    return not was_cancelled() and (is_lost(error) or isinstance(error, asyncio.CancelledError))
+
+
 def why_lost(error: BaseException) -> str | None:
     """Return a description of `error` if it signals a failed connection or channel, otherwise None."""
-    if type(error) is Exception:  # For calls that are pending when the peer ends the connection without a reason.
+    if type(error) is Exception:
         return _CLOSED
     if isinstance(error, ChannelInvalidStateError):  # Its text is only the channel's repr.
         return "the connection to the broker was lost"
-    lost = isinstance(error, AMQPError | OSError | RuntimeError | TimeoutError)
-    return described(error) if lost and not isinstance(error, BrokerUnreachable) else None
+    return described(error) if is_lost(error) else None
 
 
 def _error_of(state: RetryCallState) -> BaseException:
@@ -228,7 +239,8 @@ def _error_of(state: RetryCallState) -> BaseException:
     return error
 
 
-def _explained(error: BaseException, url: URL) -> str:
+def why_failed(error: BaseException, url: URL) -> str:
+    """Say why connecting to a URL failed, with advice."""
     return _CLOSED if type(error) is Exception else explain(error, encrypted=url.scheme == "amqps")
 
 

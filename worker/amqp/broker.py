@@ -12,8 +12,8 @@ import structlog
 from aio_pika.abc import AbstractChannel
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
+from heimdall.amqp.connect import is_lost
 from heimdall.support.tasks import cancel_all
-from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
@@ -168,7 +168,7 @@ class Broker:
         try:
             await asyncio.wait({consuming, lost}, return_when=asyncio.FIRST_COMPLETED)
             if consuming.done() and not consuming.cancelled() and (error := consuming.exception()) is not None:
-                if not isinstance(error, LOST):
+                if not is_lost(error):
                     raise error
                 log.warning("consumer.failed", error=repr(error))
                 session.lose(f"consuming failed: {error!r}")

@@ -7,18 +7,15 @@ import aiormq.exceptions
 from pamqp.common import FieldTable
 from yarl import URL
 
+from heimdall.amqp.connect import is_lost, why_failed
 from heimdall.amqp.nodes import Rotation
 from heimdall.amqp.watched import JOBS_HEARTBEAT_S
-from heimdall.support.connection_advice import explain
 from heimdall.wire.urls import split_urls
 from worker.amqp.message import tolerate_bad_content
 from worker.amqp.stream import StreamConnection
 from worker.errors import Unavailable
 
 STEP_TIMEOUT_S: Final = 15.0
-LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
-"""Exceptions that aio-pika and aiormq raise when a channel or connection is lost."""
-
 _HEAD_START_S: Final = 3.0
 """Seconds after which the next node of a cluster is tried as well. Opening a session takes dozens of round trips."""
 
@@ -32,7 +29,9 @@ Opened = TypeVar("Opened", bound=_Closable)
 
 def unavailable(url: str, error: BaseException) -> Unavailable:
     """Convert a connection error to `Unavailable`, with a message that contains no credentials."""
-    return Unavailable(f"RabbitMQ at {_where(url)}: {explain(error, encrypted=_encrypted(url))}")
+    parsed = URL(url)
+    port = parsed.port or (5671 if parsed.scheme == "amqps" else 5672)
+    return Unavailable(f"RabbitMQ at {parsed.host}:{port}{parsed.path}: {why_failed(error, parsed)}")
 
 
 async def on_next_node(urls: Rotation[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
@@ -58,7 +57,7 @@ async def connect(url: str, name: str) -> StreamConnection:
         name: connection name shown by the broker.
 
     Raises:
-        One of `LOST`.
+        An error for which `is_lost` is true.
     """
     tolerate_bad_content()  # Not on import: the patch affects every user of pamqp in the process.
     with_heartbeat = URL(url).update_query(heartbeat=JOBS_HEARTBEAT_S)
@@ -72,15 +71,6 @@ async def connect(url: str, name: str) -> StreamConnection:
     return connection
 
 
-def _where(url: str) -> str:
-    parsed = URL(url)
-    return f"{parsed.host}:{parsed.port or (5671 if _encrypted(url) else 5672)}{parsed.path}"
-
-
-def _encrypted(url: str) -> bool:
-    return URL(url).scheme == "amqps"
-
-
 async def connect_to_any(urls: str, name: str) -> StreamConnection:
     """Open one connection, to the first node of a list of URLs that answers.
 
@@ -91,7 +81,9 @@ async def connect_to_any(urls: str, name: str) -> StreamConnection:
     async def connected(node: str) -> StreamConnection:
         try:
             return await connect(node, name)
-        except LOST as error:
+        except Exception as error:
+            if not is_lost(error):
+                raise
             raise unavailable(node, error) from error
 
     return await on_next_node(Rotation(split_urls(urls)), connected)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from aio_pika.abc import AbstractChannel
 
-from heimdall.amqp.connect import why_lost
+from heimdall.amqp.connect import is_lost
 
 _REMEMBERED: Final = 256
 """Number of jobs behind one measurement. Of a faster stream, the latest are used."""
@@ -91,6 +91,6 @@ class LinkProbe:
         try:
             await self._channel.set_qos(prefetch_count=1)
         except Exception as error:
-            if why_lost(error) is None:
+            if not is_lost(error):
                 raise
         self._round_trip_s = asyncio.get_running_loop().time() - self._asked_at

@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 from aiormq.exceptions import ConnectionInternalError
 
-from worker.amqp.connect import LOST
+from heimdall.amqp.connect import is_lost
 from worker.amqp.publishing import Publication
 from worker.amqp.stream import StreamConnection
 
@@ -47,7 +47,7 @@ class ReplyNodes:
     """Checks which cluster nodes can receive direct replies, using a disposable connection for each check.
 
     Args:
-        connect: opens a connection. Raises one of `worker.amqp.connect.LOST`.
+        connect: opens a connection.
     """
 
     def __init__(self, connect: Callable[[], Awaitable[StreamConnection]]) -> None:
@@ -80,8 +80,9 @@ class ReplyNodes:
         except ConnectionInternalError:
             log.warning("reply.node_unreachable", node=node_of(address))
             return False
-        except LOST:  # This does not depend on the address.
-            pass
+        except Exception as error:  # Any other loss of the connection does not depend on the address.
+            if not is_lost(error):
+                raise
         if len(self._reached) > _MAX_NODES:  # Forged addresses could make the set grow without limit.
             self._reached.clear()
         self._reached.add(node_of(address))

@@ -14,9 +14,8 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
-from heimdall.amqp.connect import was_cancelled
-from heimdall.errors import reason_of
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S
+from heimdall.amqp.connect import is_interruption, why_lost
+from worker.amqp.connect import STEP_TIMEOUT_S
 from worker.amqp.topology import OpenChannel, Topology, TopologyStep
 
 log = structlog.get_logger(__name__)
@@ -34,7 +33,7 @@ class Housekeeper:
     """Keeps a connection for commands and topology checks, and replaces it whenever it fails.
 
     Args:
-        connect: opens a connection. Raises one of `LOST`.
+        connect: opens a connection.
     """
 
     def __init__(self, connect: Callable[[], Awaitable[AbstractConnection]], topology: Topology) -> None:
@@ -53,10 +52,10 @@ class Housekeeper:
             try:
                 async with await self._connect() as connection:
                     await self._serve(connection, listen)
-            except (*LOST, asyncio.CancelledError) as error:  # The library cancels calls if the broker stops answering.
-                if was_cancelled():
+            except BaseException as error:
+                if not is_interruption(error):
                     raise
-                before, self.trouble = self.trouble, reason_of(error)
+                before, self.trouble = self.trouble, why_lost(error) or "the broker stopped responding"
                 if self.trouble != before:
                     log.warning("housekeeping.failed", error=self.trouble)
             await asyncio.sleep(_RETRY_S)

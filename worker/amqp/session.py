@@ -18,9 +18,9 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 from pamqp.common import FieldTable
 
-from heimdall.amqp.connect import was_cancelled
+from heimdall.amqp.connect import is_interruption, is_lost
 from heimdall.support.tasks import first_of
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
+from worker.amqp.connect import STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.delays import DelayMeter, LinkProbe
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
@@ -256,8 +256,8 @@ class AmqpSession:
                 probed.set()
                 await self._publisher.publish(publications, confirms, unsent)
             await self._nack_retry.publish(publications, confirms)
-        except (*LOST, asyncio.CancelledError) as error:  # The library cancels calls if the broker stops answering.
-            if was_cancelled():
+        except BaseException as error:
+            if not is_interruption(error):
                 raise
             reason = f"publishing failed: {error!r}"
             self.lose(reason)
@@ -405,7 +405,7 @@ async def open_session(
     except BaseException as error:
         for connection in opened:
             await connection.close()
-        if isinstance(error, LOST) or (isinstance(error, asyncio.CancelledError) and not was_cancelled()):
+        if is_lost(error) or is_interruption(error):
             raise unavailable(url, error) from error
         raise
     return session

@@ -50,7 +50,7 @@ class Overflow:
         """Publish one message, and wait for its confirm.
 
         Raises:
-            One of `worker.amqp.connect.LOST`.
+            An error for which `heimdall.amqp.connect.is_lost` is true.
         """
         await self._room.acquire()
         try:
@@ -98,7 +98,7 @@ class NackRetry:
         """Retry the nacked messages on fresh channels, and update `confirms` in place for each success.
 
         Raises:
-            One of `worker.amqp.connect.LOST`.
+            An error for which `heimdall.amqp.connect.is_lost` is true.
         """
         pause_s = 0.0
         while Confirm.REFUSED in confirms and (time.monotonic() < self._until or (self._has_succeeded and not pause_s)):

@@ -9,6 +9,7 @@ import pytest
 from heimdall.support.tasks import cancel_all
 from tests.support.waiting import until
 from worker.amqp import broker as reconnecting
+from worker.amqp import housekeeping
 from worker.amqp.broker import Broker
 from worker.amqp.flow import Flow
 
@@ -65,3 +66,32 @@ async def test_amqp_session_is_replaced_if_it_is_lost_just_as_a_broker_reply_arr
         await until(lambda: len(sessions) > 1)
     finally:
         await cancel_all({running}, 0.1)
+
+
+# aiormq raises a bare `Exception` in the calls that are pending when the peer ends the connection without a reason.
+LOSSES = [Exception(), ConnectionResetError(), TimeoutError()]
+
+
+@pytest.mark.parametrize("loss", LOSSES, ids=repr)
+async def test_amqp_session_is_replaced_however_the_library_reports_its_loss(loss, monkeypatch):
+    """The worker reconnects instead of exiting."""
+    monkeypatch.setattr(reconnecting, "_FIRST_PAUSE_S", 0.0)
+    first, second = Session(), Session()
+    first.consume = AsyncMock(side_effect=loss)
+    open_session = AsyncMock(side_effect=[first, second])
+    broker = Broker(open_session, Flow(), lambda *_: None, on_open=Mock(), listen=AsyncMock(), prefetch_count=1)
+    running = asyncio.create_task(broker.run())
+    try:
+        await until(lambda: broker.session is second or running.done())
+        assert not running.done()
+    finally:
+        await cancel_all({running}, 0.1)
+
+
+@pytest.mark.parametrize("loss", [*LOSSES, asyncio.CancelledError()], ids=repr)
+async def test_connection_for_commands_is_opened_again_after_a_loss_but_not_after_a_bug(loss, monkeypatch):
+    """Otherwise, the worker would take jobs, but no commands."""
+    monkeypatch.setattr(housekeeping, "_RETRY_S", 0.0)
+    housekeeper = housekeeping.Housekeeper(AsyncMock(side_effect=[loss, KeyError("a bug")]), Mock())
+    with pytest.raises(KeyError, match="a bug"):
+        await housekeeper.run(AsyncMock())

@@ -7,11 +7,12 @@ from aio_pika.abc import AbstractConnection
 from aiormq.abc import AbstractChannel, DeliveredMessage
 from aiormq.exceptions import ChannelClosed
 
+from heimdall.amqp.connect import is_lost
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.doctor.checks import expired_job
 from heimdall.doctor.finding import Finding, Part
 from heimdall.errors import reason_of
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S
+from worker.amqp.connect import STEP_TIMEOUT_S
 
 WORKERS: Final = Part("workers")
 ANSWER_S: Final = 15.0
@@ -28,7 +29,9 @@ async def examine_answers(connection: AbstractConnection, queue: str) -> Finding
             return await _ask(await channel.get_underlay_channel(), queue)
     except ChannelClosed:  # The queue or a permission is missing, which other checks report.
         return None
-    except LOST as error:
+    except Exception as error:
+        if not is_lost(error):
+            raise
         return WORKERS.wrong(_WHAT, f"the broker does not accept a test job: {reason_of(error)}", _CURE)
 
 

@@ -13,6 +13,7 @@ from aiormq.exceptions import (
     ChannelPreconditionFailed,
 )
 
+from heimdall.amqp.connect import is_lost
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
 from heimdall.doctor import passwords
 from heimdall.doctor.checks import examine_nodes
@@ -20,7 +21,7 @@ from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from heimdall.support.connection_advice import message_and_advice
 from heimdall.wire.job import EXCHANGE
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect_to_any
+from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
 from worker.amqp.release import missing_priorities, version_of
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import (
@@ -136,7 +137,9 @@ async def _exists(connection: StreamConnection, kind: str, name: str) -> bool:
     """Return whether an exchange or queue exists. Any broker error counts as False."""
     try:
         await _on_own_channel(connection, partial(check_queue if kind == "queue" else check_exchange, name))
-    except LOST:
+    except Exception as error:
+        if not is_lost(error):
+            raise
         return False
     return True
 
@@ -169,7 +172,9 @@ async def _tried(
         if declares:
             return BROKER.wrong(what, str(error), _GRANT)
         return BROKER.note(what, f"unknown, because this user lacks the permission to check it: {error}")
-    except LOST as error:
+    except Exception as error:
+        if not is_lost(error):
+            raise
         if may_differ and isinstance(error, ChannelPreconditionFailed):
             return BROKER.note(what, f"it exists with other properties, and is used as it is: {error}")
         remedy = next(

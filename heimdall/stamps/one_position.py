@@ -9,6 +9,7 @@ from numpy.typing import NDArray
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.geo.sites import coordinates_of
+from heimdall.receivers.rounding import STEPS_PER_SIGMA
 from heimdall.stamps.receptions import Reception
 from heimdall.wire.time import NANOSECONDS
 
@@ -32,7 +33,7 @@ def fits_one_position(receivers: Sequence[Reception], stamps_ns: Sequence[float]
     spacing_ns = np.median(distances_ns[:, 1])
     sigma_ns = max(receiver.get("time_sigma_ns", 0.0) for receiver in receivers)
     if not np.any(delays_ns % 1):  # Rounding to whole nanoseconds matters in a room.
-        sigma_ns = math.hypot(sigma_ns, 1 / math.sqrt(12))
+        sigma_ns = math.hypot(sigma_ns, 1 / STEPS_PER_SIGMA)
     allowed_ns = max(_SIGMAS * sigma_ns, _SHARE_OF_SPACING * spacing_ns)
     if not delays_ns.max() <= distances_ns.max() + 2 * allowed_ns:
         return False

@@ -5,7 +5,6 @@ differences must sum to zero, regardless of the clocks and the transmitter's pos
 fitted by weighted least squares and tested for outliers.
 """
 
-import math
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from types import MappingProxyType
@@ -14,6 +13,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from heimdall.calibration.variances import Floats, own_variances
+from heimdall.receivers.rounding import STEPS_PER_SIGMA
 from heimdall.stamps.counters import Exact
 
 _FINER_DIGITS: Final = 3
@@ -112,7 +112,7 @@ class _Fit(NamedTuple):
         misses = np.array([_miss(pair, stamps) for pair in pairs], np.float64)
         widest = max(pair.tolerance for pair in pairs)
         # Rounding to the last digit is a uniform error, whose variance is 1/12 of the squared step.
-        rounding = 10.0 ** min(_last_digit(pair.difference) for pair in pairs) / math.sqrt(12)
+        rounding = 10.0 ** min(_last_digit(pair.difference) for pair in pairs) / STEPS_PER_SIGMA
         tolerances = np.hypot([pair.tolerance or widest for pair in pairs], rounding)
         # Only differences count, so the first timestamp stays as it is.
         gain = np.zeros(design.T.shape)

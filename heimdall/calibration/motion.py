@@ -12,10 +12,10 @@ from typing import Final
 import numpy as np
 
 from heimdall.calibration.references import Reference
-from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, Ranges, fit_jointly, local_axes
+from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, Ranges, fit_jointly
 from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
-from heimdall.geo.sites import point_m
+from heimdall.geo.sites import east_north_up_m
 from heimdall.wire.geo import Receiver
 
 _FEWEST_REFERENCES, _MOST_REFERENCES, _MOST_RECEIVERS = 8, 80, 16
@@ -45,8 +45,7 @@ def excursion_m(references: Sequence[Reference], receivers: Sequence[Receiver], 
         return None
     chosen = chosen[:: -(-len(chosen) // _MOST_REFERENCES)]
 
-    origin_m, axes = local_axes(place.latitude, place.longitude)
-    sites_m = (np.array([point_m(sites[name].coordinates) for name in names]) - origin_m) @ axes
+    sites_m = east_north_up_m([sites[name].coordinates for name in names], place.coordinates[:2])
     place_m = np.array([0.0, 0.0, place.altitude_m if place.is_3d else np.median(sites_m[:, 2])])
     late_ns = np.array([[each.sent_ns.get(name, np.nan) for name in names] for each in chosen])
     ranges_m = np.linalg.norm(sites_m - place_m, axis=1) + np.nan_to_num(late_ns) * METRES_PER_NS

@@ -9,13 +9,10 @@ shared parameters θ (the Schur complement), so the work grows only linearly wit
 """
 
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-
-from heimdall.geo.paths import earth_centred_m
 
 Floats = NDArray[np.float64]
 
@@ -87,15 +84,6 @@ class JointFit(NamedTuple):
     positions_m: Floats
     squares: Floats
     spent: float
-
-
-@lru_cache(maxsize=256)
-def local_axes(latitude_deg: float, longitude_deg: float) -> tuple[Floats, Floats]:
-    """Return a position's Earth-centred coordinates, and a matrix whose columns point east, north and up from it."""
-    latitude, longitude = np.radians([latitude_deg, longitude_deg])
-    up = np.array([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
-    east = np.array([-np.sin(longitude), np.cos(longitude), 0.0])
-    return earth_centred_m(latitude_deg, longitude_deg), np.column_stack([east, np.cross(up, east), up])
 
 
 def fit_jointly(ranges: Ranges, correction: Correction, starts_m: Floats, parameters: Floats | None = None) -> JointFit:

@@ -12,13 +12,12 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.paths import METRES_PER_NS, SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.time import NANOSECONDS
 
 UNAMBIGUOUS_RECEIVERS: Final = 3
 """Minimum number of receivers needed to determine a position in the plane."""
-_M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
 _SITE_SHARE: Final = 1e-3
 """Distance below which two receivers count as co-located, as a fraction of the longest baseline.
 
@@ -40,7 +39,7 @@ The limit is about the size of a roof. For receivers further apart, clock errors
 def separations_m(receivers: tuple[Receiver, ...]) -> tuple[float, ...]:
     """Return the straight-line distance of each pair of receivers, in the order of `itertools.combinations`."""
     return tuple(
-        starmap(math.dist, combinations([point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
+        starmap(math.dist, combinations([_point_m(receiver.geolocation.coordinates) for receiver in receivers], 2))
     )
 
 
@@ -66,7 +65,7 @@ def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
         sigma_ns = math.hypot(receivers[a].time_sigma_ns or 0.0, receivers[b].time_sigma_ns or 0.0)
         # Each joins the first receiver of a site only, so that a long row of close receivers is not one site.
         is_free = site[a] == a and site[b] == b
-        if is_free and gap_m <= max(near_m, min(_SITE_SIGMAS * sigma_ns * _M_PER_NS, LARGEST_SITE_M)):
+        if is_free and gap_m <= max(near_m, min(_SITE_SIGMAS * sigma_ns * METRES_PER_NS, LARGEST_SITE_M)):
             site[b] = a
     members = ([index for index, own in enumerate(site) if own == first] for first in dict.fromkeys(site))
     return [indices for indices in members if len(indices) > 1]
@@ -111,8 +110,18 @@ def describe_sites(receivers: Sequence[Receiver], shared: Sequence[Sequence[int]
     return "; ".join(f"{names} are at the same site, so they count as one receiver" for names in groups)
 
 
+def east_north_up_m(points: Iterable[tuple[float, ...]], origin: tuple[float, ...]) -> NDArray[np.float64]:
+    """Convert GeoJSON coordinates to metres east, north and up from `origin`, in its tangent plane."""
+    longitude, latitude = map(math.radians, origin[:2])
+    east = -math.sin(longitude), math.cos(longitude), 0.0
+    north = -math.sin(latitude) * math.cos(longitude), -math.sin(latitude) * math.sin(longitude), math.cos(latitude)
+    up = math.cos(latitude) * math.cos(longitude), math.cos(latitude) * math.sin(longitude), math.sin(latitude)
+    offsets_m = np.array(list(map(_point_m, points))) - _point_m(origin)
+    return np.asarray(offsets_m @ np.array([east, north, up]).T)
+
+
 @lru_cache(maxsize=4096)
-def point_m(coordinates: tuple[float, ...]) -> tuple[float, ...]:
+def _point_m(coordinates: tuple[float, ...]) -> tuple[float, ...]:
     """Convert GeoJSON coordinates to Earth-centred metres."""
     longitude, latitude, *height = coordinates
     return tuple(earth_centred_m(latitude, longitude, *height).tolist())

@@ -10,12 +10,10 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.joint_fit import local_axes
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, point_m
+from heimdall.geo.paths import METRES_PER_NS
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, east_north_up_m
 from heimdall.pooling.fit import Floats, PooledTimes
 from heimdall.wire.geo import Point
-from heimdall.wire.time import NANOSECONDS
 
 Mask = NDArray[np.bool_]
 
@@ -37,8 +35,7 @@ def usable(times: PooledTimes, places: Sequence[Point], latest: Sequence[str]) -
     is_sure = (times.counts > 1) | np.array([name in latest for name in times.ids])
     if is_sure.all() or is_sure.sum() < UNAMBIGUOUS_RECEIVERS:
         return list(range(len(places)))
-    _, axes = local_axes(places[0].latitude, places[0].longitude)
-    sites_ns = np.array([point_m(place.coordinates) for place in places]) @ axes[:, :2] / SPEED_IN_AIR_M_S * NANOSECONDS
+    sites_ns = east_north_up_m([place.coordinates for place in places], places[0].coordinates)[:, :2] / METRES_PER_NS
     sites_ns -= sites_ns[is_sure].mean(axis=0)
     agrees = _deviations(sites_ns, times.times_ns, times.sigmas_ns, is_sure) < _AGREEING_SIGMAS
     return list(np.flatnonzero(is_sure | agrees).tolist())

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 import numpy as np
 
 from heimdall.geo.joint_fit import Floats
-from heimdall.geo.sites import longest_baseline_ns, point_m
+from heimdall.geo.sites import east_north_up_m, longest_baseline_ns
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrival, Arrivals
@@ -133,13 +133,10 @@ def _misfit(
     """Return the misfit after a linearised refit of the position and the time of transmission."""
     if len(arrivals) <= FEWEST_STAMPS:
         return Misfit(0.0, 0.0)
-    longitude, latitude = map(math.radians, fix[:2])
-    east = -math.sin(longitude), math.cos(longitude), 0.0
-    north = -math.sin(latitude) * east[1], math.sin(latitude) * east[0], math.cos(latitude)
-    towards = np.subtract([point_m(arrival.geolocation.coordinates) for arrival in arrivals], point_m(fix))
+    towards = east_north_up_m([arrival.geolocation.coordinates for arrival in arrivals], fix)
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
     sigmas_ns = np.array(list(map(sigma_ns, arrivals)))
-    slopes = np.column_stack([towards @ east, towards @ north, np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
+    slopes = np.column_stack([towards[:, :2], np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
     errors = np.array([residuals_ns[arrival.id] for arrival in arrivals]) / sigmas_ns
     remaining = errors - slopes @ np.linalg.lstsq(slopes, errors)[0]
     return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)

@@ -12,9 +12,9 @@ from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
-from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, JointFit, Ranges, fit_jointly, local_axes
+from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, JointFit, Ranges, fit_jointly
 from heimdall.geo.paths import METRES_PER_NS
-from heimdall.geo.sites import point_m
+from heimdall.geo.sites import east_north_up_m
 from heimdall.model.propagation import PRIOR_RADII
 from heimdall.stamps.residuals import Residuals, sigma_ns, sigma_ratio
 from heimdall.wire.job import Arrivals
@@ -119,13 +119,12 @@ class _Network:
     def __init__(self, sample: Sequence[Residuals], names: Sequence[str]) -> None:
         points = {arrival.id: arrival.geolocation for residuals in sample for arrival in residuals.arrivals}
         self._names = [name for name in names if name in points]
-        first = points[self._names[0]]
-        origin_m, axes = local_axes(first.latitude, first.longitude)
+        origin = points[self._names[0]].coordinates[:2]
         # Along the ground, a receiver without an altitude is as high as the transmitter.
         unknown_m = sample[0].prior.height_m if sample[0].prior.propagation == "ground" else 0.0
         places = [(points[name].longitude, points[name].latitude, points[name].altitude_m) for name in self._names]
-        sites_m = (np.array([point_m((*place[:2], place[2] or unknown_m)) for place in places]) - origin_m) @ axes
-        self._fixes_m = (np.array([point_m(residuals.fix) for residuals in sample]) - origin_m) @ axes
+        sites_m = east_north_up_m([(*place[:2], place[2] or unknown_m) for place in places], origin)
+        self._fixes_m = east_north_up_m([residuals.fix for residuals in sample], origin)
         self._middle_m = np.median(sites_m, axis=0)  # A receiver that is listed far away does not move it.
         self._radius_m = float(np.median(np.linalg.norm(sites_m - self._middle_m, axis=1)))
 

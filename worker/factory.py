@@ -92,7 +92,7 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     metrics: Metrics,
     performance: Performance,
     under_load: Callable[[], bool],
-    callers_wait: Callable[[], bool] = bool,
+    callers_wait: Callable[[], bool],
 ) -> Feedback:
     """Build the component that learns about versions and receivers from answered jobs, and saves such jobs."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))

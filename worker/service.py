@@ -5,7 +5,6 @@ import signal
 import time
 from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack, suppress
-from functools import partial
 from typing import Any, Final
 
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
@@ -124,11 +123,8 @@ class Service:
             self._operations,
             self._models,
             metrics,
-            self._performance,
-            self._feedback.receivers.figures,
-            partial(agree_on_marker, self._store.commands),
+            self._figures,
             self._peers.slowness,
-            self._feedback.examiner.trials.catch_up,
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
@@ -270,6 +266,17 @@ class Service:
             log.info("model.retired", name=version.record.name, version=version.label)
             self._metrics.retire(version.label)
             self._performance.retire(version.label)
+
+    async def _figures(self, command_id: str) -> dict[str, Any]:
+        """Return the fields that only the reply to `info` has."""
+        marker, _ = await asyncio.gather(
+            agree_on_marker(self._store.commands, command_id), self._feedback.examiner.trials.catch_up()
+        )
+        return {
+            "figures": self._performance.all_figures(),
+            "receivers": self._feedback.receivers.figures(),
+            "redis_marker": marker,
+        }
 
     def _is_under_load(self) -> bool:
         return self._intake.waiting > 0

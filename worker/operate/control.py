@@ -26,7 +26,6 @@ from heimdall.wire.control import (
     Pause,
     Ping,
     Prove,
-    ReceiverFigures,
     Reload,
     Resume,
     ServedVersion,
@@ -42,7 +41,6 @@ from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 log = structlog.get_logger(__name__)
 
@@ -80,24 +78,14 @@ class Identity:
     routing_key: str
 
 
-async def _up_to_date() -> None:
-    pass
-
-
-async def _no_marker(_command_id: str) -> None:
-    return None
-
-
 class Control:
     """Receives and carries out commands.
 
     Args:
         users: users who may send commands. The broker validates the sender.
         models: the model versions that serve.
-        receivers: returns the health of each receiver.
-        redis_marker: returns the value by which workers that share a Redis database are recognised, for a command id.
+        figures: returns the further fields of the reply to `info`, given the command's id.
         slowness: returns why the worker stands aside, if it does.
-        catch_up: brings the figures up to date, before they are sent.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -107,11 +95,8 @@ class Control:
         operations: Operations,
         models: Models,
         metrics: Metrics,
-        performance: Performance,
-        receivers: Callable[[], dict[str, ReceiverFigures]] = dict,
-        redis_marker: Callable[[str], Awaitable[str | None]] = _no_marker,
-        slowness: Callable[[], Slowness | None] = lambda: None,
-        catch_up: Callable[[], Awaitable[None]] = _up_to_date,
+        figures: Callable[[str], Awaitable[dict[str, Any]]],
+        slowness: Callable[[], Slowness | None],
     ) -> None:
         self._identity = identity
         self._process = token_hex(4)
@@ -119,11 +104,8 @@ class Control:
         self._operations = operations
         self._models = models
         self._metrics = metrics
-        self._performance = performance
-        self._receivers = receivers
-        self._redis_marker = redis_marker
+        self._figures = figures
         self._slowness = slowness
-        self._catch_up = catch_up
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -215,9 +197,7 @@ class Control:
         if not isinstance(command, Info):
             return done
         # Added last, because figures are too large to be remembered with each reply.
-        marker, _ = await asyncio.gather(self._redis_marker(command.command_id), self._catch_up())
-        figures = {"figures": self._performance.all_figures(), "receivers": self._receivers()}
-        return done.model_copy(update=figures | {"redis_marker": marker})
+        return done.model_copy(update=await self._figures(command.command_id))
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from random import Random
 from typing import Any, Final, cast
+from unittest.mock import AsyncMock
 
 from aio_pika.abc import AbstractIncomingMessage
 
@@ -23,7 +24,6 @@ from worker.operate.control import Control, Identity
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 OPERATOR: Final = "alice"
 SENDERS: Final = (OPERATOR, None, "", "bob", "Alice", "alice ", "alice\x00", "*", OPERATOR)
@@ -101,7 +101,8 @@ def run(data: bytes) -> str:
         cast("Operations", fake),
         Models(lambda _: None),
         _METRICS,
-        Performance(),
+        AsyncMock(return_value={}),
+        lambda: None,
     )
     message = cast("AbstractIncomingMessage", _Message(data[1:], user, key))
     _finish(control._handle(cast("AmqpSession", fake), message))

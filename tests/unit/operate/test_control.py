@@ -1,6 +1,7 @@
 import asyncio
 import json
 from dataclasses import dataclass, field, replace
+from unittest.mock import AsyncMock
 
 import pytest
 from structlog.testing import capture_logs
@@ -15,7 +16,6 @@ from worker.operate.control import Control, Identity
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 
 @dataclass
@@ -45,7 +45,13 @@ class Desk:
         self.metrics = Metrics()
         self.session = Session()
         self.control = Control(
-            Identity("w-1", "heimdall", "jobs", "localize"), ("alice",), self, self.models, self.metrics, Performance()
+            Identity("w-1", "heimdall", "jobs", "localize"),
+            ("alice",),
+            self,
+            self.models,
+            self.metrics,
+            AsyncMock(return_value={}),
+            lambda: None,
         )
 
     def state(self):

@@ -160,9 +160,8 @@ class Trials:
     async def _judge(self, part: _Part, trial: Trial) -> None:
         """Roll the candidate back if it is the canary, and fails on beacons or contradicts production."""
         contradiction = trial.places.finding()
-        # Workers of an earlier release may still be adding beacons to their own tests.
-        is_excused = contradiction is None or trial.is_favoured_by(trial.beacons)
-        is_excused = is_excused or trial.is_favoured_by((await self._released(part)).beacons)
+        # Earlier releases kept a canary that even one beacon favoured, and an upgrade must not roll it back.
+        is_excused = contradiction is None or trial.is_favoured or (await self._released(part)).beacons.favours_canary
         rollout = self._models.current
         if rollout is None or (canary := rollout.canary) is None or self._part(canary, rollout.primary) is not part:
             return

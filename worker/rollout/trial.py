@@ -141,12 +141,13 @@ class Trial:
             *_spread([kept for kept in self.kept if kept.truth is not None]),
         ]
 
-    def is_favoured_by(self, beacons: Comparison) -> bool:
-        """Return whether beacons excuse the candidate's contradictions everywhere.
+    @property
+    def is_favoured(self) -> bool:
+        """Whether beacons excuse the candidate's contradictions everywhere.
 
         They speak only for where they are, so they must favour it at as many places as it takes to accuse it.
         """
-        return beacons.favours_canary and self._beacon_places(beacons) >= CONTRADICTED_PLACES
+        return self.beacons.favours_canary and self._beacon_places() >= CONTRADICTED_PLACES
 
     def figures(self, production: str, own_fixes: int, own_failures: int) -> ComparisonFigures:
         """Summarise the record, together with the numbers of fixes and failures that this process has added to it."""
@@ -180,7 +181,7 @@ class Trial:
             finding=self.finding,
             implied_coverage95=fmean(each.implied_coverage95 for each in differences) if differences else None,
             beacon_fixes=len(accuracies),
-            beacon_places=self._beacon_places(self.beacons),
+            beacon_places=self._beacon_places(),
             beacons=_accuracy([row[2:] for row in accuracies]),
             production_beacons=_accuracy([row[:2] for row in accuracies]),
             timed_samples=sum(timing.samples for timing in timings),
@@ -209,9 +210,9 @@ class Trial:
     def _differences(self) -> list[Difference]:
         return [kept.difference for kept in self.kept if kept.difference]
 
-    def _beacon_places(self, beacons: Comparison) -> int:
+    def _beacon_places(self) -> int:
         sigma_m = _median(each.sigma_m for each in self._differences())
-        return count_places([position for position, _ in beacons.known_m], sigma_m or 0.0)
+        return count_places([position for position, _ in self.beacons.known_m], sigma_m or 0.0)
 
 
 def _spread(samples: Sequence[Kept]) -> list[Kept]:

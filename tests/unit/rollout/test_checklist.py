@@ -139,7 +139,7 @@ def test_one_beacon_does_not_excuse_a_version_that_has_learnt_it_by_heart(beacon
     trial = trial_of([observation(*sample) for sample in zip(theirs, ours, truths, strict=True)])
     assert decided(trial)[0] == "fail"
     assert trial.places.finding()
-    assert not trial.is_favoured_by(trial.beacons)
+    assert not trial.is_favoured
 
 
 def scattered(rng, truths_m, ours_m, sigma_m, beacons, bias_m=0.0):

@@ -87,7 +87,7 @@ async def test_a_trial_begins_anew_only_after_a_rollback(connection, rollout):
 async def test_beacons_that_an_earlier_release_has_scored_keep_a_better_canary(
     connection, admin, rollout, release, is_beside
 ):
-    """Its workers may have run before this one, or may still run beside it."""
+    """Its workers may have run before this one, or may still run beside it. For them, one place was enough."""
     process = Process(connection, rollout)
     if is_beside:
         await process.sees()
@@ -96,6 +96,6 @@ async def test_beacons_that_an_earlier_release_has_scored_keep_a_better_canary(
         for version in (rollout.canary, rollout.primary)
     ]
     key = "heimdall:truth:1:canary:" + blake3(b"".join(scopes)).hexdigest(16)
-    await admin.set(key, orjson.dumps(trial_of(corrections(30, beacons=30)).beacons))
+    await admin.set(key, orjson.dumps(trial_of(corrections(1, beacons=1) * 30).beacons))
     await process.sees(corrections(100))
     assert not process.reasons

@@ -27,7 +27,7 @@ _FEW: Final = 20
 PROMISED_S: Final = 0.5
 _SAMPLE_S: Final = PROMISED_S / 10
 """A version is fast enough if it computes its batches, and also ten samples in a row, within the promised latency."""
-_SLOWER: Final = 1.5
+SLOWER: Final = 1.5
 """Factor by which the compute time of a version that is not fast enough may exceed production's."""
 _TIMED_SAMPLES: Final = 5
 _MORE_ERRORS: Final = 0.01
@@ -185,7 +185,7 @@ def _latency(trial: TrialFigures) -> Point:
     ours_s, theirs_s, batch_s = trial.sample_s, trial.production_sample_s, trial.batch_p90_s
     if ours_s is None or theirs_s is None or batch_s is None or trial.timed_samples < _TIMED_SAMPLES:
         return Point("latency", "unknown", f"both versions must have been timed on {_TIMED_SAMPLES} samples")
-    is_too_slow = ours_s > _SLOWER * theirs_s and (ours_s > _SAMPLE_S or batch_s > PROMISED_S)
+    is_too_slow = ours_s > SLOWER * theirs_s and (ours_s > _SAMPLE_S or batch_s > PROMISED_S)
     detail = (
         f"it computes a sample in {1000 * ours_s:,.1f} ms, and production the same in {1000 * theirs_s:,.1f} ms; its "
         f"batches take up to {1000 * batch_s:,.0f} ms"
@@ -206,7 +206,7 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     if median is None:
         return
     offset, width = figures["mean_offset_sigmas"], figures["width_ratio_p50"]
-    implied = (comparison and comparison.trial and comparison.trial.implied_coverage95) or 0.0
+    implied = comparison.trial.implied_coverage95 if comparison and comparison.trial else None
     least_sigmas = _MEDIAN_ERROR_SIGMAS * (1 - width) / math.hypot(1, width)
     is_too_narrow = width < 1 / WIDER and median < _CREDIBLE * least_sigmas
     contradictions = f"{_percent(rate)} of its fixes contradict production's; the limit is {_percent(CONTRADICTIONS)}"
@@ -230,7 +230,8 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     failed: State = "fail" if has_places else "unknown"
     for name, (fails, detail) in findings.items():
         point = Point(name, failed if fails else "pass", detail)
-        if name == "ellipses" and not fails and implied < IMPLIED_COVERAGE and width >= _OTHER_CLASS:
+        needs_coverage = name == "ellipses" and not fails and width >= _OTHER_CLASS
+        if needs_coverage and implied is not None and implied < IMPLIED_COVERAGE:
             doubt = (
                 f"{width:.2g} times as wide as production's. With its differences from production, only "
                 f"{_percent(implied)} may contain the transmitter; beacons at {PLACES} places would tell"
@@ -251,8 +252,8 @@ def _beacon_error(trial: TrialFigures) -> Point:
         return Point("beacon error", "skipped", "no beacons")
     count, ours, theirs = trial.beacon_fixes, trial.beacons.error_p50_m, trial.production_beacons.error_p50_m
     detail = (
-        f"the median is {ours:,.1f} m over {count:,} fixes (places: {trial.beacon_places:,}); production: "
-        f"{theirs:,.1f} m on the same"
+        f"the median is {ours:,.1f} m over {count:,} fixes (places: {trial.beacon_places or 'unknown'}); production: "
+        f"{theirs:,.1f} m"
     )
     if count >= BEACON_FIXES:
         return Point("beacon error", _state(fails=ours > LARGER_ERROR * theirs), detail)

@@ -14,8 +14,9 @@ from worker.commands.ctl.execution import carry_out
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import parts_of, rollbacks_of
 from worker.rollout.checklist import Evidence, Point, check
+from worker.rollout.older_workers import check_without_record
 from worker.rollout.plan import VersionRecord, is_change_expected, rollback_of
-from worker.telemetry.performance import fullest_trial
+from worker.telemetry.performance import fullest_trial, summarise
 
 _REPLY_S: Final = 10.0
 """Timeout for a worker to send its statistics after it has replied to a ping."""
@@ -56,13 +57,17 @@ class FleetFigures:
             for report in self.reports(record.version)
             if (figures := report.get(record.version)) and figures.comparison
         ]
-        fullest = fullest_trial(comparison for comparison in comparisons if comparison.production == production)
-        return check(Evidence(fullest, self.rollback(record), is_change_expected(record)))
+        comparisons = [comparison for comparison in comparisons if comparison.production == production]
+        evidence = Evidence(fullest_trial(comparisons), self.rollback(record), is_change_expected(record))
+        if evidence.comparison or not comparisons:
+            return check(evidence)
+        ours, theirs = (summarise(version, self.reports(version)) for version in (record.version, production))
+        return check_without_record(evidence, comparisons, ours, theirs)
 
     def without_trials(self, version: str) -> list[str]:
         """Return a warning for each worker that compares a version, but adds nothing to its trial's record."""
         return [
-            f"the evidence does not include the worker {instance}: upgrade it, since its release keeps no trial record"
+            f"the worker {instance} adds nothing to the trial record, so the verdict has less evidence: upgrade it"
             for instance, reply in sorted(self.replies.items())
             if (figures := (reply.figures or {}).get(version)) and figures.comparison and not figures.comparison.trial
         ]

@@ -353,8 +353,9 @@ def _rssi_dbm(reception: Any) -> float | None:
 
 
 def _ghosts(gateways: Sequence[_Gateway]) -> list[_Gateway]:
-    """Return the receptions that are far weaker than another one of the same gateway."""
-    direct = [(gateway, gateway.rssi_dbm) for gateway in gateways if gateway.rssi_dbm and not gateway.is_relayed]
+    """Return the receptions that are far weaker than another usable one of the same gateway."""
+    usable = (gateway for gateway in gateways if gateway.fine_ns is not None and not gateway.is_relayed)
+    direct = [(gateway, gateway.rssi_dbm) for gateway in usable if gateway.rssi_dbm]
     strongest_dbm: dict[str, float] = {}
     for gateway, rssi_dbm in direct:
         strongest_dbm[gateway.names[0]] = max(rssi_dbm, strongest_dbm.get(gateway.names[0], rssi_dbm))

@@ -35,6 +35,16 @@ def test_far_weaker_reception_is_a_ghost_but_a_second_antenna_is_not(weaker_db, 
     assert [receiver.id for receiver in transmission.ignored] == ["g1"]
 
 
+def test_only_fine_timestamp_of_a_gateway_is_no_ghost():
+    """A gateway's stronger antenna may be on a board without fine timestamps."""
+    event = stamps.chirpstack(stamps.stamps(stamps.NOON_NS + 123_456))
+    event["rxInfo"][0]["rssi"] = -110
+    event["rxInfo"].append({"gatewayId": event["rxInfo"][0]["gatewayId"], "rssi": -60})
+    Path("up.json").write_text(stamps.lines(event))
+    (transmission,) = heimdall.read_arrivals("up.json", "gateways.csv", time_sigma_ns=50)
+    assert "g1" in {arrival.id for arrival in transmission.job.receivers}
+
+
 def test_second_position_is_given_in_local_metres():
     """Anchors along a wall cannot tell a tag from its mirror image."""
     Path("wall.csv").write_text("name,x_m,y_m\n" + "".join(f"a{x},{x},0\n" for x in (0, 8, 19, 30)))

@@ -11,8 +11,8 @@ from heimdall.errors import CaptureError
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.sidecars import expanded, is_file, sibling
-from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
-from heimdall.files.sources import is_known
+from heimdall.files.sigmf.metadata import META_SUFFIX
+from heimdall.files.sources import has_recording_suffix
 
 
 def refuse_overwriting(output: Path, inputs: Iterable[str | Path], option: str, own_suffix: str = "") -> None:
@@ -28,7 +28,7 @@ def refuse_overwriting(output: Path, inputs: Iterable[str | Path], option: str, 
     if not is_file(output):
         return
     target, suffix = output.stat(), output.resolve().suffix.lower()
-    is_recording = suffix != own_suffix and (is_known(output.resolve()) or suffix == DATA_SUFFIX)
+    is_recording = suffix != own_suffix and has_recording_suffix(output.resolve())
     if is_recording or any(os.path.samestat(target, status) for status in _statuses(inputs)):
         what = "a recording" if is_recording else "the measurements that the command reads"
         raise CaptureError(f"{option} {output}: this would overwrite {what}: choose another name")

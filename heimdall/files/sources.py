@@ -143,6 +143,11 @@ def is_known(path: Path) -> bool:
     return _suffix(path) in _OPENERS.keys() - {DATA_SUFFIX} or hints_in_name(path.name).datatype is not None
 
 
+def has_recording_suffix(path: Path) -> bool:
+    """Return whether a file is a recording or its samples, and not merely named after one."""
+    return _suffix(path) in _OPENERS or (_suffix(path) == ".raw" and is_known(path))
+
+
 def opener(path: Path) -> Opener:
     """Return the function that opens a file. Known headers are checked before falling back to raw IQ.
 

@@ -1,8 +1,9 @@
 """Check the position that is given for a reference transmitter, before any clock is fitted."""
 
 from collections.abc import Sequence
+from itertools import product, starmap
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -18,11 +19,13 @@ _SKY_WAVE_BELOW_HZ: Final = 30e6
 """The upper edge of the HF band. Higher frequencies rarely propagate beyond the horizon."""
 _RADIO_EARTH_M: Final = 4 / 3 * MEAN_RADIUS_M
 """The effective Earth radius (4/3 of the true one), which accounts for atmospheric refraction."""
-_MOST_BEYOND_M: Final = 130_000.0
-"""Distance beyond the radio horizon at which a reference transmitter cannot have been received.
+_DOUBTFUL_BEYOND_M, _MOST_BEYOND_M = 130_000.0, 300_000.0
+"""Distances beyond the radio horizon at which a reference transmitter is doubtful, and cannot have been received.
 
-The value is the horizon of a mast on a 1,000 m mountain, since the user may have omitted the height.
+They are the horizons of mountains of 1,000 and 5,000 m, since the user may have omitted the height.
 """
+_FINEST_SHORT_WAVE_NS: Final = 200.0
+"""Timing sigma that the narrow channels below 30 MHz hardly reach. A finer one shows that the frequency is higher."""
 _WIDE_NETWORK_BASELINES: Final = 3.0
 """Distance, in baselines, up to which a reference beyond the horizon is plausible if its frequency is unknown.
 
@@ -32,31 +35,55 @@ _MAST_SHARE, _HIGHEST_MAST_M = 0.1, 1500.0
 """How far above the receivers a reference without a height may be: a share of the network's size, up to a summit."""
 
 
-def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> str | None:
-    """Return an objection if a reference transmitter is far beyond every receiver's range.
+class Doubt(NamedTuple):
+    """A reason to distrust a reference's position. If correct input can cause it too, it is not conclusive."""
 
-    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are an objection.
+    reason: str
+    is_conclusive: bool
+
+
+def out_of_reach(
+    place: Point, receivers: Sequence[Receiver], frequency_hz: float | None, sigma_ns: float | None = None
+) -> Doubt | None:
+    """Return a doubt if a reference transmitter is far beyond every receiver's range.
+
+    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted.
+
+    Args:
+        sigma_ns: the sigma of the times of arrival, if the user has stated it.
     """
     if not receivers:
         return None
     latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
     distances_m = path_length_m((place.latitude, place.longitude, 0), (latitudes, longitudes, 0))
-    if np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)) < _MOST_BEYOND_M:
+    beyond_m = float(np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)))
+    if beyond_m < _DOUBTFUL_BEYOND_M:
         return None
     nearest_m, baseline_m = float(distances_m.min()), max(separations_m(tuple(receivers)), default=0.0)
     is_far = nearest_m > _WIDE_NETWORK_BASELINES * baseline_m
+
+    def is_near(latitude: float, longitude: float) -> bool:
+        away_m = path_length_m((latitude, longitude, 0), (latitudes, longitudes, 0)).min()
+        return bool(away_m < max(baseline_m, _DOUBTFUL_BEYOND_M))
+
     where = (
         f"the reference at {place.latitude:g},{place.longitude:g} is {nearest_m / 1000:,.0f} km from the nearest "
         "receiver, far beyond the horizon"
     )
-    if is_far and abs(place.longitude) <= 90:  # noqa: PLR2004 - the largest latitude
-        swapped_m = path_length_m((place.longitude, place.latitude, 0), (latitudes, longitudes, 0)).min()
-        if swapped_m < max(baseline_m, _MOST_BEYOND_M):
-            return f"{where}: latitude comes first, so you probably mean {place.longitude:g},{place.latitude:g}"
+    if is_far and abs(place.longitude) <= 90 and is_near(place.longitude, place.latitude):  # noqa: PLR2004 - the pole
+        advice = f"latitude comes first, so you probably mean {place.longitude:g},{place.latitude:g}"
+        return Doubt(f"{where}: {advice}", is_conclusive=True)
     if frequency_hz < _SKY_WAVE_BELOW_HZ if frequency_hz else not is_far:
         return None
+    has_wrong_sign = any(
+        starmap(is_near, product((place.latitude, -place.latitude), (place.longitude, -place.longitude)))
+    )
+    is_above_short_wave = bool(frequency_hz) or 0 < (sigma_ns or 0) < _FINEST_SHORT_WAVE_NS
     on_short_wave = "" if frequency_hz else "; on long or short wave, give --freq"
-    return f"{where}: check the signs, and that latitude comes first. For an aircraft, give its height{on_short_wave}"
+    return Doubt(
+        f"{where}: check the signs, and that latitude comes first. For an aircraft, give its height{on_short_wave}",
+        is_conclusive=beyond_m > _MOST_BEYOND_M and (is_above_short_wave or has_wrong_sign),
+    )
 
 
 def height_assumed(place: Point, receivers: Sequence[Receiver], sigma_m: float) -> str | None:

@@ -89,6 +89,23 @@ def test_far_reference_on_short_wave_is_accepted():
     assert run(*COMMAND, f"--at={latitude},{longitude}", "--freq=5M", "--out=clocks.csv").exit_code == 0
 
 
+@pytest.mark.parametrize(
+    ("away_m", "option", "exit_code"),
+    [
+        (240e3, "--freq=98M", 0),
+        (530e3, "--time-sigma=1us", 0),
+        (530e3, "--time-sigma=40ns", 2),
+        (530e3, "--freq=98M", 2),
+    ],
+)
+def test_far_reference_is_refused_only_if_it_cannot_have_been_received(away_m, option, exit_code):
+    """A summit without its height, or a long-wave station without its frequency, only gets a warning."""
+    write_references(4, STILL + np.array([away_m, 0]))
+    latitude, longitude = enu_to_wgs84(*ORIGIN, away_m, 0)
+    ran = run(*COMMAND, f"--at={latitude},{longitude}", option, "--out=clocks.csv")
+    assert (ran.exit_code, "beyond the horizon" in " ".join(ran.stderr.split())) == (exit_code, True)
+
+
 def test_references_that_only_one_receiver_detected_are_counted():
     """They say nothing about the clocks."""
     write_references(3)
@@ -120,6 +137,15 @@ def test_recordings_are_not_overwritten():
         assert "would overwrite a recording" in ran.stderr
     assert "would overwrite a recording" in run("model", "features", "builtin", first, "--force", "-o", first).stderr
     assert {path: path.read_bytes() for path in Path().iterdir()} == before
+
+
+@pytest.mark.parametrize(("suffix", "exit_code"), [(".csv", 0), (".raw", 2)])
+def test_table_may_be_named_after_a_recording(suffix, exit_code):
+    """A script that derives the name must be able to run twice."""
+    write_references(3)
+    out = Path(f"gqrx_20240101_120000_433920000_2400000_fc{suffix}")
+    out.write_text("yesterday")
+    assert run(*COMMAND, AT, f"--out={out}").exit_code == exit_code
 
 
 def test_existing_table_is_kept_if_a_recording_is_unreadable():

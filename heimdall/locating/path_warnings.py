@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from heimdall.geo.receiver_geometry import range_sigma_m, unit_vectors
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.altitudes import (
     Place,
@@ -11,6 +12,7 @@ from heimdall.model.altitudes import (
     height_below_receivers,
     missing_altitudes,
     seems_above_ground,
+    zero_altitudes,
 )
 from heimdall.model.hops import hop_counts
 from heimdall.model.model import Model
@@ -94,8 +96,11 @@ def altitude_warnings(
 ) -> Iterator[tuple[str, str]]:
     """Yield a warning if what was assumed about the altitudes or the height can spoil the fix."""
     known, is_straight = sum(map(has_altitude, used)), prior.propagation == "line_of_sight"
+    is_unconfirmed = is_inconsistent or len(used) <= UNAMBIGUOUS_RECEIVERS
     if known == len(used) and is_straight and seems_above_ground(used, prior.height_m):
         code, check = "height_below_receivers", height_below_receivers
+    elif is_straight and is_unconfirmed and not known and all(receiver.geolocation.is_3d for receiver in used):
+        code, check = "altitudes_assumed", zero_altitudes
     elif known < len(used) and (prior.height_m or known) and prior.propagation != "sky":
         code, check = "altitudes_assumed", missing_altitudes if is_straight else ground_altitudes
     else:

@@ -56,6 +56,19 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
     )
 
 
+def zero_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
+    """Return a warning if it would spoil a line-of-sight fix that all receivers' altitudes of 0 are placeholders."""
+    assumed_m = [transmitter.height_m] * len(receivers)
+    possible_m = [max(transmitter.height_m - _HIGH_GROUND_M, 0.0)] * len(receivers)
+    if not is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
+        return None
+    return (
+        f"all receivers are at exactly 0 m, which often means unknown, while the transmitter is at "
+        f"{transmitter.height_m:,.0f} m. If 0 is wrong, it biases the result: give the real altitudes. If it is right, "
+        "write 0.1"
+    )
+
+
 def ground_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
     """Return a warning if the altitudes that the solver assumes for a ground wave can spoil the fix."""
     return _raised_altitudes(receivers, transmitter, sigma_m) or _blank_altitudes(receivers, transmitter, sigma_m)

@@ -66,7 +66,7 @@ def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequenc
     took_part = used.keys() | {arrival["id"] for arrival in fix.get("arrivals", ()) if arrival["heard"]}
     moved_m = {name: apart_m for name, apart_m in assumed.overridden_m.items() if name in took_part}
     warnings.update(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
-    if assumed.without_altitude:
+    if assumed.without_altitude and all(given["code"] != "altitudes_assumed" for given in fix.get("warnings", ())):
         warnings.update(_placeholder_altitudes(fix, used, assumed.without_altitude, sigma_m))
     if signal := fix.get("signal"):
         first_s = start_s + signal["start_s"]

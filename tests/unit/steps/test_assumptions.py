@@ -253,6 +253,14 @@ def test_drone_over_receivers_at_sea_level_is_not_flagged(altitudes_m, codes):
     assert ([warning.code for warning in fix.warnings], fix.flags) == (codes, [])
 
 
+@pytest.mark.parametrize(("altitude_m", "is_named"), [(0, True), (0.1, False)])
+def test_altitudes_of_zero_are_named_if_no_spare_receiver_confirms_them(altitude_m, is_named):
+    """Three times of arrival would fit placeholders just as well."""
+    job = coastal_job([altitude_m] * 5, 1200, transmitter={"height_m": 1200})
+    fix = heimdall.locate(job.model_copy(update={"receivers": job.receivers[:3]}))
+    assert ("altitudes_assumed" in {warning.code for warning in fix.warnings}) == is_named
+
+
 def test_altitude_of_zero_that_a_ground_wave_does_not_use_is_named():
     """Without a height, 0 beside receivers on hills is taken for unknown, and the advice in the warning helps."""
     fix = heimdall.locate(coastal_job([0, 400, 400, 450, 500], 0))

@@ -29,6 +29,8 @@ _RESTING_WINDOWS: Final = 3
 
 The slowest harmful drift takes two windows to show.
 """
+_JUMP_SIGMAS: Final = 5.0
+"""Typical change of the timestamps that shows a jump. A source that drifts is noticed before that."""
 _ANCHOR_WINDOWS: Final = 2
 """Age at which an anchor is replaced. A drift that takes longer to show hardly biases the fix of one window."""
 
@@ -86,6 +88,15 @@ def _of_new_receivers(before: PooledTimes, new: int, known: int) -> float:
     return max(0.0, new * math.log(_NEW_IF_MOVED / if_still) + known * math.log((1 - _NEW_IF_MOVED) / (1 - if_still)))
 
 
+def has_jumped(before: PooledTimes, packet: Packet) -> bool:
+    """Return whether a packet comes from farther away than the source can have drifted unnoticed."""
+    own = [index for index, name in enumerate(packet.ids) if name in before.ids]
+    if len(own) < _FEWEST_SHARED:
+        return True
+    changes_ns = packet.times_ns[own] - before.times_ns[[before.ids.index(packet.ids[index]) for index in own]]
+    return bool(changes_ns.std(ddof=1) > _JUMP_SIGMAS * np.median(packet.sigmas_ns[own]))
+
+
 class Wandering:
     """Notices a source that keeps moving, also one that is too slow for any single packet to show it.
 
@@ -123,10 +134,10 @@ class Wandering:
                 self._anchor, self._since_anchor = times, 0
         return self._log_odds
 
-    def note(self, *, has_moved: bool) -> None:
-        """Count a packet, and decide whether the source keeps moving."""
+    def note(self, *, has_moved: bool, is_jump: bool) -> None:
+        """Count a packet, and decide whether the source keeps moving. One that rests between its jumps does not."""
         self._since_move += 1
-        is_recent = self._since_move <= _RESTING_WINDOWS * self._window
+        is_recent = self._since_move <= (1 if is_jump else _RESTING_WINDOWS) * self._window
         if has_moved:
             self.keeps_moving, self._since_move, self._anchor = is_recent, 0, None
         elif not is_recent:

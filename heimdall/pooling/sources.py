@@ -13,7 +13,7 @@ from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.sites import separations_m, well_placed
 from heimdall.pooling.confirmation import usable
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
-from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
+from heimdall.pooling.motion import OutlierShare, Wandering, has_jumped, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival, Arrivals
 
@@ -156,7 +156,10 @@ class _Source:
         suspicions = [suspicion.after(self._packets[-1], packet, outliers.value) for suspicion in self._suspicions]
         log_odds = max((suspicion.log_odds for suspicion in suspicions), default=0.0)
         has_risen = log_odds > max((suspicion.log_odds for suspicion in self._suspicions), default=0.0)
-        if has_moved := log_odds >= _MOVED:
+        has_moved = log_odds >= _MOVED
+        # A wrong timestamp can make one packet look like a jump, but hardly two.
+        is_jump = has_moved and all(has_jumped(suspicions[0].before, each) for each in (self._packets[-1], packet))
+        if has_moved:
             # The previous packet is from the new position too, unless the source is still under way.
             is_alike = log_odds_of_move(pooled_times([packet]), self._packets[-1], outliers.value) < 0
             self._packets, suspicions = self._packets[-1:] if is_alike else [], []
@@ -165,7 +168,7 @@ class _Source:
         outliers.add(times)
         if not has_moved and self._wandering.log_odds_of_drift(times, outliers.value) >= _MOVED:
             has_moved, self._packets, suspicions, times = True, [packet], [], pooled_times([packet])
-        self._wandering.note(has_moved=has_moved)
+        self._wandering.note(has_moved=has_moved, is_jump=is_jump)
         self._places = {name: self._places[name] for earlier in self._packets for name in earlier.ids}
         remaining = [suspicion for suspicion in suspicions if suspicion.log_odds > _REFUTED]
         self._suspicions = [*remaining[1 - _LATEST_MOVES :], _Suspicion(times)]

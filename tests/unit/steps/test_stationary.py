@@ -219,6 +219,15 @@ def test_source_that_keeps_moving_is_not_pooled_until_it_rests(step_m):
     assert (set(counts[40:90]), counts[-1]) == ({1}, 8)
 
 
+@pytest.mark.parametrize("stay", [12, 20])
+def test_source_that_rests_between_jumps_is_pooled_at_each_place(stay):
+    """A container that is carried elsewhere now and then does not keep moving."""
+    rng, pool = np.random.default_rng(1), heimdall.Pool()
+    places = ([stamps.DEVICE] * stay + [ELSEWHERE] * stay) * 3
+    counts = [add_to(pool, "box", job(noisy(heard(n, place), rng))).packets for n, place in enumerate(places)]
+    assert counts[stay - 1 :: stay] == [8] * 6
+
+
 def test_retry_with_the_same_job_id_is_not_pooled_twice():
     """It gets the first result again, even after a later packet, and leaves the pool as it was."""
 

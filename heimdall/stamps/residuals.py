@@ -6,7 +6,7 @@ each sum at its 95 % quantile (Huber's "proposal 2"), so that a few outliers do 
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Self
 
@@ -94,6 +94,12 @@ class Residuals:
         of_used = of_all if len(used) == len(arrivals) else _misfit(used, measured, place, spent)
         residuals_ns = [measured[arrival.id] for arrival in arrivals]
         return cls(arrivals, residuals_ns, place, prior, left_out.intersection(measured), of_all, of_used)
+
+    def without(self, names: Container[str]) -> Misfit:
+        """Return the misfit of all other receivers, whichever ones the model has left out."""
+        residuals_ns = {arrival.id: ns for arrival, ns in zip(self.arrivals, self.residuals_ns, strict=True)}
+        spent = len(self.arrivals) - FEWEST_STAMPS - self.of_all.degrees
+        return _misfit([arrival for arrival in self.arrivals if arrival.id not in names], residuals_ns, self.fix, spent)
 
 
 def sigma_ns(arrival: Arrival) -> float:

@@ -103,11 +103,13 @@ class Scatter:
             return [scatter] if scatter else []
         if len(self._sample) >= 2 * self._diagnosed:  # It takes many fits, so it waits until the sample has doubled.
             self._diagnosed, self._steady = len(self._sample), steady_error(self._sample)
-            self._is_rest_scatter = self._steady is None or bool(
-                scatter and faulty and not steady_error(self._sample, faulty)
-            )
-        found = [Contradiction(whole.ratio, whole.transmissions, steady=self._steady)] if self._steady else []
-        return [*found, replace(scatter, is_remainder=bool(found))] if scatter and self._is_rest_scatter else found
+            self._is_rest_scatter = bool(self._steady and scatter and faulty and not steady_error(self._sample, faulty))
+        if self._steady is None:
+            return [scatter] if scatter else []
+        steady = Contradiction(whole.ratio, whole.transmissions, steady=self._steady)
+        # Some fixes have blamed the wrong receiver, so their own misfit still includes the steady error.
+        rest = self._scatter(each.without(faulty) for each in self._sample) if self._is_rest_scatter else None
+        return [steady, replace(rest, is_remainder=True)] if rest else [steady]
 
     def _faulty(self) -> set[str]:
         """Return the receivers that are usually to blame. With too small a sigma, good ones are left out too."""

@@ -37,6 +37,7 @@ def moved(index, by_m):
     [
         (4, {"late_m": np.array([0, 0, 0, 30])}, "Probably the clock of rx3 is 100 ns late"),
         (6, {"late_m": np.array([0, -90, 0, 0, 0, 0])}, "Probably the clock of rx1 is 300 ns early"),
+        (5, {"late_m": np.array([0, -30, 0, 0, 0]), "reach_m": 420}, "Probably the clock of rx1 is 100 ns early"),
         (5, {"late_m": np.array([20, -15, 5, 30, -25])}, "Probably each receiver has a constant delay"),
         (4, {"listed_m": moved(2, (4000, -1500))}, "Probably the position of rx2 is wrong"),
         (6, {"listed_m": moved(0, (70, 50))}, "Probably the position of rx0 is wrong"),

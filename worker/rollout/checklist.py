@@ -26,7 +26,10 @@ _FEW: Final = 20
 """Number of fixes from which on a clearly bad figure already fails, although a good one does not pass yet."""
 PROMISED_S: Final = 0.5
 _SAMPLE_S: Final = PROMISED_S / 10
-"""A version is fast enough if it computes its batches, and also ten samples in a row, within the promised latency."""
+"""A version is fast enough if it computes its batches, and also ten samples in a row, within the promised latency.
+
+The ten samples stand for an unknown load. A canary may instead show that it keeps the promise under the real one.
+"""
 SLOWER: Final = 1.5
 """Factor by which the compute time of a version that is not fast enough may exceed production's."""
 _TIMED_SAMPLES: Final = 5
@@ -92,11 +95,13 @@ class Evidence:
     Attributes:
         comparison: its trial beside the version that it would replace, or None if no worker has a record of one.
         expects_change: whether the operator has said that the version corrects production.
+        p95_ms: the latency of the jobs that it has answered as a canary, if they are enough to tell.
     """
 
     comparison: ComparisonFigures | None
     rollback: Rollback | None = None
     expects_change: bool = False
+    p95_ms: float | None = None
 
 
 def check(evidence: Evidence) -> list[Point]:
@@ -123,7 +128,7 @@ def check(evidence: Evidence) -> list[Point]:
         _samples(trial),
         _failures(trial),
         _errors(trial),
-        _latency(trial),
+        _latency(trial, evidence.p95_ms),
         *agreement,
         *beacons,
     ]
@@ -181,11 +186,12 @@ def _errors(trial: TrialFigures) -> Point:
     return Point("error rate", _state(fails=ours > theirs + _MORE_ERRORS), detail)
 
 
-def _latency(trial: TrialFigures) -> Point:
+def _latency(trial: TrialFigures, p95_ms: float | None) -> Point:
     ours_s, theirs_s, batch_s = trial.sample_s, trial.production_sample_s, trial.batch_p90_s
     if ours_s is None or theirs_s is None or batch_s is None or trial.timed_samples < _TIMED_SAMPLES:
         return Point("latency", "unknown", f"both versions must have been timed on {_TIMED_SAMPLES} samples")
-    is_too_slow = ours_s > SLOWER * theirs_s and (ours_s > _SAMPLE_S or batch_s > PROMISED_S)
+    keeps_up = ours_s <= _SAMPLE_S or (p95_ms is not None and p95_ms <= 1000 * PROMISED_S)
+    is_too_slow = ours_s > SLOWER * theirs_s and (not keeps_up or batch_s > PROMISED_S)
     detail = (
         f"it computes a sample in {1000 * ours_s:,.1f} ms, and production the same in {1000 * theirs_s:,.1f} ms; its "
         f"batches take up to {1000 * batch_s:,.0f} ms"

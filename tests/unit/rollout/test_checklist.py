@@ -112,6 +112,13 @@ def test_latency_is_judged_by_the_compute_time_on_the_same_jobs(timing, state):
     assert {point.name: point.state for point in points_of(trial_of([], timing))}["latency"] == state
 
 
+@pytest.mark.parametrize(("p95_ms", "state"), [(390, "pass"), (900, "fail"), (None, "fail")])
+def test_slower_canary_passes_if_its_replies_keep_the_promise(p95_ms, state):
+    """At 80 ms per sample, that depends on the load."""
+    points = points_of(trial_of([], Timing(5, 0.01, 0.4)), p95_ms=p95_ms)
+    assert {point.name: point.state for point in points}["latency"] == state
+
+
 def test_a_rolled_back_version_fails():
     """Its figures do not matter."""
     assert judged("equal", rollback=Rollback(version="2", at=None, reason="it hung")) == ("fail", ["rollback"])

@@ -18,6 +18,8 @@ from worker.rollout.older_workers import check_without_record
 from worker.rollout.plan import VersionRecord, is_change_expected, rollback_of
 from worker.telemetry.performance import fullest_trial, summarise
 
+_JOBS_FOR_P95: Final = 20
+"""With fewer jobs, none lies beyond the 95th percentile."""
 _REPLY_S: Final = 10.0
 """Timeout for a worker to send its statistics after it has replied to a ping."""
 
@@ -58,10 +60,11 @@ class FleetFigures:
             if (figures := report.get(record.version)) and figures.comparison
         ]
         comparisons = [comparison for comparison in comparisons if comparison.production == production]
-        evidence = Evidence(fullest_trial(comparisons), self.rollback(record), is_change_expected(record))
+        ours, theirs = (summarise(version, self.reports(version)) for version in (record.version, production))
+        p95_ms = ours["latency_p95_ms"] if (ours["job_count"] or 0) >= _JOBS_FOR_P95 else None
+        evidence = Evidence(fullest_trial(comparisons), self.rollback(record), is_change_expected(record), p95_ms)
         if evidence.comparison or not comparisons:
             return check(evidence)
-        ours, theirs = (summarise(version, self.reports(version)) for version in (record.version, production))
         return check_without_record(evidence, comparisons, ours, theirs)
 
     def without_trials(self, version: str) -> list[str]:

@@ -101,7 +101,7 @@ groups:
           summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile) on {{ $labels.instance }}{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallslow
       - alert: HeimdallWorkerSlow
-        # The worker tries its full share again about once a minute, which interrupts the gauge.
+        # The worker tries its full share again about once a minute, which can interrupt the gauge.
         expr: max by (instance) (avg_over_time(heimdall_standing_aside[2m])) > 0.5
         for: 3m
         labels: { severity: warning }

@@ -38,8 +38,8 @@ class Peers:
         self._latest: Delay | None = None
 
     def slowness(self) -> Slowness | None:
-        """Return why the worker stands aside, or None if it does not."""
-        if not self._standing.is_aside or self._latest is None:
+        """Return why the worker counts as slow, or None if it does not."""
+        if not self._standing.is_slow(time.monotonic()) or self._latest is None:
             return None
         return Slowness(delay_s=self._latest.total_s, link_s=self._latest.link_s, others_s=self._standing.others_s)
 
@@ -64,7 +64,7 @@ class Peers:
         self._standing.observe(time.monotonic(), delay.total_s if delay else None, others_s)
         if session is not None:
             session.stand_aside(aside=self._standing.is_aside)
-        if not was_aside and (slowness := self.slowness()):
+        if self._standing.is_aside and not was_aside and (slowness := self.slowness()):
             log.warning("consumer.stands_aside", **{name: round(seconds, 3) for name, seconds in slowness})
         elif was_aside and not self._standing.is_aside:
             log.info("consumer.returns")

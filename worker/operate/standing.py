@@ -38,8 +38,13 @@ class Standing:
         self.others_s = 0.0
         self._delay_s = 0.0
         self._strikes = 0
+        self._is_unproven = False
         self._pause_s = _FIRST_PAUSE_S
         self._slow_at = self._returned_at = -math.inf
+
+    def is_slow(self, now: float) -> bool:
+        """Return whether the worker stands aside, or tries its share again and has not shown its recovery yet."""
+        return self.is_aside or (self._is_unproven and now < self._returned_at + _PROBATION_S)
 
     def observe(self, now: float, delay_s: float | None, others_s: Sequence[float]) -> None:
         """Update the standing.
@@ -50,7 +55,7 @@ class Standing:
         """
         usual_s = median_low(others_s) if others_s else math.inf
         if delay_s is not None:
-            self._delay_s = delay_s
+            self._delay_s, self._is_unproven = delay_s, False
             is_slow = delay_s > _FACTOR * usual_s + _MARGIN_S
             self._strikes = self._strikes + 1 if is_slow else 0
             if is_slow:
@@ -59,6 +64,7 @@ class Standing:
             # It also returns if the others have become just as slow, as they do when they cannot carry its share.
             if self._delay_s <= usual_s or now > self._slow_at + self._pause_s:
                 self.is_aside, self._strikes, self._returned_at = False, 0, now
+                self._is_unproven = self._delay_s > _FACTOR * usual_s + _MARGIN_S
             return
         is_relapse = now < self._returned_at + _PROBATION_S
         if self._strikes >= (1 if is_relapse else _STRIKES):

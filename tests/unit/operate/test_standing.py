@@ -54,6 +54,20 @@ def test_worker_returns_at_once_if_the_others_cannot_carry_its_share():
     assert not standing.is_aside
 
 
+@pytest.mark.parametrize(
+    ("second", "delay", "is_slow"), [(32, None, True), (32, SLOW, True), (32, 0.02, False), (45, None, False)]
+)
+def test_worker_is_still_named_while_it_tries_its_share_again(second, delay, is_slow):
+    """That lasts until a job shows its recovery, or until no job has come for a while."""
+    standing = Standing()
+    for earlier in range(3):
+        standing.observe(earlier, SLOW, FAST)
+    standing.observe(30, None, FAST)
+    assert not standing.is_aside
+    standing.observe(second, delay, FAST)
+    assert standing.is_slow(second) == is_slow
+
+
 def test_delay_includes_the_wait_on_the_link_and_the_transfer():
     """No publisher's clock is involved."""
     meter = DelayMeter()

@@ -127,7 +127,8 @@ class _References(NamedTuple):
 @app.command(
     epilog=(
         "Exit codes: 0 written; 2 wrong input, no calibration is possible, it is probably wrong, or an unusable "
-        "recording was skipped. With 2, an existing table is kept. Example: heimdall calibrate --at 45.04,7.74,715 "
+        "recording was skipped. With 2, an existing table is kept, unless all files were readable and all receivers "
+        "were calibrated. Example: heimdall calibrate --at 45.04,7.74,715 "
         "--part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv a.wav b.wav c.wav"
     ),
 )
@@ -194,7 +195,9 @@ def calibrate(  # noqa: PLR0913 - a command's options
             _warn(doubt)
         _advise_on_gnss(fitted, on_gnss, is_given=gnss)
         is_incomplete = heard.has_skipped_recordings or UNREADABLE in report.left_out
-        if is_incomplete and not force and _is_table(out):
+        calibrated = {name for name, found in fitted.items() if found.clock}
+        may_lose_a_clock = UNREADABLE in report.left_out or any(each.id not in calibrated for each in heard.receivers)
+        if is_incomplete and may_lose_a_clock and not force and _is_table(out):
             raise CaptureError(f"a recording was skipped, so the existing {out} is kept: --force replaces it anyway")
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)

@@ -5,7 +5,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Final
 
 import numpy as np
@@ -89,7 +89,10 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
     steps_ns = dict.fromkeys(listed, step_ns)
     for name, receiver_stamps in by_receiver.items():
         receiver_step_ns = _step(receiver_stamps)[0] * unit_ns
-        receiver_step_ns = _sample_period_ns(receiver_stamps, unit_ns, receiver_step_ns) or receiver_step_ns
+        period_ns = _sample_period_ns(receiver_stamps, unit_ns, receiver_step_ns) or 0.0
+        # A sigma that was chosen for such timestamps includes their period, unless it is too small for that.
+        if period_ns / STEPS_PER_SIGMA > (listed[name].get("time_sigma_ns") or 0.0):
+            receiver_step_ns = period_ns
         # A longer step is the transmission schedule, as seen by a receiver that serves as the time origin.
         if step_ns < receiver_step_ns < crossing_ns:
             steps_ns[name] = receiver_step_ns
@@ -242,8 +245,19 @@ def _sample_period_ns(stamps: Sequence[Exact], unit_ns: float, step_ns: float) -
     # Phases that differ only by rounding, as from a transmitter at rest, are one piece of evidence.
     period_ns = float(periods_ns[0])
     ticks = len({round(phase_ns / period_ns) for phase_ns in phases_ns} - {0, round(_MILLISECOND_NS / period_ns)})
+    evidence = min(ticks, _unrelated_gaps(round(float(stamp - stamps[0]) * unit_ns / period_ns) for stamp in stamps))
     rates_tried = _MILLISECOND_NS / period_ns
-    return period_ns if rates_tried * (2 * tolerance_ns / period_ns) ** ticks < _BY_CHANCE else None
+    return period_ns if rates_tried * (2 * tolerance_ns / period_ns) ** evidence < _BY_CHANCE else None
+
+
+def _unrelated_gaps(ticks: Iterable[int]) -> int:
+    """Count the different gaps between timestamps, apart from multiples of the shortest.
+
+    A periodic beacon has only one, even if packets are lost. A sample rate that fits one gap then fits them all.
+    """
+    gaps = [later - earlier for earlier, later in pairwise(sorted(set(ticks)))]
+    shortest = min(gaps, default=1)
+    return len({gap % shortest for gap in gaps})
 
 
 def _is_no_chance(ratio: float, count: int) -> bool:

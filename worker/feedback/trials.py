@@ -29,6 +29,12 @@ _EAGER_FIXES: Final = 1000
 
 Each write replaces the whole record, so a large fleet would otherwise get in its own way.
 """
+_LINK_SHARE: Final = 0.03
+_LONGEST_REST_S: Final = 20.0
+"""A process spends at most this share of its time on a record, unless it would then rest for longer than this.
+
+A record can exceed 100 kB, and on a thin link to Redis, jobs wait behind it.
+"""
 _CATCH_UP_S: Final = 0.5
 """How long a reply to `info` waits for the records. Operators' commands wait for a second."""
 _MAX_PENDING: Final = 5000
@@ -45,6 +51,7 @@ class _Part:
         stored: the record as it was last read or written. It is restored if Redis loses the record.
         pending: what has not been written yet.
         fixes, failures: this process's own counts.
+        took_s: how long the last two updates took. One slow update alone does not show a thin link.
     """
 
     candidate: str
@@ -57,9 +64,11 @@ class _Part:
     is_withdrawn: bool = False
     is_young: bool = True
     synced_at: float = -math.inf
+    took_s: tuple[float, float] = (0.0, 0.0)
 
     def is_due(self, now: float) -> bool:
-        return (self.is_young and bool(self.pending)) or now >= self.synced_at + _CALM_S
+        usual_s = 0.0 if self.is_young and self.pending else _CALM_S
+        return now >= self.synced_at + max(usual_s, min(min(self.took_s) / _LINK_SHARE, _LONGEST_REST_S))
 
 
 class Trials:
@@ -148,6 +157,7 @@ class Trials:
             return extended, (extended, trial)
 
         part.stored, trial = await self._evidence.update(name, extend)
+        part.took_s = part.took_s[1], time.monotonic() - part.synced_at
         del part.pending[: len(news)]
         own = [new for new in news if isinstance(new, Observation)]
         part.fixes += sum(seen.has_both_fixes for seen in own)

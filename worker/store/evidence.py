@@ -4,6 +4,7 @@ The state is shared so that all workers, across restarts, run a single test with
 """
 
 import asyncio
+import hashlib
 import random
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
@@ -18,7 +19,7 @@ _COLLISION_S: Final = 0.1
 """Longest random wait after another worker has written the same record, so that the two do not collide again."""
 _EVIDENCE_TTL_S: Final = 7 * 24 * 3600
 _REPLACE: Final = """
-if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
+if redis.sha1hex(redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[1], ARGV[2], 'EX', ARGV[3])
 return 1
 """
@@ -62,6 +63,7 @@ class EvidenceStore:
         while True:
             before = await self._commands.execute("GET", key) or b""
             after, verdict = change(before)
-            if after == before or await self._commands.run_script(_REPLACE, [key], [before, after, _EVIDENCE_TTL_S]):
+            digest = hashlib.sha1(before, usedforsecurity=False).hexdigest()
+            if after == before or await self._commands.run_script(_REPLACE, [key], [digest, after, _EVIDENCE_TTL_S]):
                 return verdict
             await asyncio.sleep(random.uniform(0, _COLLISION_S))  # noqa: S311 - spreads the workers

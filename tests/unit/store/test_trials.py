@@ -1,6 +1,7 @@
 """A trial's record in a real Redis: across processes, restarts, losses and upgrades."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import orjson
 import pytest
@@ -99,3 +100,24 @@ async def test_beacons_that_an_earlier_release_has_scored_keep_a_better_canary(
     await admin.set(key, orjson.dumps(trial_of(corrections(1, beacons=1) * 30).beacons))
     await process.sees(corrections(100))
     assert not process.reasons
+
+
+@pytest.mark.parametrize(("update_s", "updates"), [(0.001, 40), (0.5, 2)], ids=["fast", "thin"])
+async def test_record_is_written_seldom_over_a_thin_link(connection, rollout, monkeypatch, update_s, updates):
+    """Otherwise it would occupy the link that the jobs need. No observation is lost."""
+    times_s, update, names = [0.0], EvidenceStore.update, []
+
+    async def timed_update(store, name, change):
+        times_s.append(update_s)
+        names.append(name)
+        return await update(store, name, change)
+
+    monkeypatch.setattr(EvidenceStore, "update", timed_update)
+    monkeypatch.setattr("worker.feedback.trials.time", SimpleNamespace(monotonic=lambda: sum(times_s)))
+    process = Process(connection, rollout)
+    for seen in observations(ANYWHERE, "equal", 0, 40):
+        times_s.append(0.25)
+        process.trials.add(rollout.canary, rollout.primary, [seen])
+        await process.trials.sync(only_due=True)
+    assert len(names) == updates
+    assert (await process.sees())["compared_count"] == 40

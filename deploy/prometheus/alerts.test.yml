@@ -43,6 +43,19 @@ tests:
     alert_rule_test:
       - { eval_time: 15m, alertname: HeimdallJobsWait, exp_alerts: [] }
       - { eval_time: 16m, alertname: HeimdallJobsWait, exp_alerts: [] }
+  - name: jobs that wait at their publisher do not fire HeimdallJobsWait
+    interval: 1m
+    input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x20
+      - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
+        values: 1x20
+      - series: 'heimdall_queue_age_seconds_bucket{instance="w:8080",le="30.0"}'
+        values: 0x20
+      - series: 'heimdall_queue_age_seconds_bucket{instance="w:8080",le="+Inf"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 15m, alertname: HeimdallJobsWait, exp_alerts: [] }
   - name: HeimdallQueueGrows
     interval: 1m
     input_series:
@@ -292,6 +305,26 @@ tests:
     alert_rule_test:
       - { eval_time: 8m, alertname: HeimdallOverloaded, exp_alerts: [] }
       - eval_time: 20m
+        alertname: HeimdallOverloaded
+        exp_alerts:
+          - exp_labels: { severity: critical, queue: heimdall.inference }
+            exp_annotations:
+              summary: The workers of heimdall.inference give up over 1 % of the jobs, because they cannot answer in time. Add workers.
+              runbook: docs/runbook.md#heimdalloverloaded
+  - name: jobs that arrive expired fire HeimdallOverloaded only behind a backlog
+    interval: 15s
+    input_series:
+      - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x100
+      - series: 'heimdall_deliveries_total{instance="w:8080"}'
+        values: 0+150x100
+      - series: 'heimdall_errors_total{instance="w:8080",code="expired"}'
+        values: 0+10x100
+      - series: 'rabbitmq_detailed_queue_messages_ready{queue="heimdall.inference"}'
+        values: 0x40 500x60
+    alert_rule_test:
+      - { eval_time: 8m, alertname: HeimdallOverloaded, exp_alerts: [] }
+      - eval_time: 15m
         alertname: HeimdallOverloaded
         exp_alerts:
           - exp_labels: { severity: critical, queue: heimdall.inference }

@@ -15,9 +15,11 @@ groups:
           or group by (queue) (rabbitmq_detailed_queue_messages{queue=~"heimdall[.]inference.*"})
       - alert: HeimdallJobsWait
         # Here and in HeimdallSlow, the window is well below `for`. Otherwise, a burst would fire it after it has passed.
+        # If the queue stays nearly empty, the jobs have waited at their publisher, as on a thin link.
         expr: >-
           histogram_quantile(0.95, sum by (le, queue) (rate(heimdall_queue_age_seconds_bucket[2m])
           * on (instance) group_left (queue) heimdall:worker:info)) > 5
+          unless on (queue) max by (queue) (max_over_time(rabbitmq_detailed_queue_messages[2m])) < 3
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -109,9 +111,14 @@ groups:
           summary: "{{ $labels.instance }} is much slower than the other workers of its queue, and leaves its share to them."
           runbook: docs/runbook.md#heimdallworkerslow
       - alert: HeimdallOverloaded
+        # Jobs expire in a worker, or already in the queue. Without a backlog, the latter only shows a wrong clock.
         expr: >-
           sum by (queue) (rate(heimdall_shed_jobs_total[1m]) * on (instance) group_left (queue) heimdall:worker:info)
           / sum by (queue) (rate(heimdall_deliveries_total[1m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
+          or
+          sum by (queue) (rate(heimdall_errors_total{code="expired"}[1m]) * on (instance) group_left (queue) heimdall:worker:info)
+          / sum by (queue) (rate(heimdall_deliveries_total[1m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
+          and on (queue) rabbitmq_detailed_queue_messages_ready > 0
         for: 2m
         labels: { severity: critical }
         annotations:

@@ -248,7 +248,8 @@ class Slowness(BaseModel):
     others_s: float = Field(description="The median of `delay_s` over the other workers of its queue.")
 
     def __str__(self) -> str:
-        link = f" ({self.link_s:.2f} s of that on the link from RabbitMQ)" if 2 * self.link_s > self.delay_s else ""
+        # A long round trip also delays the reply's confirm, so `link_s` is then a little under half of the delay.
+        link = f" ({self.link_s:.2f} s of that on the link from RabbitMQ)" if 3 * self.link_s > self.delay_s else ""
         return (
             f"it is slow, and gets only the jobs that the other workers have no room for. Its jobs take "
             f"{self.delay_s:.2f} s{link}, and theirs {self.others_s:.2f} s"

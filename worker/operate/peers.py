@@ -55,7 +55,7 @@ class Peers:
         if session is not None and session.is_consuming:
             delay = session.delays.read(time.monotonic(), session.link_probe.round_trip_s())
             self._latest = delay or self._latest
-            own = b"" if self._latest is None else b"%.4f" % self._latest.total_s
+            own = b"" if self._latest is None else b"%.4f" % self._standing.to_report(self._latest.total_s)
         reports = await self._board.exchange_reports(own)
         with suppress(ValueError):  # A full Redis may have evicted it.
             reports.remove(own)

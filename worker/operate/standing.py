@@ -7,6 +7,7 @@ This module does no I/O, and reads no clock.
 """
 
 import math
+from collections import deque
 from collections.abc import Sequence
 from statistics import median_low
 from typing import Final
@@ -24,6 +25,8 @@ A failed try spoils about two seconds of its jobs. The pause doubles each time, 
 """
 _PROBATION_S: Final = 10.0
 """So long after its return, one slow measurement is enough for a worker to stand aside again."""
+_HISTORY_S: Final = 30.0
+"""Period over which a worker's delay counts as its usual one. Under overload, refilling takes about a third of it."""
 
 
 class Standing:
@@ -37,10 +40,19 @@ class Standing:
         self.is_aside = False
         self.others_s = 0.0
         self._delay_s = 0.0
+        self._history: deque[tuple[float, float]] = deque()
         self._strikes = 0
         self._is_unproven = False
         self._pause_s = _FIRST_PAUSE_S
         self._slow_at = self._returned_at = -math.inf
+
+    def to_report(self, latest_s: float) -> float:
+        """Return the delay with which the other workers should compare theirs.
+
+        A worker finishes its jobs before it changes its priority, and is then quick for a moment even under overload.
+        If it reported that, equal workers would stand aside in turn.
+        """
+        return max(latest_s, median_low([delay_s for _, delay_s in self._history] or [0.0]))
 
     def is_slow(self, now: float) -> bool:
         """Return whether the worker stands aside, or tries its share again and has not shown its recovery yet."""
@@ -54,7 +66,10 @@ class Standing:
             others_s: the latest such time of each other worker that takes jobs.
         """
         usual_s = median_low(others_s) if others_s else math.inf
+        while self._history and self._history[0][0] < now - _HISTORY_S:
+            self._history.popleft()
         if delay_s is not None:
+            self._history.append((now, delay_s))
             self._delay_s, self._is_unproven = delay_s, False
             is_slow = delay_s > _FACTOR * usual_s + _MARGIN_S
             self._strikes = self._strikes + 1 if is_slow else 0

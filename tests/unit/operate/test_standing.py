@@ -2,6 +2,7 @@
 
 import pytest
 
+from heimdall.wire.control import Slowness
 from worker.amqp.delays import Delay, DelayMeter
 from worker.operate.standing import Standing
 
@@ -68,6 +69,24 @@ def test_worker_is_still_named_while_it_tries_its_share_again(second, delay, is_
     assert standing.is_slow(second) == is_slow
 
 
+@pytest.mark.parametrize(
+    ("delays", "reported"),
+    [
+        ([6.0] * 20 + [0.1, 1.0, 2.0], 6.0),
+        ([6.0] * 20 + [0.1] * 20, 0.1),
+        ([0.1] * 9 + [6.0, 0.1], 0.1),
+        ([0.1, 6.0], 6.0),
+    ],
+    ids=["just emptied", "overload is over", "one burst", "falling behind"],
+)
+def test_overloaded_worker_that_has_just_emptied_does_not_make_the_others_look_slow(delays, reported):
+    """A rise is reported at once, but the end of a long overload only when it has lasted."""
+    standing = Standing()
+    for second, delay in enumerate(delays):
+        standing.observe(second, delay, [6.0, 6.0])
+    assert standing.to_report(delays[-1]) == reported
+
+
 def test_delay_includes_the_wait_on_the_link_and_the_transfer():
     """No publisher's clock is involved."""
     meter = DelayMeter()
@@ -85,3 +104,9 @@ def test_unfinished_job_is_news_only_once():
     meter.forget([1])
     meter.arrived(2, began_at=3.5, now=3.5)
     assert [meter.read(second, 0.0) for second in (4, 5)] == [None, Delay(1.5, 0.0)]
+
+
+@pytest.mark.parametrize(("link_s", "is_named"), [(0.8, True), (0.01, False)])
+def test_long_round_trip_is_named_as_the_link(link_s, is_named):
+    """A job needs two round trips, of which the link's figure shows one."""
+    assert ("on the link" in str(Slowness(delay_s=1.63, link_s=link_s, others_s=0.02))) == is_named

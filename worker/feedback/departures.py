@@ -56,6 +56,8 @@ _ROBUST_PEERS: Final = 5
 _MAD_TO_SIGMA: Final = 1.4826
 _RECOVERY: Final = 0.5
 """A fault ends when the change falls below this fraction of a limit, so that it does not flap."""
+_REGAINED: Final = 0.75
+"""Share of a loss that a quiet receiver's power must regain. On real walks, a deaf one's varies by more than half."""
 _ECHO: Final = 0.6
 """One faulty receiver shifts the fix, and so the others' figures. Changes below this share of the largest are that."""
 
@@ -68,12 +70,14 @@ class Figure(NamedTuple):
         has_outliers: whether to use medians instead of means.
         lasting: the fall and the rise that count for any traffic if they last, in smallest changes that matter.
         largest_echo: the most by which another receiver's fault can change it, in the same unit.
+        has_floor: whether noise can hide a loss. Its form in place is then the power above the receivers' mean.
     """
 
     sign: int
     has_outliers: bool = False
     lasting: tuple[float, float] = (math.inf, math.inf)
     largest_echo: float = math.inf
+    has_floor: bool = False
 
 
 class Where(NamedTuple):
@@ -123,6 +127,9 @@ class History:
     _past: _Block | None = None
     _familiar: set[Hashable] = field(default_factory=set)
     _extended_at: float = 0.0
+    _power: float = 0.0
+    _lowest_power: float = 0.0
+    """The last block's average in place, and the lowest one since the fault began."""
 
     def add(self, where: Where, value: float, least: float, in_place: float | None = None) -> None:
         """Add a reading, with the smallest change of it that would matter.
@@ -144,6 +151,18 @@ class History:
         places = self._averages((each.where.place, each.in_place) for each in readings)
         regions = self._averages((each.where.region, each.value) for each in readings)
         self._recent.append(_Block(places, regions, self._average([each.value for each in readings])))
+        self._power = fmean(each.in_place for each in readings)
+        self._lowest_power = self._power if self.departure is None else min(self._lowest_power, self._power)
+
+    @property
+    def may_hide_loss(self) -> bool:
+        """Whether a receiver that has lost level may still hear only its own noise.
+
+        Its level then looks normal whenever the transmitter is far away. Only a repair raises its power as well.
+        """
+        if not self.figure.has_floor or self.departure is None or self.departure > 0:
+            return False
+        return self._power < min(0.0, self._lowest_power + _REGAINED * abs(self.departure))
 
     def in_place(self) -> float | None:
         """Return the last block's change at the same places, or None if the transmitters have moved."""
@@ -235,7 +254,7 @@ def judge_block(histories: Iterable[History], now: float) -> None:
         if history.departure is None:
             if (amount := _departure(comparisons, history.figure)) is not None:
                 found[index] = amount
-        elif _has_recovered(comparisons, history.departure):
+        elif _has_recovered(comparisons, history.departure) and not history.may_hide_loss:
             history.end_fault()
     largest = max(map(abs, [*found.values(), *(history.departure or 0.0 for history in everyone)]), default=0.0)
     for index, history in enumerate(complete):

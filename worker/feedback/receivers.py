@@ -45,7 +45,7 @@ _FIGURES: Final = {
     "absent": Figure(sign=-1),
     "deaf": Figure(sign=-1),
     "excluded": Figure(sign=1),
-    "level": Figure(sign=0, lasting=(2.4, 3.6), largest_echo=2.4),
+    "level": Figure(sign=0, lasting=(2.4, 3.6), largest_echo=2.4, has_floor=True),
     "timing": Figure(sign=0, has_outliers=True, lasting=(10.0, 10.0)),
 }
 """The figure behind each kind of fault. The kind `dead` needs no past.

@@ -125,6 +125,21 @@ def test_a_fault_stays_named_until_it_is_repaired():
     assert desk.faults() == {}
 
 
+def test_a_loss_stays_named_while_the_transmitter_is_too_far_away_to_show_it():
+    """A receiver that hears only noise has just the level that a distant transmitter suggests."""
+    desk, rng = Desk(), np.random.default_rng(0)
+
+    def blocks(count, level_db, power_db):
+        for _ in range(count * BLOCK_JOBS):
+            made = scene("abcd", rng, level_db)
+            yield made._replace(readings=[made.readings[0]._replace(power_db=power_db), *made.readings[1:]])
+
+    desk.watch(blocks(4, 0.0, 3.0), blocks(1, -15.0, -12.0), blocks(8, 0.0, -4.0))
+    assert desk.faults() == {"a": {"level"}}
+    desk.watch(blocks(1, 0.0, 3.0))
+    assert desk.faults() == {}
+
+
 def faded(seed, count, losses_db):
     """Yield scenes of six fixed transmitters under 2 dB of fading. The fix is a centroid, which a loss shifts."""
     layout, rng = np.random.default_rng(seed), np.random.default_rng([seed, len(losses_db)])
@@ -178,6 +193,16 @@ def test_a_loss_of_20_db_on_real_walks_is_named_within_300_jobs_and_stays_named(
             found.append(is_named and has_stayed and "level" in desk.faults().get(campus.ids[weak], ()))
     assert len(found) >= 10
     assert np.mean(found) >= 0.9
+
+
+@pytest.mark.slow
+def test_a_real_loss_stays_named_wherever_the_walker_goes():
+    """This receiver is 15 to 20 dB down from the third day on, and mostly at its noise floor."""
+    desk, rows = Desk(), powder.in_time_order()
+    desk.watch(powder.scenes(rows[450:1300]))
+    for first in range(1300, len(rows), BLOCK_JOBS):
+        desk.watch(powder.scenes(rows[first : first + BLOCK_JOBS]))
+        assert desk.faults().get("ebc-nuc1-b210") == {"level"}
 
 
 def uplinks(count, seed, late_ns=0.0):

@@ -63,7 +63,7 @@ class _Receiver:
     """What is known about one receiver.
 
     Attributes:
-        label: its name in figures, metrics and the log.
+        label: its name in figures, metrics and the log. It is empty, and nothing is judged, once its network has left.
         jobs: the number of sampled jobs in which it took part.
         last_job, seen_at: the number of the last of those jobs, and its monotonic time.
         recent: the last readings of each figure.
@@ -143,22 +143,24 @@ class ReceiverHealth:
 
     def figures(self) -> dict[str, ReceiverFigures]:
         """Return each receiver's recent figures and its faults."""
-        return {receiver.label: receiver.figures() for receiver in self._receivers.values()}
+        return {receiver.label: receiver.figures() for receiver in self._receivers.values() if receiver.label}
 
     def observe(self, scene: Scene) -> None:
         """Add one located sample, and judge the receivers if it completes a block."""
         self._jobs += 1
         now, scene = self._clock(), scene._replace(place=self._places.of(scene))
-        for site, reading in zip(self._sites.of(scene.readings), scene.readings, strict=True):
+        for site, reading in zip(self._sites.of(scene.readings, now), scene.readings, strict=True):
             if (receiver := self._follow(site)) is not None:
                 receiver.jobs, receiver.last_job, receiver.seen_at = receiver.jobs + 1, self._jobs, now
                 _note(receiver, reading, scene)
         reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
         # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
         where = Where((), ()) if scene.has_iq else _where(scene)
+        names = {reading.name for reading in scene.readings}
         for site, receiver in self._receivers.items():
             takes_part = receiver.last_job == self._jobs
-            if takes_part or math.dist(site.position_m, scene.position_m) <= reach_m:
+            is_expected = bool(receiver.label) and site.name not in names
+            if takes_part or (is_expected and math.dist(site.position_m, scene.position_m) <= reach_m):
                 receiver.note("absent", takes_part, _SHARE, where=where)
         if self._jobs % BLOCK_JOBS == 0:
             self._judge(now)
@@ -182,17 +184,22 @@ class ReceiverHealth:
                 return None
             self._receivers[site] = _Receiver()
             self._sites.add(site)
+        if not self._receivers[site].label:
             self._relabel(site.name)
         return self._receivers[site]
 
     def _judge(self, now: float) -> None:
+        for name in {site.name for site in self._receivers}:
+            self._relabel(name)
         for kind in _FIGURES:
-            judge_block((receiver.histories[kind] for receiver in self._receivers.values()), now)
+            judge_block((receiver.histories[kind] for receiver in self._receivers.values() if receiver.label), now)
         is_full = len(self._receivers) >= MAX_RECEIVERS
         for site, receiver in list(self._receivers.items()):
             has_passed = receiver.jobs < BLOCK_JOBS and self._jobs > receiver.last_job + _PASSING_JOBS
-            if (is_full and has_passed) or now > receiver.seen_at + _FORGOTTEN_S:
+            if (is_full and (has_passed or not receiver.label)) or now > receiver.seen_at + _FORGOTTEN_S:
                 self._forget(site)
+                continue
+            if not receiver.label:
                 continue
             name = printable(receiver.label)
             before, receiver.faults = receiver.faults, receiver.find_faults()
@@ -226,14 +233,14 @@ class ReceiverHealth:
 
     def _relabel(self, name: str) -> None:
         """Export the receivers of this name under their present labels, which depend on how many share it."""
-        changed = {
-            site: label for site, label in self._sites.labels(name).items() if self._receivers[site].label != label
-        }
+        labels = self._sites.labels(name, self._clock())
+        changed = {site: label for site, label in labels.items() if self._receivers[site].label != label}
         for site in changed:
             self._withdraw(self._receivers[site].label)
         for site, label in changed.items():
             self._receivers[site].label = label
-            self._export(label, self._receivers[site])
+            if label:
+                self._export(label, self._receivers[site])
 
     def _withdraw(self, name: str) -> None:
         """Remove a receiver's series, if it has any."""

@@ -12,6 +12,8 @@ _SAME_SITE: Final = 1 / 8
 """A receiver has not moved if it is within this fraction of its network's radius. Places have the same size."""
 MAX_NAMESAKES: Final = 4
 """Number of sites for one name. Beyond it, the nearest is taken, so that moving networks cannot fill the memory."""
+TURNS_S: Final = 3600.0
+"""Networks with the same names take turns if each comes back within this time. Moving one to and fro takes longer."""
 
 
 @dataclass(slots=True, eq=False)
@@ -22,12 +24,14 @@ class Site:
         position_m: where it was last seen.
         first_position_deg: where it was first seen, as latitude and longitude.
         last_peers: the sites of its last job.
+        shown_until: the monotonic time until which it keeps a label while a namesake is in use.
     """
 
     name: str
     position_m: Point
     first_position_deg: tuple[float, float]
     last_peers: frozenset["Site"] = frozenset()
+    shown_until: float = -math.inf
 
 
 class Sites:
@@ -35,8 +39,10 @@ class Sites:
 
     def __init__(self) -> None:
         self._by_name: dict[str, list[Site]] = {}
+        """The sites of each name, in the order in which they were added."""
+        self._last_seen: dict[str, Site] = {}
 
-    def of(self, readings: Sequence[Reading]) -> list[Site]:
+    def of(self, readings: Sequence[Reading], now: float) -> list[Site]:
         """Return the receiver behind each reading of one job. Unknown ones are new, and must be added to be kept."""
         tolerance_m = _SAME_SITE * _radius_m([reading.position_m for reading in readings])
         nearest = [self._nearest(reading) for reading in readings]
@@ -52,28 +58,36 @@ class Sites:
         peers = frozenset(sites)
         for site, reading in zip(sites, readings, strict=True):
             site.position_m, site.last_peers = reading.position_m, peers
+            if site in self._by_name.get(site.name, ()) and site is not self._last_seen[site.name]:
+                self._last_seen[site.name] = site
+                if unmoved:  # Its network is back where it was.
+                    site.shown_until = now + TURNS_S
         return sites
 
     def add(self, site: Site) -> None:
         """Remember a new receiver."""
         self._by_name.setdefault(site.name, []).append(site)
+        self._last_seen[site.name] = site
 
     def remove(self, site: Site) -> None:
         """Forget a receiver."""
         site.last_peers = frozenset()
         self._by_name[site.name].remove(site)
         if not self._by_name[site.name]:
-            del self._by_name[site.name]
+            del self._by_name[site.name], self._last_seen[site.name]
 
-    def labels(self, name: str) -> dict[Site, str]:
-        """Return the labels of the receivers of this name. They include the positions if the name is shared."""
-        namesakes = self._by_name.get(name, [])
-        if len(namesakes) == 1:
-            return {namesakes[0]: name}
-        labels: dict[Site, str] = {}
-        for site in namesakes:
+    def labels(self, name: str, now: float) -> dict[Site, str]:
+        """Return the labels of the receivers of this name. They include the positions if several take turns.
+
+        A site that its network has left gets an empty label, so that a portable network keeps its names.
+        """
+        labels = dict.fromkeys(self._by_name.get(name, ()), "")
+        in_use = [site for site in labels if site is self._last_seen[name] or now < site.shown_until]
+        if len(in_use) == 1:
+            return labels | {in_use[0]: name}
+        for number, site in enumerate(in_use, start=1):
             label = "{}@{:.5f},{:.5f}".format(name, *site.first_position_deg)
-            labels[site] = f"{label}#{len(labels) + 1}" if label in labels.values() else label
+            labels[site] = f"{label}#{number}" if label in labels.values() else label
         return labels
 
     def _nearest(self, reading: Reading) -> Site | None:

@@ -21,6 +21,7 @@ from tests.unit.jobs.messages import Message
 from worker.feedback.departures import PAST_BLOCKS, PAST_INTERVAL_S
 from worker.feedback.readings import Reading, Scene, scene_of
 from worker.feedback.receivers import BLOCK_JOBS, MAX_RECEIVERS, ReceiverHealth
+from worker.feedback.sites import TURNS_S
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
@@ -280,6 +281,31 @@ def test_networks_that_use_the_same_names_are_judged_apart(apart_km):
     assert len(desk.health.figures()) == 8
     assert f'heimdall_receiver_fault{{kind="dead",receiver="{label}"}} 1.0'.encode() in desk.metrics.render()
     assert b'receiver="rx1"' not in desk.metrics.render()
+
+
+@pytest.mark.parametrize(("stops_km", "stay_s"), [((0, 2, 0), 0), (range(0, 14, 2), 0), ((0, 2, 0, 2, 0), TURNS_S)])
+def test_a_network_that_moves_keeps_its_names_and_is_not_missed(stops_km, stay_s):
+    """Its series go on under the same labels, and still show a fault."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    for east_km in stops_km:
+        for count in (1, 4 * BLOCK_JOBS):
+            assert desk.watch([network_scene(rng, east_km) for _ in range(count)]) == set()
+            assert list(desk.health.figures()) == ["rx1", "rx2", "rx3", "rx4"]
+        desk.now += stay_s
+    desk.watch([network_scene(rng, stops_km[-1], is_first_dead=True) for _ in range(BLOCK_JOBS)])
+    assert b'heimdall_receiver_fault{kind="dead",receiver="rx1"} 1.0' in desk.metrics.render()
+    assert desk.metrics.render().count(b"\nheimdall_receiver_") == 11 * 4
+
+
+def test_names_are_plain_again_once_networks_stop_taking_turns():
+    """The network that has fallen silent is not missed in the other's jobs."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    desk.watch([network_scene(rng, 0 if number % 9 else 2) for number in range(4 * BLOCK_JOBS)])
+    for shown in (8, 4):
+        assert desk.watch([network_scene(rng, 2) for _ in range(BLOCK_JOBS)]) == set()
+        assert len(desk.health.figures()) == shown
+        desk.now += TURNS_S
+    assert "rx1" in desk.health.figures()
 
 
 def test_a_receiver_that_moves_within_its_network_stays_the_same():

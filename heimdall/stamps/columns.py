@@ -25,6 +25,8 @@ logger = logging.getLogger(__name__)
 Row = tuple[int, list[str]]
 """A table row: its line number and its unparsed cells. There is at least one cell for each column."""
 
+_MOST_SPELLINGS: Final = 50_000
+"""Number of sources whose spelling is remembered, so that an endless stream needs bounded memory."""
 _NEEDED: Final = ("transmission", "receiver", "arrival_ns")
 _NAMES: Final = ("transmission", "sequence", "time")
 _HEIGHTS: Final = ("height_m", "altitude_m", "z_m")
@@ -94,6 +96,7 @@ class Columns:
         """The fields that identify a row's receiver, or both receivers if the table holds time differences."""
         if self.has_pairs:
             self.receivers.append("other_receiver")
+        self._spellings: dict[str, str] = {}
         self._stamp_at, self._is_hexadecimal = self.at[self.stamp], False
         if self.has_pairs and "other_receiver" not in self.at:
             raise CaptureError(
@@ -210,10 +213,18 @@ class Columns:
             raise CaptureError(f"{self.where(rows[0][0])}: {explain(error)}") from None
 
     def source(self, rows: Sequence[Row]) -> str | None:
-        """Return the transmitter's name from the first row with a `source` cell, or None."""
+        """Return the transmitter's name from the first row with a `source` cell, or None.
+
+        Names that differ only in their kind of spaces mean one source, which keeps its first spelling.
+        """
         if (at := self.at.get("source")) is None:
             return None
-        return next((printable(name) for _, cells in rows if (name := with_plain_spaces(cells[at].strip()))), None)
+        if len(self._spellings) > _MOST_SPELLINGS:
+            self._spellings.clear()
+        for _, cells in rows:
+            if plain := with_plain_spaces(name := cells[at].strip()):
+                return self._spellings.setdefault(plain, printable(name))
+        return None
 
     def time_ns(self, row: Row) -> int | None:
         """Parse a row's `time` cell, a date or a number of seconds, into nanoseconds. Return None if it is unusable."""

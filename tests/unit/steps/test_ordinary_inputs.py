@@ -107,3 +107,14 @@ def test_all_missing_inputs_are_named_in_one_run(given, missing):
         rooftops.samples(0, name).astype("<c8").tofile(file)
     words = {word.strip("(),.;:") for word in run("locate", "--local", *given, *files).stderr.split()}
     assert words & {"--rate", "--receivers", "--time", "--time-sigma"} == missing
+
+
+def test_source_keeps_its_first_spelling():
+    """It is the job's session, so another spelling would make a retry across an upgrade conflict."""
+    times = stamps.stamps(stamps.NOON_NS + 123_456)
+    names = ["van\N{NO-BREAK SPACE}1", "van 1"]
+    rows = (f"{n},{gateway},{ns + n * 10**9},{name}\n" for n, name in enumerate(names) for gateway, ns in times.items())
+    Path("log.csv").write_text(f"{stamps.HEADER},source\n{''.join(rows)}", "utf-8")
+    assert [each.source for each in heimdall.read_arrivals("log.csv", "gateways.csv", time_sigma_ns=50)] == [
+        names[0]
+    ] * 2

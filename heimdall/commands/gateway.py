@@ -94,7 +94,7 @@ ReceiveTimeout = Annotated[
     float,
     _limit(
         "--receive-timeout SECONDS",
-        "Seconds within which a request, or a further 256 KiB of its body, must arrive.",
+        "Seconds within which a request, or a further 16 KiB of its body (more above 1 MiB), must arrive.",
         envvar="HEIMDALL_GATEWAY_RECEIVE_TIMEOUT_S",
         min=0.5,
     ),

@@ -31,7 +31,7 @@ _DESCRIPTION: Final = (
 _EVENT_STREAM: Final = "text/event-stream"
 _UNBUFFERED: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Response headers that stop caches and proxies such as nginx from buffering the event stream."""
-_JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
+_JOB: Final = (400, 401, 403, 408, 409, 413, 415, 422, 429, 500, 502, 503, 504)
 _EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
 _PAGE: Final = (401, 403, 503)
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
@@ -212,7 +212,7 @@ def _add_model(app: FastAPI, gateway: Gateway) -> None:
     @operate.post(
         "/model/reload",
         response_class=Response,
-        responses=openapi.answers(replies, 400, 401, 403, 409, 413, 429, 503, 504),
+        responses=openapi.answers(replies, 400, 401, 403, 408, 409, 413, 429, 503, 504),
         openapi_extra=openapi.SECURED | openapi.optional_body("ReloadOrder"),
     )
     async def model_reload(request: Request) -> Response:

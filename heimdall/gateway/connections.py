@@ -10,8 +10,11 @@ This module relies on uvicorn's internals: it subclasses `HttpToolsProtocol` and
 """
 
 import asyncio
+import logging
+import math
 import socket
 import sys
+from http import HTTPStatus
 from typing import Any, Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
@@ -21,6 +24,8 @@ from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
+
+logger = logging.getLogger(__name__)
 
 _SECURE_S: Final = 1.0
 """Seconds for which a connection may be idle before it can be closed to make room for a waiting client.
@@ -33,12 +38,20 @@ _DISCARDED_BYTES: Final = 4 * 1024 * 1024
 
 Closing a socket with unread data would reset the connection, and the client would lose the response.
 """
-_PROGRESS_BYTES: Final = 256 * 1024
-"""So much of a body renews the time limit for receiving it. By default, that admits links from 0.1 Mbit/s."""
-_HEAD_TOO_LARGE: Final = (
-    b"HTTP/1.1 431 Request Header Fields Too Large\r\n"
-    b"content-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
-)
+_LINGER_S: Final = 5.0
+"""Seconds for which a connection stays open after status 408, so that the response can cross a congested link."""
+_PROGRESS_BYTES: Final = 16 * 1024
+"""So much of a body renews the time limit for receiving it.
+
+By default, that is 7 kbit/s. It is far below the speed of a thin link, because parallel uploads share a link unevenly.
+"""
+_HELD_PER_PROGRESS: Final = 64
+"""Bytes of a body that each byte of progress keeps in memory, so that a trickle cannot hold a large body there."""
+_BUSY_BYTES: Final = 256 * 1024
+"""So much of a body renews the protection from eviction. Slower uploads give way if clients wait for a connection."""
+_WARN_EVERY_S: Final = 60.0
+"""Minimum time between two warnings of slow uploads, so that clients cannot fill the log."""
+_REFUSAL: Final = b"HTTP/1.1 %d %s\r\ncontent-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
 
 
 class Connections:
@@ -53,6 +66,7 @@ class Connections:
         self._incomplete: dict[_Connection, float] = {}
         self._between_requests: dict[_Connection, float] = {}
         self._eviction: asyncio.TimerHandle | None = None
+        self._warned_at = -math.inf
 
     def protocol(self) -> type[HttpToolsProtocol]:
         """Return the protocol class for uvicorn, which creates one instance per connection."""
@@ -96,6 +110,14 @@ class Connections:
         """Count an aborted connection."""
         self._metrics.cut.labels(why).inc()
 
+    def warn_of_slow_upload(self, connection: "_Connection", detail: str) -> None:
+        """Log that an upload was too slow, unless another one was logged recently."""
+        if (now := connection.loop.time()) >= self._warned_at + _WARN_EVERY_S:
+            self._warned_at = now
+            logger.warning(
+                "sent status 408 to %s: %s", connection.client[0] if connection.client else "a client", detail
+            )
+
     def _serve_queued(self) -> None:
         while self._queued and len(self._served) < self.limits.connections:
             first = next(iter(self._queued))
@@ -122,6 +144,7 @@ class _Connection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self._head = 0  # Bytes received since the last head, or the last part of a body.
+        self._body = 0  # Bytes of the current request's body.
         self._progress = 0  # Bytes of body received since the time limit began.
         self._in_head = self._refused = False
         self._deadline: asyncio.TimerHandle | None = None  # None between two requests.
@@ -164,10 +187,38 @@ class _Connection(HttpToolsProtocol):
             self.cut("head")
             return
         detail = f"the request line and headers exceed the limit of {self.all.limits.head_bytes} bytes"
-        body = GatewayProblem("too_large", detail).body()
-        self.transport.write(_HEAD_TOO_LARGE % (PROBLEM_CONTENT_TYPE.encode(), len(body), body))
-        self.transport.write_eof()
+        self._send_refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, GatewayProblem("too_large", detail))
         self.all.count_cut("head")
+
+    def _refuse_slow(self) -> None:
+        """Reject a request that is overdue: with status 408 if its body is being read, and otherwise by aborting."""
+        is_being_read = not (self._in_head or self.pipeline or self.cycle is None or self.cycle.response_started)
+        if not is_being_read or self.transport.is_closing():
+            self.cut("slow")
+            return
+        self._refused = True
+        self._deadline = self.loop.call_later(_LINGER_S, self.transport.abort)
+        self.cycle.disconnected = True  # The application frees the body at once, and sends nothing.
+        self.cycle.message_event.set()
+        detail = (
+            f"only {self._progress} bytes of the body arrived in the last {self.all.limits.receive_s:g} s, and "
+            f"{self._needed_bytes} are required: send fewer uploads at a time, or raise the gateway's --receive-timeout"
+        )
+        self._send_refusal(HTTPStatus.REQUEST_TIMEOUT, GatewayProblem("timeout", detail, reason="slow_upload"))
+        self.all.count_cut("slow")
+        self.all.warn_of_slow_upload(self, detail)
+
+    def _send_refusal(self, status: HTTPStatus, problem: GatewayProblem) -> None:
+        body = problem.body()
+        self.transport.write(
+            _REFUSAL % (status, status.phrase.encode(), PROBLEM_CONTENT_TYPE.encode(), len(body), body)
+        )
+        self.transport.write_eof()
+
+    @property
+    def _needed_bytes(self) -> int:
+        """The progress that renews the time limit."""
+        return max(_PROGRESS_BYTES, self._body // _HELD_PER_PROGRESS)
 
     def _parse(self, data: bytes) -> bytes:
         """Feed data to the HTTP parser, and return any bytes that must be parsed again.
@@ -207,9 +258,13 @@ class _Connection(HttpToolsProtocol):
         super().on_body(body)
         self._head = 0  # `Bodies` limits the body itself, but not the headers that may follow it.
         self._progress += len(body)
-        is_wanted = self.cycle is not None and not self.cycle.response_complete
-        if self._progress >= _PROGRESS_BYTES and self._deadline is not None and is_wanted:
-            self._await_request()
+        before, self._body = self._body, self._body + len(body)
+        if self._deadline is None or self.cycle is None or self.cycle.response_complete:
+            return
+        if self._progress >= self._needed_bytes:
+            self._start_clock()
+        if self._body // _BUSY_BYTES > before // _BUSY_BYTES:
+            self.all.mark_idle(self, between=False)
 
     def on_message_complete(self) -> None:
         if self.parser.should_upgrade():
@@ -244,10 +299,14 @@ class _Connection(HttpToolsProtocol):
             self.transport.abort()
 
     def _await_request(self) -> None:
+        self._body = 0
+        self._start_clock()
+        self.all.mark_idle(self, between=False)
+
+    def _start_clock(self) -> None:
         self._stop_clock()
         self._progress = 0
-        self._deadline = self.loop.call_later(self.all.limits.receive_s, self.cut, "slow")
-        self.all.mark_idle(self, between=False)
+        self._deadline = self.loop.call_later(self.all.limits.receive_s, self._refuse_slow)
 
     def _stop_clock(self) -> None:
         if self._deadline is not None:

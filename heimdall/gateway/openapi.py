@@ -90,6 +90,7 @@ _TEXTS: Final = {
     401: "A valid bearer token is required",
     403: "Not allowed",
     404: "Not found for this caller",
+    408: "The body arrived too slowly",
     409: "The request conflicts with the current state",
     413: "The request is too large",
     415: "The body's media type is not supported",

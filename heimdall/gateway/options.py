@@ -22,7 +22,7 @@ class GatewayLimits:
         connections: connections served at a time; the same number may be queued.
         streams: event streams open at a time; one token may use half of them.
         head_bytes: maximum size of the request line and headers.
-        receive_s: time within which a request, or a further 256 KiB of its body, must arrive.
+        receive_s: time within which a request, or the next part of its body, must arrive.
         idle_s: maximum time between two requests on a connection.
         stall_s: time after which a client that does not read its response is disconnected.
     """

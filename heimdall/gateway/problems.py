@@ -71,6 +71,8 @@ TABLE: Final[dict[str, Row]] = {
     "timeout": Row(504, "No reply in time; the job may still be computed", retriable=True),
 }
 """Gateway errors by code."""
+_REASONS: Final = {"slow_upload": Row(408, "The request's body arrived too slowly", retriable=True)}
+"""Gateway errors by reason. They take precedence over the row of their code."""
 RETRY_AFTER_S: Final = 1
 _BEARER: Final = {"WWW-Authenticate": "Bearer"}
 CLIENT_CLOSED: Final = 499
@@ -84,37 +86,41 @@ class GatewayProblem(Exception):
         code: a key of `TABLE`.
         detail: what is wrong, and what would be right.
         allow: the methods that the path accepts.
+        reason: a more specific cause; a key of `_REASONS`.
     """
 
-    def __init__(self, code: str, detail: str, *, job_id: str | None = None, allow: str | None = None) -> None:
+    def __init__(
+        self, code: str, detail: str, *, job_id: str | None = None, allow: str | None = None, reason: str | None = None
+    ) -> None:
         super().__init__(detail)
         self.code, self.detail, self.job_id, self.allow = code, detail, job_id, allow
+        self.reason = reason
+        self._row = _REASONS[reason] if reason else TABLE[code]
 
     @property
     def status(self) -> int:
         """HTTP status."""
-        return TABLE[self.code].status
+        return self._row.status
 
     @property
     def headers(self) -> dict[str, str]:
         """Extra response headers."""
         headers = dict(_BEARER) if self.code == "unauthorized" else {}
-        if TABLE[self.code].retriable:
+        if self._row.retriable:
             headers["Retry-After"] = str(RETRY_AFTER_S)
         return headers | ({"Allow": self.allow} if self.allow else {})
 
     def body(self) -> bytes:
         """Return the problem document as JSON."""
-        row = TABLE[self.code]
         document: dict[str, Any] = {
             "type": PROBLEM_TYPE_PREFIX + self.code,
-            "title": row.title,
+            "title": self._row.title,
             "detail": self.detail,
             "code": self.code,
             "job_id": self.job_id,
-            "retriable": row.retriable,
+            "retriable": self._row.retriable,
         }
-        return orjson.dumps(document)
+        return orjson.dumps(document | ({"reason": self.reason} if self.reason else {}))
 
     def response(self) -> Response:
         """Build the HTTP response for this error."""

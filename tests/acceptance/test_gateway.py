@@ -107,7 +107,7 @@ def head(path: str, token: str = ALICE, **headers: str) -> bytes:
 CLOSE = {"Connection": "close"}
 ATTACKS: dict[str, tuple[bytes, bool, bytes]] = {
     "half a head": (b"POST / HTTP/1.1\r\nHo", False, b""),
-    "half a body": (head(PREDICT, **{"Content-Length": "100"}) + b"{", False, b""),
+    "half a body": (head(PREDICT, **{"Content-Length": "100"}) + b"{", False, b"HTTP/1.1 408"),
     "half-open": (head(PREDICT, **{"Content-Length": "100"}) + b"{", True, b""),
     "a huge head": (b"GET / HTTP/1.1\r\nX: " + b"x" * 100_000, False, b"HTTP/1.1 431"),
     "no HTTP": (b"\x16\x03\x01\x02\x00\x01\x00", False, b"HTTP/1.1 400"),

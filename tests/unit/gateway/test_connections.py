@@ -4,9 +4,11 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import Mock, patch
 
 import pytest
 from starlette.responses import PlainTextResponse
+from starlette.types import Receive, Scope, Send
 from uvicorn import Config
 from uvicorn.server import ServerState
 
@@ -98,3 +100,77 @@ async def test_oversized_request_headers_get_status_431(size: int, end: bytes) -
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 431 ")
     assert json.loads(body)["code"] == "too_large"
+
+
+@pytest.fixture
+async def stopped_clock() -> AsyncIterator[None]:
+    """Stop the event loop's clock, so that only `Upload.send` advances it."""
+    loop = asyncio.get_running_loop()
+    with patch.object(loop, "time", return_value=loop.time()):
+        yield
+
+
+class Upload:
+    """An endless upload to an application that reads it, over a transport that records the response."""
+
+    def __init__(self, connections: Connections) -> None:
+        self.transport = Mock(get_extra_info=lambda _: None, is_closing=lambda: False)
+        self.is_held = True
+        config = Config(self._read, interface="asgi3", ws="none", log_config=None)
+        self._protocol = connections.protocol()(config, ServerState(), {})
+        self._protocol.connection_made(self.transport)
+        self._protocol.data_received(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 16000000\r\n\r\n")
+
+    async def _read(self, _scope: Scope, receive: Receive, _send: Send) -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        self.is_held = False
+
+    async def send(self, bytes_per_s: int, seconds: int) -> None:
+        """Send a part of the body at a steady rate."""
+        for _ in range(10 * seconds):
+            self._protocol.data_received(bytes(bytes_per_s // 10))
+            asyncio.get_running_loop().time.return_value += 0.1
+            await asyncio.sleep(0)
+
+
+@pytest.mark.usefixtures("stopped_clock")
+async def test_upload_with_a_share_of_a_thin_link_is_not_cut() -> None:
+    """An eighth of 500 kbit/s is enough, for several times the time limit."""
+    upload = Upload(Connections(GatewayLimits(), GatewayMetrics()))
+    await upload.send(500_000 // 8 // 8, seconds=60)
+    upload.transport.write.assert_not_called()
+    upload.transport.abort.assert_not_called()
+
+
+@pytest.mark.parametrize(("first_bytes", "bytes_per_s"), [(0, 0), (0, 500), (8_000_000, 4_000)])
+@pytest.mark.usefixtures("stopped_clock")
+async def test_trickling_uploads_get_status_408(
+    first_bytes: int, bytes_per_s: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A large body needs more progress. Memory is freed at once, the connection later, and one warning is logged."""
+    metrics = GatewayMetrics()
+    connections = Connections(GatewayLimits(), metrics)
+    for _ in range(2):
+        upload = Upload(connections)
+        await upload.send(first_bytes, seconds=1)
+        await upload.send(bytes_per_s, seconds=21)
+        head, _, body = upload.transport.write.call_args.args[0].partition(b"\r\n\r\n")
+        assert head.startswith(b"HTTP/1.1 408 ")
+        assert json.loads(body).items() >= {"code": "timeout", "reason": "slow_upload", "retriable": True}.items()
+        assert not upload.is_held
+        upload.transport.abort.assert_not_called()
+        await upload.send(100_000, seconds=5)
+        upload.transport.abort.assert_called_once()
+    assert b'cut_connections_total{why="slow"} 2' in metrics.render()
+    assert caplog.text.count("sent status 408") == 1
+
+
+@pytest.mark.parametrize(("bytes_per_s", "is_evicted"), [(100_000, True), (1_000_000, False)])
+@pytest.mark.usefixtures("stopped_clock")
+async def test_only_a_slow_upload_gives_way_to_a_waiting_client(bytes_per_s: int, *, is_evicted: bool) -> None:
+    """Progress that renews the time limit is not enough to keep others out."""
+    connections = Connections(GatewayLimits(connections=1), GatewayMetrics())
+    upload, _waiting = Upload(connections), Upload(connections)
+    await upload.send(bytes_per_s, seconds=2)
+    assert upload.transport.abort.called is is_evicted

@@ -15,7 +15,7 @@ from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection, FirstConnection
 from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
-from heimdall.errors import HeimdallError
+from heimdall.errors import HeimdallError, LocalizationTimeout
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
 from heimdall.gateway.metrics import GatewayMetrics
@@ -33,6 +33,10 @@ from heimdall.wire.validation import explain
 
 Value = TypeVar("Value")
 _CONNECT_S: Final = FirstConnection(3.0)
+_EXPIRE_ADVICE: Final = (
+    "If the workers are overloaded and a late answer is of no use to you, add ?expire=true to your requests: workers "
+    "then give up late jobs, and answer others in time"
+)
 
 
 class Gateway:
@@ -164,7 +168,10 @@ class Gateway:
                 self._connections[caller.url].open_lazily()
             return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
         except HeimdallError as error:
-            raise of_client(error, job.job_id) from None
+            problem = of_client(error, job.job_id)
+            if isinstance(error, LocalizationTimeout) and error.confirmed and "deadline_ms" not in job.headers:
+                problem.detail = f"{problem.detail.removesuffix('.')}. {_EXPIRE_ADVICE}"
+            raise problem from None
 
     @contextmanager
     def _admitted(self, caller: Caller) -> Iterator[None]:

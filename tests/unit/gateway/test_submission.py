@@ -7,6 +7,8 @@ import httpx
 import pytest
 
 from heimdall.amqp.replies import RawReply
+from heimdall.amqp.rpc import RpcClient
+from heimdall.errors import LocalizationTimeout
 from heimdall.gateway.service import Gateway
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.workers import WorkerPages
@@ -113,3 +115,16 @@ async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypat
     await post(json=ARRIVALS, params={"truth": "45,7.5,sigma=0.05km"})
     headers = ask.call_args.args[1].headers
     assert (json.loads(headers["truth"]), headers["heimdall-truth-sigma-m"]) == (POINT, "50.0")
+
+
+@pytest.mark.parametrize(
+    ("expire", "confirmed", "is_advised"), [(False, True, True), (True, True, False), (False, False, False)]
+)
+async def test_timeout_advises_expire_where_it_can_help(
+    monkeypatch: pytest.MonkeyPatch, *, expire: bool, confirmed: bool, is_advised: bool
+) -> None:
+    """It cannot help a job that has a deadline already, or that the broker has not accepted."""
+    monkeypatch.setattr(RpcClient, "ask", AsyncMock(side_effect=LocalizationTimeout("j", "late", confirmed=confirmed)))
+    answer = await post(json=ARRIVALS, params={"expire": expire})
+    assert answer.status_code == 504
+    assert ("?expire=true" in answer.json()["detail"]) is is_advised

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.amqp.channel import BLOCKED, nodes_of
-from heimdall.amqp.connect import broker_errors, connect, open_connection
+from heimdall.amqp.connect import as_it_is, broker_errors, connect, open_connection
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import read_reply
@@ -23,6 +23,7 @@ from heimdall.amqp.subscriber import subscribe
 from heimdall.capture import Capture, receiver
 from heimdall.doctor import passwords
 from heimdall.doctor.finding import Finding, Findings, Part, State
+from heimdall.doctor.round_trip import examine_broker_round_trip
 from heimdall.errors import (
     BadReply,
     BrokerUnreachable,
@@ -82,6 +83,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float, rout
             yield finding
         async for finding in examine_nodes(url, timeout_s):
             yield finding
+        yield await _round_trip(url, timeout_s)
         job = expired_job(connection.user)
         async for finding in _sent(rpc, connection, job, timeout_s):
             yield finding
@@ -112,6 +114,15 @@ async def examine_nodes(url: str, timeout_s: float) -> Findings:
             yield _BROKER.note(what, str(error), "start the node, or correct its URL; the others are used meanwhile")
         else:
             yield _BROKER.well(what, "the credentials are accepted")
+
+
+async def _round_trip(url: str, timeout_s: float) -> Finding:
+    try:
+        with broker_errors("not measured"):
+            async with await connect(nodes_of(url), as_it_is, timeout=timeout_s) as connection:
+                return await examine_broker_round_trip(_BROKER, connection, timeout_s)
+    except BrokerUnreachable as error:
+        return _BROKER.note("round trip", str(error))
 
 
 async def _sent(rpc: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:

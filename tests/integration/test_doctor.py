@@ -637,10 +637,19 @@ async def test_client_check_passes_with_a_running_worker(own_station: Station) -
     async with running_service(own_station), publisher(own_station.amqp_url) as jobs:
         diagnosis = await asyncio.to_thread(doctor, *where)
         assert diagnosis.code == 0, diagnosis.findings
-        assert [finding["state"] for finding in diagnosis.findings] == ["well"] * 6
+        assert [finding["state"] for finding in diagnosis.findings] == ["well"] * 7
         await jobs.until(lambda: bool(jobs.events))
         assert [event.json["data"]["code"] for event in jobs.events] == ["expired"]
         assert jobs.dead == []
+
+
+async def test_client_check_notes_a_slow_round_trip(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow link to the broker is reported, but the exit code stays 0."""
+    monkeypatch.setattr("heimdall.doctor.round_trip._AVAILABLE_S", 0.0)
+    async with running_service(own_station):
+        diagnosis = await asyncio.to_thread(doctor, "--client", "--url", own_station.amqp_url)
+    assert diagnosis.code == 0, diagnosis.findings
+    assert "ms to every job" in diagnosis.of("note")["RabbitMQ: round trip"]["found"]
 
 
 async def test_client_check_reports_clock_skew(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 import heimdall
 from heimdall.amqp import watched
 from heimdall.doctor.finding import Part, State
+from heimdall.doctor.round_trip import examine_round_trip
 from heimdall.steps import queue
 from heimdall.store.client import connect
 from tests.chaos.passages import through
@@ -23,7 +24,6 @@ from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker, result
 from worker.batch.executor import Executor
-from worker.commands.doctor.round_trip import examine_round_trip
 from worker.commands.top.cli import app as top
 from worker.operate import peers, standing
 from worker.store.fleet import FleetBoard

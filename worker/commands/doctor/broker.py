@@ -18,6 +18,7 @@ from heimdall.amqp.control import ROLL_CALL_S, open_fleet
 from heimdall.doctor import passwords
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
+from heimdall.doctor.round_trip import examine_broker_round_trip
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from heimdall.support.connection_advice import message_and_advice
 from heimdall.wire.job import EXCHANGE
@@ -40,7 +41,6 @@ from worker.amqp.topology import (
 from worker.commands.doctor.answers import examine_answers
 from worker.commands.doctor.host import older
 from worker.commands.doctor.members import examine_members
-from worker.commands.doctor.round_trip import examine_round_trip
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import topology_of
@@ -84,10 +84,7 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
         return
     try:
         yield _release(connection, settings)
-        async with connection.channel(publisher_confirms=False) as channel:
-            request = partial(channel.set_qos, prefetch_count=1, timeout=STEP_TIMEOUT_S)
-            round_trip = await examine_round_trip(BROKER, request, per_job=1)
-        yield round_trip
+        yield await examine_broker_round_trip(BROKER, connection, STEP_TIMEOUT_S)
         async for finding in _permissions(connection, topology_of(settings), settings.instance):
             yield finding
         if answers := await examine_answers(connection, settings.queue):

@@ -11,13 +11,13 @@ from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
 from heimdall.doctor import passwords
 from heimdall.doctor.finding import Finding, Findings, Part, State
+from heimdall.doctor.round_trip import examine_round_trip
 from heimdall.store.client import FAILURES
 from heimdall.support.connection_advice import split_advice
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, redis_address
 from worker.commands.doctor.host import older
-from worker.commands.doctor.round_trip import examine_round_trip
 from worker.config import Settings
 from worker.factory import build_store
 from worker.store import cache, evidence, fleet, shares

@@ -2,7 +2,10 @@
 
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
+
+from aio_pika.abc import AbstractConnection
 
 from heimdall.doctor.finding import Finding, Part
 
@@ -29,4 +32,12 @@ async def examine_round_trip(part: Part, request: Callable[[], Awaitable[object]
     found += (
         f", which adds {1000 * per_job * round_trip_s:.0f} ms to every job, so replies can hardly come within 500 ms"
     )
-    return part.note("round trip", found, "run the workers closer to this server, or check the server's load")
+    return part.note(
+        "round trip", found, "use a machine closer to this server, or check the load on the link and the server"
+    )
+
+
+async def examine_broker_round_trip(part: Part, connection: AbstractConnection, timeout_s: float) -> Finding:
+    """Time a request to RabbitMQ that needs no permission."""
+    async with connection.channel(publisher_confirms=False) as channel:
+        return await examine_round_trip(part, partial(channel.set_qos, prefetch_count=1, timeout=timeout_s), per_job=1)

@@ -1,12 +1,14 @@
 """Decide whether a figure of one receiver has departed from its own past, while transmitters come, go and move.
 
-Every figure depends on where the transmitter is. Shadowing and multipath repeat at one place, and stay alike for
+Most figures depend on where the transmitter is. Shadowing and multipath repeat at one place, and stay alike for
 hundreds of metres, so the readings of one moving transmitter are far from independent. Readings are taken a block of
 jobs at a time, and compared with the past in each of three ways that the traffic allows:
 
 - *Across regions*, if the block's transmitters are spread over the network. The scatter between regions sets the limit.
 - *In place*, if they are where they were before, and the other receivers' figures have stayed as they were.
 - *Over several blocks*, for any traffic. Only a large change counts, and only for figures that have such a limit.
+
+A share that is the same anywhere is simply compared with its past, whatever the other receivers do.
 
 A fault ends only when one of these comparisons shows that it has. Until then, the receiver's past is not extended.
 """
@@ -32,6 +34,8 @@ It thus spans a day, so that a slow drift shows too.
 LASTING_BLOCKS: Final = 7
 """Number of blocks whose median must show a lasting change. A walker leaves a receiver's vicinity sooner."""
 _MIN_PAST_BLOCKS: Final = 3
+_MIN_PAST_BLOCKS_ANYWHERE: Final = 2
+"""Readings that do not vary with the place need a shorter past. A receiver may drop out soon after a restart."""
 _MIN_PAST_REGIONS: Final = 12
 """Number of regions from which the scatter between regions can be estimated."""
 _MIN_REGIONS: Final = 10
@@ -116,11 +120,13 @@ class History:
     Attributes:
         departure: by how much the figure has departed from the past, or None if there is no fault.
         least: the smallest change that matters, as of the last block.
+        is_same_anywhere: set by the caller while this is a share whose fall no movement of a transmitter explains.
     """
 
     figure: Figure
     departure: float | None = None
     least: float = 0.0
+    is_same_anywhere: bool = False
     _readings: list[_Reading] = field(default_factory=list)
     _recent: deque[_Block] = field(default_factory=lambda: deque(maxlen=LASTING_BLOCKS))
     _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
@@ -210,6 +216,8 @@ class History:
 
     def remember_block(self, now: float) -> None:
         """Add the last block to the past, if it is ordinary and due."""
+        if self.is_same_anywhere and self._recent[-1].overall <= self.least:
+            return  # No fall could show against such a past, even after the receiver has come back.
         if self.departure is None and (len(self._blocks) < FIRST_BLOCKS or now >= self._extended_at + PAST_INTERVAL_S):
             self._extended_at = now
             self._set_past([*self._blocks, self._recent[-1]])
@@ -223,13 +231,14 @@ class History:
 
     def _set_past(self, blocks: Sequence[_Block]) -> None:
         self._blocks = deque(blocks, maxlen=PAST_BLOCKS)
-        if len(blocks) < _MIN_PAST_BLOCKS:
+        needed = _MIN_PAST_BLOCKS_ANYWHERE if self.is_same_anywhere else _MIN_PAST_BLOCKS
+        if len(blocks) < needed:
             return
         places = self._averages(entry for block in self._blocks for entry in block.places.items())
         regions = self._averages(entry for block in self._blocks for entry in block.regions.items())
         self._past = _Block(places, regions, math.nan)
         visits = Counter(place for block in self._blocks for place in block.places)
-        self._familiar = {place for place, count in visits.items() if count >= _MIN_PAST_BLOCKS}
+        self._familiar = {place for place, count in visits.items() if count >= needed}
 
     def _averages(self, readings: Iterable[tuple[Hashable, float]]) -> dict[Hashable, float]:
         groups = defaultdict(list)
@@ -285,7 +294,9 @@ def _comparisons(history: History, index: int, in_place: Mapping[int, float]) ->
     if across := history.across_regions():
         yield across
     peers = [amount for other, amount in in_place.items() if other != index]
-    if index in in_place and len(peers) > 1:
+    if index in in_place and history.is_same_anywhere:
+        yield _Comparison(in_place[index], history.least)
+    elif index in in_place and len(peers) > 1:
         scatter = _scatter(peers, robust=len(peers) >= _ROBUST_PEERS)
         if scatter <= _UNCHANGED * history.least:
             factor = max(_STANDS_OUT, float(stdtrit(len(peers) - 1, _STANDS_OUT_LEVEL)))

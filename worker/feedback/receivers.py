@@ -38,6 +38,11 @@ _PASSING_JOBS: Final = 10 * BLOCK_JOBS
 """A name that has hardly been seen makes room for another after this many sampled jobs without it."""
 _REACH: Final = 1.25
 """A receiver is missed only if it is no farther from the fix than this multiple of the farthest one that took part."""
+_STEADY: Final = 0.8
+"""IQ comes from all receivers if this share of a receiver's recent jobs had the same receivers as the job before.
+
+If only those that hear a moving transmitter send their IQ, the set changes more often.
+"""
 _LEVEL_DB: Final = 5.0
 _SHARE: Final = 0.5
 """Smallest changes that matter, of the level and of a share of the jobs. That of the timing is the fix's own sigma."""
@@ -66,6 +71,7 @@ class _Receiver:
         label: its name in figures, metrics and the log. It is empty, and nothing is judged, once its network has left.
         jobs: the number of sampled jobs in which it took part.
         last_job, seen_at: the number of the last of those jobs, and its monotonic time.
+        peers: the names in its last job.
         recent: the last readings of each figure.
         faults: a description of each current fault, by kind.
     """
@@ -74,6 +80,7 @@ class _Receiver:
     jobs: int = 0
     last_job: int = 0
     seen_at: float = 0.0
+    peers: frozenset[str] = frozenset()
     histories: dict[str, History] = field(default_factory=lambda: {k: History(f) for k, f in _FIGURES.items()})
     recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
     faults: dict[str, str] = field(default_factory=dict)
@@ -149,17 +156,20 @@ class ReceiverHealth:
         """Add one located sample, and judge the receivers if it completes a block."""
         self._jobs += 1
         now, scene = self._clock(), scene._replace(place=self._places.of(scene))
+        names = frozenset(reading.name for reading in scene.readings)
         for site, reading in zip(self._sites.of(scene.readings, now), scene.readings, strict=True):
             if (receiver := self._follow(site)) is not None:
                 receiver.jobs, receiver.last_job, receiver.seen_at = receiver.jobs + 1, self._jobs, now
+                receiver.recent["steady"].append(scene.has_iq and names == receiver.peers)
+                receiver.peers = names
                 _note(receiver, reading, scene)
         reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
         # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
         where = Where((), ()) if scene.has_iq else _where(scene)
-        names = {reading.name for reading in scene.readings}
         for site, receiver in self._receivers.items():
             takes_part = receiver.last_job == self._jobs
-            is_expected = bool(receiver.label) and site.name not in names
+            is_other_network = site.name in names or (scene.has_iq and names.isdisjoint(receiver.peers))
+            is_expected = bool(receiver.label) and not is_other_network
             if takes_part or (is_expected and math.dist(site.position_m, scene.position_m) <= reach_m):
                 receiver.note("absent", takes_part, _SHARE, where=where)
         if self._jobs % BLOCK_JOBS == 0:
@@ -191,6 +201,8 @@ class ReceiverHealth:
     def _judge(self, now: float) -> None:
         for name in {site.name for site in self._receivers}:
             self._relabel(name)
+        for receiver in self._receivers.values():
+            receiver.histories["absent"].is_same_anywhere = fmean(receiver.recent["steady"]) >= _STEADY
         for kind in _FIGURES:
             judge_block((receiver.histories[kind] for receiver in self._receivers.values() if receiver.label), now)
         is_full = len(self._receivers) >= MAX_RECEIVERS

@@ -328,6 +328,31 @@ def test_number_of_receivers_is_bounded_and_passing_names_make_room():
     assert set("abcd") <= desk.health.figures().keys()
 
 
+@pytest.mark.parametrize(
+    ("phases", "missed"),
+    [
+        pytest.param([("abcde", 120), ("abc", 30)], "de", id="two at once"),
+        pytest.param([("abcd", 60), ("abc", 30)], "d", id="soon after the start"),
+        pytest.param([("abcde", 120), ("abcd", 30), ("abc", 30)], "de", id="one after another"),
+        pytest.param([("abcdefg", 30), ("abcd", 300), ("abcefg", 30)], "d", id="while others come back"),
+        pytest.param([("abcd", 30), ("abc", 300), ("abcd", 90), ("abc", 30)], "d", id="after an early absence"),
+        pytest.param([("abcd", 120), ("wxyz", 120), ("abcd", 30)], "", id="another network's turn"),
+    ],
+)
+def test_a_receiver_of_iq_is_missed_whatever_the_others_do(phases, missed):
+    """Each phase gives the receivers that take part, and the number of jobs."""
+    rng = np.random.default_rng(0)
+    found = Desk().watch(scene(names, rng) for names, count in phases for _ in range(count))
+    assert found == {(name, "absent") for name in missed}
+
+
+def test_receivers_that_send_iq_only_when_they_hear_are_not_missed():
+    """The set changes from job to job, so a transmitter that has moved may explain why some stay away."""
+    rng = np.random.default_rng(0)
+    heard = [rng.choice(list(near), 4, replace=False) for near in ("abcde", "defgh") for _ in range(4 * BLOCK_JOBS)]
+    assert Desk().watch(scene(names.tolist(), rng) for names in heard) == set()
+
+
 def test_a_vanished_receiver_is_forgotten_after_a_day():
     """Its alert ends, and its series are removed."""
     desk, rng = Desk(), np.random.default_rng(0)

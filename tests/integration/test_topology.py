@@ -1,12 +1,12 @@
 """Tests of how workers and subscribers handle exchanges that are deleted or declared differently."""
 
 import asyncio
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import aio_pika
 import pytest
 from aio_pika import ExchangeType
-from aio_pika.exceptions import ChannelPreconditionFailed
+from aio_pika.exceptions import ChannelPreconditionFailed, DeliveryError
 
 from heimdall.amqp import subscriber
 from heimdall.amqp.backlog import open_backlog
@@ -120,11 +120,12 @@ async def test_subscriber_rebinds_and_reports_a_gap_after_exchange_deletion(amqp
                 seen.append(event.data.job_id)  # noqa: PERF401
 
     async def heard(job_id):
-        await teller.locate(job_id)
+        with suppress(DeliveryError):  # RabbitMQ may reject an event while the subscriber's old queue is being deleted.
+            await teller.locate(job_id)
         return job_id in seen
 
     async def resubscribed():
-        await teller.locate("meanwhile")  # Only an event that reaches the probe queue reveals the lost binding.
+        await heard("meanwhile")  # Only an event that reaches the probe queue reveals the lost binding.
         return seen.count("ready") == 2
 
     following = asyncio.create_task(follow())

@@ -221,7 +221,7 @@ def is_lost(error: BaseException) -> bool:
 
 def is_interruption(error: BaseException) -> bool:
     """Return whether a call was ended by the broker's failure, and neither by a bug nor by its task's cancellation."""
-    return not was_cancelled() and (is_lost(error) or isinstance(error, asyncio.CancelledError))
+    return (is_lost(error) or isinstance(error, asyncio.CancelledError)) and not was_cancelled()
 
 
 def why_lost(error: BaseException) -> str | None:

@@ -4,12 +4,13 @@ Those workers compare the two versions' fixes on the same jobs. They measure lat
 itself, and do not count the beacons' places. Their beacons can therefore fail a version, but excuse nothing.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from heimdall.wire.control import BeaconFigures, ComparisonFigures, Distribution, TrialFigures
+from heimdall.wire.control import BeaconFigures, ComparisonFigures, TrialFigures
 from worker.rollout.checklist import PROMISED_S, SLOWER, Evidence, Point, check
+from worker.telemetry.performance import added_up
 
 Figures = Mapping[str, Any]
 """A version's figures, as `worker.telemetry.performance.summarise` returns them."""
@@ -19,38 +20,18 @@ def check_without_record(
     evidence: Evidence, comparisons: Sequence[ComparisonFigures], candidate: Figures, production: Figures
 ) -> list[Point]:
     """Apply the checklist to the sum of the processes' own comparisons, of which there must be at least one."""
-    east, north = (sum(part.offset_sigmas[axis] for part in comparisons) for axis in (0, 1))
-    distances_m = _merged(part.distances_m for part in comparisons)
-    contradictions = sum(part.contradictions for part in comparisons)
-    fixes, no_fixes = sum(part.fixes for part in comparisons), sum(part.no_fixes for part in comparisons)
+    comparison = added_up(comparisons)
     trial = TrialFigures(
-        fixes=max(fixes, candidate["inference_count"]),
-        failures=no_fixes + candidate["rescued_count"],
-        contradiction_rate=contradictions / max(sum(distances_m.counts), 1),
+        fixes=max(comparison.fixes, candidate["inference_count"]),
+        failures=comparison.no_fixes + candidate["rescued_count"],
+        contradiction_rate=comparison.contradictions / max(sum(comparison.distances_m.counts), 1),
         beacon_fixes=candidate["truth_count"],
         beacons=_beacons(candidate),
         production_beacons=_beacons(production),
     )
-    comparison = ComparisonFigures(
-        production=comparisons[0].production,
-        fixes=fixes,
-        no_fixes=no_fixes,
-        places=max(part.places for part in comparisons),
-        distances_m=distances_m,
-        distances_sigmas=_merged(part.distances_sigmas for part in comparisons),
-        width_ratios=_merged(part.width_ratios for part in comparisons),
-        contradictions=contradictions,
-        offset_sigmas=(east, north),
-        trial=trial,
-    )
     latency = _latency(candidate["latency_p95_ms"], production["latency_p95_ms"])
-    points = check(replace(evidence, comparison=comparison))
+    points = check(replace(evidence, comparison=comparison.model_copy(update={"trial": trial})))
     return [latency if point.name == latency.name else point for point in points]
-
-
-def _merged(parts: Iterable[Distribution]) -> Distribution:
-    bins = [pair for part in parts for pair in zip(part.values, part.counts, strict=True)]
-    return Distribution(values=[value for value, _ in bins], counts=[count for _, count in bins])
 
 
 def _beacons(figures: Figures) -> BeaconFigures | None:

@@ -155,27 +155,44 @@ def fullest_trial(parts: Iterable[ComparisonFigures]) -> ComparisonFigures | Non
     return max(views, key=lambda view: view[0])[1] if views else None
 
 
-def summarise_comparisons(parts: Sequence[ComparisonFigures]) -> Summary:
-    """Summarise the trial's record. Workers up to 0.7.0 keep none, so if there are no others, theirs are added up."""
-    if fullest := fullest_trial(parts):
-        parts = [fullest]
-    distances_m = _Merged([part.distances_m for part in parts])
+def added_up(parts: Sequence[ComparisonFigures]) -> ComparisonFigures:
+    """Add up the comparisons of workers up to 0.7.0, which keep no trial record. The sums stand in for that record."""
     east, north = (sum(part.offset_sigmas[axis] for part in parts) for axis in (0, 1))
-    trial = (fullest and fullest.trial) or TrialFigures(
-        fixes=sum(part.fixes for part in parts),
-        failures=sum(part.no_fixes for part in parts),
-        contradiction_rate=_ratio(sum(part.contradictions for part in parts), distances_m.count),
+    fixes, no_fixes = sum(part.fixes for part in parts), sum(part.no_fixes for part in parts)
+    contradictions = sum(part.contradictions for part in parts)
+    distances_m = _joined([part.distances_m for part in parts])
+    recent_fixes = sum(distances_m.counts)
+    return ComparisonFigures(
+        production=parts[0].production if parts else "",
+        fixes=fixes,
+        no_fixes=no_fixes,
+        places=max((part.places for part in parts), default=0),
+        distances_m=distances_m,
+        distances_sigmas=_joined([part.distances_sigmas for part in parts]),
+        width_ratios=_joined([part.width_ratios for part in parts]),
+        contradictions=contradictions,
+        offset_sigmas=(east, north),
+        trial=TrialFigures(
+            fixes=fixes, failures=no_fixes, contradiction_rate=contradictions / recent_fixes if recent_fixes else None
+        ),
     )
+
+
+def summarise_comparisons(parts: Sequence[ComparisonFigures]) -> Summary:
+    """Summarise the trial's record, or the sum of the processes' own comparisons if none keeps a record."""
+    comparison = fullest_trial(parts) or added_up(parts)
+    trial = comparison.trial or TrialFigures()
+    distances_m = _Merged([comparison.distances_m])
     ours, theirs = trial.beacons, trial.production_beacons
     return {
         "compared_count": trial.fixes,
         "compared_no_fix_count": trial.failures,
-        "compared_places": max((part.places for part in parts), default=0),
+        "compared_places": comparison.places,
         "distance_p50_m": distances_m.percentile(50),
         "distance_p90_m": distances_m.percentile(90),
-        "distance_p50_sigmas": _Merged([part.distances_sigmas for part in parts]).percentile(50),
-        "mean_offset_sigmas": _ratio(math.hypot(east, north), distances_m.count),
-        "width_ratio_p50": _Merged([part.width_ratios for part in parts]).percentile(50),
+        "distance_p50_sigmas": _Merged([comparison.distances_sigmas]).percentile(50),
+        "mean_offset_sigmas": _ratio(math.hypot(*comparison.offset_sigmas), distances_m.count),
+        "width_ratio_p50": _Merged([comparison.width_ratios]).percentile(50),
         "contradiction_rate": trial.contradiction_rate and round(trial.contradiction_rate, 3),
         "compute_ratio": _ratio(trial.sample_s or 0.0, trial.production_sample_s or 0.0),
         "beacon_places": trial.beacon_places,
@@ -187,8 +204,8 @@ class _Merged:
     """The union of several distributions, with each value multiplied by `scale`."""
 
     def __init__(self, parts: Sequence[Distribution], scale: float = 1.0) -> None:
-        values = scale * np.array([value for part in parts for value in part.values])
-        counts = np.array([count for part in parts for count in part.counts], dtype=np.int64)
+        joined = _joined(parts)
+        values, counts = scale * np.array(joined.values), np.array(joined.counts, dtype=np.int64)
         order = np.argsort(values)
         self._values, self._counts = values[order], counts[order]
         self.count = int(counts.sum())
@@ -204,6 +221,13 @@ class _Merged:
         neighbours = np.searchsorted(self._counts.cumsum(), [np.floor(rank), np.ceil(rank)], side="right")
         below, above = self._values[neighbours]
         return round(float(below + (above - below) * (rank % 1)), 3)
+
+
+def _joined(parts: Sequence[Distribution]) -> Distribution:
+    return Distribution(
+        values=[value for part in parts for value in part.values],
+        counts=[count for part in parts for count in part.counts],
+    )
 
 
 def _ratio(part: float, whole: float) -> float | None:

@@ -66,12 +66,13 @@ class Standing:
             others_s: the latest such time of each other worker that takes jobs.
         """
         usual_s = median_low(others_s) if others_s else math.inf
+        limit_s = _FACTOR * usual_s + _MARGIN_S
         while self._history and self._history[0][0] < now - _HISTORY_S:
             self._history.popleft()
         if delay_s is not None:
             self._history.append((now, delay_s))
             self._delay_s, self._is_unproven = delay_s, False
-            is_slow = delay_s > _FACTOR * usual_s + _MARGIN_S
+            is_slow = delay_s > limit_s
             self._strikes = self._strikes + 1 if is_slow else 0
             if is_slow:
                 self._slow_at, self.others_s = now, usual_s
@@ -79,7 +80,7 @@ class Standing:
             # It also returns if the others have become just as slow, as they do when they cannot carry its share.
             if self._delay_s <= usual_s or now > self._slow_at + self._pause_s:
                 self.is_aside, self._strikes, self._returned_at = False, 0, now
-                self._is_unproven = self._delay_s > _FACTOR * usual_s + _MARGIN_S
+                self._is_unproven = self._delay_s > limit_s
             return
         is_relapse = now < self._returned_at + _PROBATION_S
         if self._strikes >= (1 if is_relapse else _STRIKES):

@@ -195,9 +195,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
             _warn(doubt)
         _advise_on_gnss(fitted, on_gnss, is_given=gnss)
         is_incomplete = heard.has_skipped_recordings or UNREADABLE in report.left_out
-        calibrated = {name for name, found in fitted.items() if found.clock}
-        may_lose_a_clock = UNREADABLE in report.left_out or any(each.id not in calibrated for each in heard.receivers)
-        if is_incomplete and may_lose_a_clock and not force and _is_table(out):
+        if is_incomplete and not force and _is_table(out) and _may_lose_a_clock(heard, fitted, report):
             raise CaptureError(f"a recording was skipped, so the existing {out} is kept: --force replaces it anyway")
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
@@ -238,6 +236,12 @@ def _warn_of_assumptions(heard: _References, sigma_m: float) -> None:
         None, [height_assumed(heard.place, heard.receivers, sigma_m), position_rounded(heard.place, sigma_m)]
     ):
         _warn(assumed)
+
+
+def _may_lose_a_clock(heard: _References, fitted: Mapping[str, FittedClock], report: InputReport) -> bool:
+    """Return whether a receiver may lack a clock in the new table. An unreadable file does not say whose it is."""
+    calibrated = {name for name, found in fitted.items() if found.clock}
+    return UNREADABLE in report.left_out or any(receiver.id not in calibrated for receiver in heard.receivers)
 
 
 def _is_table(out: Path) -> bool:

@@ -3,18 +3,16 @@
     python -m bench.map.endurance --minutes 10
 
 Transmitter sessions start and end continually, and every twentieth job fails, so the map must keep releasing old data.
-Sampling starts once the map's content has reached a steady size. The first samples are then compared with the last.
+The jobs come in rounds. Memory is sampled after each round, once the map has forgotten all fixes. A map with content
+would not do, because how much it shows at a time depends on the machine's load.
 """
 
 import argparse
 import asyncio
-import statistics
 import sys
 import tempfile
-import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -27,7 +25,7 @@ from selenium import webdriver
 from deploy.local.command import run_command
 from examples.demo import register_demo_model
 from examples.map.browser import browser, counts, memory, results_shown, screenshot, until
-from examples.map.demo import RunningMap, running_map
+from examples.map.demo import running_map
 from examples.map.sources import capture_of, moving_sources, too_short
 from heimdall import Capture, HeimdallClient
 from heimdall.simulation.network import TORINO
@@ -39,27 +37,24 @@ KEEP: Final = 20
 AT_A_TIME: Final = 10
 """Number of transmitter sessions that are active at the same time."""
 LONGEST_SESSION_S: Final = 30.0
-WARM_SESSIONS: Final = 2.5
-"""Duration of the warm-up, as a multiple of the time for which one simulated transmitter is active.
-
-After the warm-up, the amount of data on the map is steady.
-"""
+ROUNDS: Final = 3
+"""The first round loads whatever the map keeps for good. A leak shows as growth in the others."""
 BAD_EVERY: Final = 20
 CAPTURES: Final = 60
-SAMPLES: Final = 60
 LAST_ARRIVE_S: Final = 20.0
+SETTLE_S: Final = 2.0
+"""Seconds within which labels fade out, and the panels follow the map."""
 MIB: Final = 2**20
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One measurement of the map server's resident memory and of the page's nodes, listeners, heap and fixes."""
+    """One measurement of the map server's resident memory and of the page's nodes, listeners and heap."""
 
     rss_bytes: int
     nodes: float
     listeners: float
     heap_bytes: float
-    fixes: int
 
 
 @dataclass(slots=True)
@@ -69,13 +64,13 @@ class Figures:
     Attributes:
         published: number of confirmed jobs.
         results: number of results and errors that the page reported.
-        warm: samples taken while the map was full, in order.
+        samples: the memory use after each round.
     """
 
     seconds: float
     published: int = 0
     results: int = 0
-    warm: list[Sample] = field(default_factory=list)
+    samples: list[Sample] = field(default_factory=list)
 
     @property
     def rss_growth_mib(self) -> float:
@@ -91,7 +86,7 @@ class Figures:
 
     @property
     def nodes(self) -> tuple[float, float]:
-        """Number of DOM nodes at the start and at the end."""
+        """Number of DOM nodes after the first and the last round."""
         return self._ends("nodes")
 
     def line(self) -> str:
@@ -105,49 +100,16 @@ class Figures:
             "nodes": f"{nodes:.0f}->{nodes_last:.0f}",
             "listeners": f"{listeners[0]:.0f}->{listeners[1]:.0f}",
             "heap_mib": f"{heap / MIB:.1f}->{heap_last / MIB:.1f}",
-            "fixes_shown": f"{max(sample.fixes for sample in self.warm)}",
         }
         return "map: " + " ".join(f"{name}={value}" for name, value in parts.items())
 
     def _ends(self, name: str) -> tuple[float, float]:
-        """Return the median of the first third of the samples, and the median of the last third."""
-        values = [float(getattr(sample, name)) for sample in self.warm]
-        third = max(1, len(values) // 3)
-        return statistics.median(values[:third]), statistics.median(values[-third:])
-
-
-class _Publisher(threading.Thread):
-    """Publishes from a separate thread, because the browser's driver blocks."""
-
-    def __init__(self, url: str, seconds: float, session_s: float) -> None:
-        super().__init__(name="publisher", daemon=True)
-        self._url, self._seconds, self._session_s = url, seconds, session_s
-        self.published = 0
-        self.error: BaseException | None = None
-
-    def run(self) -> None:
-        """Publish jobs for the given duration."""
-        try:
-            asyncio.run(self._publish(_captures()))
-        except Exception as error:
-            self.error = error
-
-    async def _publish(self, captures: Sequence[Capture]) -> None:
-        loop = asyncio.get_running_loop()
-        async with HeimdallClient(self._url) as client:
-            began_s = loop.time()
-            while (now_s := self.published / RATE_HZ) < self._seconds:
-                await asyncio.sleep(max(0.0, began_s + now_s - loop.time()))
-                capture = replace(captures[self.published % CAPTURES], capture_time=datetime.now(UTC).isoformat())
-                if self.published % BAD_EVERY == BAD_EVERY - 1:
-                    capture = too_short(capture)
-                session = f"session-{int(now_s / self._session_s)}-{self.published % AT_A_TIME}"
-                await client.publish(capture, session_id=session)
-                self.published += 1
+        """Return the values after the first and the last round."""
+        return float(getattr(self.samples[0], name)), float(getattr(self.samples[-1], name))
 
 
 def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -> Figures:
-    """Feed results to the map for `seconds`, while sampling its memory use.
+    """Feed results to the map for `seconds`, and sample its memory use between the rounds.
 
     Args:
         driver: the browser.
@@ -156,17 +118,20 @@ def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -
         log: log file of the map's process.
     """
     session_s = min(LONGEST_SESSION_S, seconds / 6)
+    figures, captures, per_round = Figures(seconds), _captures(), round(seconds * RATE_HZ / ROUNDS)
     with running_map(amqp_url, log, "--port", 0, "--keep", KEEP, "--forget", max(1.0, session_s)) as live_map:
         driver.get(live_map.url)
         until(lambda: results_shown(driver) is not None, LAST_ARRIVE_S)
-        publisher = _Publisher(amqp_url, seconds, session_s)
-        figures = Figures(seconds)
-        with _running(publisher):
-            _watch(driver, live_map, publisher, figures, WARM_SESSIONS * session_s)
-        figures.published = publisher.published
-        until(lambda: (results_shown(driver) or 0) >= figures.published, LAST_ARRIVE_S)
+        for _ in range(ROUNDS):
+            asyncio.run(
+                _publish(amqp_url, captures, range(figures.published, figures.published + per_round), session_s)
+            )
+            figures.published += per_round
+            until(lambda: (results_shown(driver) or 0) >= figures.published, LAST_ARRIVE_S)
+            screenshot(driver, OUT / "endurance.png")
+            page = _memory_when_empty(driver, session_s + LAST_ARRIVE_S)
+            figures.samples.append(Sample(psutil.Process(live_map.process.pid).memory_info().rss, **page))
         figures.results = results_shown(driver) or 0
-        screenshot(driver, OUT / "endurance.png")
     return figures
 
 
@@ -194,25 +159,28 @@ def _captures() -> list[Capture]:
     return [capture_of(TORINO, sources[number % AT_A_TIME], 3.0 * number, rng) for number in range(CAPTURES)]
 
 
-@contextmanager
-def _running(publisher: _Publisher) -> Iterator[None]:
-    publisher.start()
-    yield
-    publisher.join()
-    if publisher.error is not None:
-        raise publisher.error
+async def _publish(url: str, captures: Sequence[Capture], numbers: range, session_s: float) -> None:
+    loop = asyncio.get_running_loop()
+    async with HeimdallClient(url) as client:
+        began_s = loop.time()
+        for turn, number in enumerate(numbers):
+            await asyncio.sleep(max(0.0, began_s + turn / RATE_HZ - loop.time()))
+            capture = replace(captures[number % CAPTURES], capture_time=datetime.now(UTC).isoformat())
+            if number % BAD_EVERY == BAD_EVERY - 1:
+                capture = too_short(capture)
+            session = f"session-{int(number / RATE_HZ / session_s)}-{number % AT_A_TIME}"
+            await client.publish(capture, session_id=session)
 
 
-def _watch(
-    driver: webdriver.Chrome, live_map: RunningMap, publisher: _Publisher, figures: Figures, warm_after_s: float
-) -> None:
-    process = psutil.Process(live_map.process.pid)
-    began_s = time.monotonic()
-    while publisher.is_alive():
-        time.sleep(max(0.5, figures.seconds / SAMPLES))
-        if time.monotonic() - began_s >= warm_after_s:
-            shown = counts(driver)["fixes"]
-            figures.warm.append(Sample(process.memory_info().rss, fixes=shown, **memory(driver)))
+def _memory_when_empty(driver: webdriver.Chrome, timeout_s: float) -> dict[str, float]:
+    """Wait until the page shows nothing and has stopped shrinking, and return its memory use."""
+    until(lambda: not any(counts(driver).values()), timeout_s)
+    latest = memory(driver)
+    while True:
+        time.sleep(SETTLE_S)
+        before, latest = latest, memory(driver)
+        if latest["nodes"] >= before["nodes"]:
+            return latest
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ _COOKIE: Final = ".erlang.cookie"
 _RECORDED_AND_ELECTED: Final = """
 {{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),
 {{Name, Recorded}} = amqqueue:get_pid(Queue),
-{{ok, _, {{_, Elected}}}} = ra:members({{Name, node()}}),
+Elected = case ra:members({{Name, node()}}) of {{ok, _, {{_, Node}}}} -> Node; {{timeout, _}} -> nobody end,
 lists:concat([Recorded, " ", Elected]).
 """
 _REPLICATED_S: Final = 120.0
@@ -90,16 +90,17 @@ class Cluster:
                 return leader
         raise LocalStackError(f"no member names a leader of {queue}")
 
-    def has_stale_record(self, queue: str, dead: Member) -> bool:
-        """Return whether RabbitMQ still records a dead node as a queue's leader after a new leader was elected.
+    def lacks_leader(self, queue: str, dead: Member) -> bool:
+        """Return whether RabbitMQ has failed to replace a queue's dead leader, so that no client can use the queue.
 
-        New channels then contact the dead node and reject all messages. Before RabbitMQ 3.12, this can last until the
-        node returns. See https://github.com/rabbitmq/rabbitmq-server/pull/9241.
+        RabbitMQ 3.10 has two such faults, which can last until the dead node returns. The surviving nodes elect nobody
+        (https://github.com/rabbitmq/ra/issues/439), or the dead node stays on record, so that new channels reject all
+        messages (https://github.com/rabbitmq/rabbitmq-server/pull/9241).
         """
         alive = next(member for member in self.members if member is not dead)
         output = alive.execute(["rabbitmqctl", "-q", "eval", _RECORDED_AND_ELECTED.format(queue=queue)])
         recorded, elected = output.strip().strip('"').split()
-        return recorded == dead.name != elected
+        return elected == "nobody" or recorded == dead.name != elected
 
     def whole(self, queue: str) -> bool:
         """Return whether every node has a live replica of a queue."""

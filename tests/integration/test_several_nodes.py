@@ -176,7 +176,7 @@ async def test_worker_and_client_survive_the_loss_of_their_broker_node(redis_url
     with cluster.running() as brokers:
         own, other, _ = brokers.members
         station = Station(other.url, redis_url, f"sqlite:///{registry_file}")
-        async with running_service(station):  # The queues' leaders are elsewhere: see `Cluster.has_stale_record`.
+        async with running_service(station):  # The queues' leaders are elsewhere: see `Cluster.lacks_leader`.
             assert await asyncio.to_thread(brokers.until_whole, "heimdall.inference")
         urls = " ".join(member.url for member in brokers.members)
         async with (

@@ -20,11 +20,11 @@ class _Kill(NamedTuple):
 
     Attributes:
         settled_s: seconds until jobs were completed again, or None on timeout.
-        stale_record: whether RabbitMQ still recorded the dead node as leader, which a client cannot work around.
+        is_leaderless: whether RabbitMQ failed to replace the dead leader, which a client cannot work around.
     """
 
     settled_s: float | None
-    stale_record: bool
+    is_leaderless: bool
 
 
 def killed_leader(world: World) -> None:
@@ -41,12 +41,12 @@ def killed_leader(world: World) -> None:
             returned = int(worker.metric("heimdall_undeliverable_replies_total"))
         world.settle()
     settled = [kill.settled_s for kill in kills if kill.settled_s is not None]
-    stale = sum(kill.stale_record for kill in kills)
+    leaderless = sum(kill.is_leaderless for kill in kills)
     world.check(
         "jobs settled without the leader",
-        len(settled) + stale == count,
+        len(settled) + leaderless == count,
         f"{len(settled)} of {count} times, {max(settled, default=0.0):.1f} s at most",
-        f"≤ {SETTLING_S:g} s, unless RabbitMQ keeps the dead leader on record: {stale} times",
+        f"≤ {SETTLING_S:g} s, unless RabbitMQ fails to replace the leader: {leaderless} times",
     )
     world.check("every member has a replica again", whole, "yes" if whole else "no", "yes")
     refused = journal.read(*world.journals).refused
@@ -65,9 +65,9 @@ def _kill_leader(world: World, brokers: Cluster, worker: Worker) -> _Kill:
         world.calm(2.0)
     wait_for(partial(_settles_more, worker, 0.0), SETTLING_S)  # The metric reads 0 while /metrics is unreachable.
     settled_s = wait_for(partial(_settles_more, worker, worker.metric("heimdall_jobs_total")), SETTLING_S)
-    stale_record = settled_s is None and brokers.has_stale_record(JOBS, leader)
+    is_leaderless = settled_s is None and brokers.lacks_leader(JOBS, leader)
     leader.start()
-    return _Kill(settled_s, stale_record)
+    return _Kill(settled_s, is_leaderless)
 
 
 def _settles_more(worker: Worker, before: float) -> bool:

@@ -96,6 +96,12 @@ def test_evidence_against_a_canary_is_read_without_loss(name):
         assert_holds(json.loads(Trial.read(trial.dump()).dump())[name], json.loads(file.read_bytes()))
 
 
+@every("*/trial.json")
+def test_record_of_a_trial_is_read_and_rewritten_without_loss(file):
+    """An upgraded worker rewrites the whole record, so it must keep all that the old workers stored in it."""
+    assert_holds(json.loads(Trial.read(file.read_bytes()).dump()), json.loads(file.read_bytes()))
+
+
 @every("*/training-set.npz")
 def test_training_set_keeps_its_arrays(file, tmp_path, monkeypatch):
     """`model features` still writes each array of a released training set, for the same model and recording."""

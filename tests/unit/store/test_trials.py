@@ -7,6 +7,7 @@ import orjson
 import pytest
 from blake3 import blake3
 
+from tests.promises.test_stored import RELEASED
 from tests.support.graphs import load
 from tests.support.verdicts import Area, observations, trial_of
 from worker.feedback.trials import Trials
@@ -40,7 +41,7 @@ class Process:
         """Add observations, and return the canary's figures."""
         self.trials.add(self.rollout.canary, self.rollout.primary, seen)
         await self.trials.sync()
-        return summarise("8", [self.performance.all_figures()])
+        return summarise(self.rollout.canary.label, [self.performance.all_figures()])
 
 
 def corrections(jobs, *, beacons=0):
@@ -60,6 +61,26 @@ async def test_processes_share_one_record_which_outlives_them_and_a_new_version_
     figures = await Process(connection, upgraded).sees()
     assert figures["compared_count"] == 100
     assert figures["contradiction_rate"] > 0
+
+
+async def test_record_that_a_release_has_stored_is_found_and_keeps_its_figures(connection, admin, rollout):
+    """The expected figures are those that `model list` of 0.8.0 printed for this record."""
+    stored = orjson.loads((RELEASED / "b609ba7/trial-key.json").read_bytes())
+    await admin.set(stored["key"], (RELEASED / "b609ba7/trial.json").read_bytes())
+    versions = [
+        replace(version, digest=released["digest"], record=replace(version.record, name=stored["name"], **released))
+        for version, released in zip(rollout.versions, (stored["production"], stored["canary"]), strict=True)
+    ]
+    figures = await Process(connection, Rollout(*versions, 50)).sees()
+    printed = {
+        "compared_count": 19,
+        "distance_p50_m": 11.5,
+        "distance_p90_m": 27.0,
+        "compute_ratio": 1.76,
+        "beacon_error_ratio": 1.17,
+        "beacon_places": 12,
+    }
+    assert {name: figures[name] for name in printed} == pytest.approx(printed, rel=0.005)
 
 
 async def test_beacons_keep_a_better_canary_even_if_redis_loses_the_record(connection, admin, rollout):

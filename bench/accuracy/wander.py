@@ -27,6 +27,8 @@ from heimdall.geo.paths import travel_time_s
 from heimdall.wire.time import NANOSECONDS
 
 PLACES: Final = np.array([(45.45, 7.60), (44.75, 8.20), (44.80, 7.05)])
+ALTITUDE_M: Final = 0.1
+"""The receivers stand at sea level. Exactly 0 would be taken for a placeholder, and cause a warning."""
 HEIGHT_M: Final = 9000.0
 SIGMA_NS: Final = 50.0
 START_NS: Final = 1_772_625_600 * NANOSECONDS
@@ -65,10 +67,16 @@ def _set_roughly(random: np.random.Generator, times_s: Floats, errors_ns: Floats
 def transmit(random: np.random.Generator, time_s: float, errors: Errors) -> tuple[Point, Arrivals]:
     """Simulate one transmission by an aircraft between the receivers. Returns its position and the timestamps."""
     latitude, longitude = random.dirichlet([4, 4, 4]) @ PLACES
-    heard_s = time_s + travel_time_s((latitude, longitude, HEIGHT_M), (PLACES[:, 0], PLACES[:, 1], 0), "line_of_sight")
+    heard_s = time_s + travel_time_s(
+        (latitude, longitude, HEIGHT_M), (PLACES[:, 0], PLACES[:, 1], ALTITUDE_M), "line_of_sight"
+    )
     stamps_ns = heard_s * NANOSECONDS + np.diagonal(errors(heard_s)) + random.normal(0, SIGMA_NS, len(PLACES))
     heard = [
-        Arrival(id=f"rx{index}", geolocation=Point(coordinates=(east, north, 0)), arrival_ns=START_NS + round(stamp_ns))
+        Arrival(
+            id=f"rx{index}",
+            geolocation=Point(coordinates=(east, north, ALTITUDE_M)),
+            arrival_ns=START_NS + round(stamp_ns),
+        )
         for index, ((north, east), stamp_ns) in enumerate(zip(PLACES, stamps_ns, strict=True))
     ]
     job = Arrivals(receivers=heard, transmitter=Transmitter(height_m=HEIGHT_M, height_sigma_m=10))

@@ -6,8 +6,8 @@
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,6 +20,7 @@ TIMEOUT_S: Final = 25
 """Wall-clock time limit for one input."""
 MEMORY_MIB: Final = 2048
 _GRACE_S: Final = 120.0
+"""A fuzzer hangs if it logs nothing for its whole search time and this much more."""
 _EXECUTED: Final = re.compile(r"stat::number_of_executed_units:\s*(\d+)")
 _UNCAUGHT: Final = re.compile(r"=== Uncaught Python exception: ===\s*(.*)")
 _KINDS: Final = {"crash": "crash", "timeout": "hang", "oom": "memory"}
@@ -66,15 +67,13 @@ class Hunt:
             "-print_final_stats=1",
         ]
         command = [sys.executable, "-m", _MODULE, target, *options, str(new_corpus), str(CORPUS / target)]
-        self._deadline = time.monotonic() + seconds + _GRACE_S
+        self._silence_s = seconds + _GRACE_S
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL)
 
     def result(self) -> Guided:
-        """Wait for the fuzzer and return its result. A fuzzer that overruns is killed and reported as a hang."""
-        try:
-            self._process.wait(max(1.0, self._deadline - time.monotonic()))
-        except subprocess.TimeoutExpired:
+        """Wait for the fuzzer and return its result. A fuzzer that falls silent is killed and reported as a hang."""
+        if not self._ends():
             self.stop()
             return Guided(0, Failure("hang", self._target, b"", f"the process did not end; see {self._log}"))
         text = self._log.read_text(errors="replace")
@@ -89,6 +88,16 @@ class Hunt:
         """Kill the fuzzer process."""
         self._process.kill()
         self._process.wait()
+
+    def _ends(self) -> bool:
+        """Wait for as long as the log grows. On a busy machine, instrumenting the imports alone takes minutes."""
+        logged = -1
+        while (size := self._log.stat().st_size) > logged:
+            logged = size
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(self._silence_s)
+                return True
+        return False
 
     def _found(self, text: str) -> Failure | None:
         for path in sorted(self._artifacts.iterdir()):

@@ -9,6 +9,7 @@ from typing import Final
 from tests.chaos.workers import wait_for
 from worker.stack import BrokerServer, LocalStackError
 from worker.stack.broker import answers
+from worker.stack.kept.queues import series
 from worker.stack.rabbit_node import Programs, RabbitNode, scripts
 from worker.stack.source import Source, choose
 
@@ -22,6 +23,8 @@ Elected = case ra:members({{Name, node()}}) of {{ok, _, {{_, Node}}}} -> Node; {
 lists:concat([Recorded, " ", Elected]).
 """
 _REPLICATED_S: Final = 120.0
+_RELIABLE_ELECTIONS: Final = (4, 0)
+"""From this RabbitMQ version, the manual promises that a queue survives the loss of its leader."""
 
 
 class Member(RabbitNode):
@@ -45,6 +48,11 @@ class Member(RabbitNode):
     def name(self) -> str:
         """The node's name in the cluster."""
         return f"heimdall-{self.port}@localhost"
+
+    @property
+    def version(self) -> str:
+        """The node's RabbitMQ version."""
+        return self._programs.version
 
     def configure(self, text: str) -> None:
         """Append settings to the node's rabbitmq.conf. Call this before the node starts."""
@@ -91,12 +99,14 @@ class Cluster:
         raise LocalStackError(f"no member names a leader of {queue}")
 
     def lacks_leader(self, queue: str, dead: Member) -> bool:
-        """Return whether RabbitMQ has failed to replace a queue's dead leader, so that no client can use the queue.
+        """Return whether RabbitMQ 3 has failed to replace a queue's dead leader, so that no client can use the queue.
 
         RabbitMQ 3.10 has two such faults, which can last until the dead node returns. The surviving nodes elect nobody
         (https://github.com/rabbitmq/ra/issues/439), or the dead node stays on record, so that new channels reject all
-        messages (https://github.com/rabbitmq/rabbitmq-server/pull/9241).
+        messages (https://github.com/rabbitmq/rabbitmq-server/pull/9241). RabbitMQ 4 is never excused.
         """
+        if series(dead.version) >= _RELIABLE_ELECTIONS:
+            return False
         alive = next(member for member in self.members if member is not dead)
         output = alive.execute(["rabbitmqctl", "-q", "eval", _RECORDED_AND_ELECTED.format(queue=queue)])
         recorded, elected = output.strip().strip('"').split()

@@ -20,7 +20,7 @@ class _Kill(NamedTuple):
 
     Attributes:
         settled_s: seconds until jobs were completed again, or None on timeout.
-        is_leaderless: whether RabbitMQ failed to replace the dead leader, which a client cannot work around.
+        is_leaderless: whether RabbitMQ 3 failed to replace the dead leader, which a client cannot work around.
     """
 
     settled_s: float | None
@@ -46,7 +46,7 @@ def killed_leader(world: World) -> None:
         "jobs settled without the leader",
         len(settled) + leaderless == count,
         f"{len(settled)} of {count} times, {max(settled, default=0.0):.1f} s at most",
-        f"≤ {SETTLING_S:g} s, unless RabbitMQ fails to replace the leader: {leaderless} times",
+        f"≤ {SETTLING_S:g} s, unless RabbitMQ 3 fails to replace the leader: {leaderless} times",
     )
     world.check("every member has a replica again", whole, "yes" if whole else "no", "yes")
     refused = journal.read(*world.journals).refused

@@ -58,7 +58,8 @@ class Executor:
     """Computes features and runs the model, each in its own thread, for several micro-batches concurrently.
 
     While a slow model runs, jobs that arrive one by one form several small micro-batches. Their runs are merged when
-    the ONNX session becomes free, so that they do not have to queue behind each other.
+    the ONNX session becomes free, so that they do not have to queue behind each other. A run that finds the executor
+    idle is never merged, because the scheduler takes its time for that of its own jobs.
 
     Args:
         cache: cache of raw outputs, or None.
@@ -77,6 +78,8 @@ class Executor:
 
         The event loop and the inference thread share this dict, so they must use only atomic operations on it.
         """
+        self._unfinished = 0
+        """Number of runs that are waiting for inference, or in it."""
         self.progress_at = time.monotonic()
         """Monotonic time at which feature computation or inference last finished."""
 
@@ -176,10 +179,13 @@ class Executor:
         if not filled.run.samples:
             return
         started = time.perf_counter()
-        self._waiting[filled] = True
+        if self._unfinished:
+            self._waiting[filled] = True
+        self._unfinished += 1
         try:
             await self._infer_or_bisect(filled, outputs, lane)
         finally:
+            self._unfinished -= 1
             self._waiting.pop(filled, None)
         elapsed_s = time.perf_counter() - started
         for times in {sample.times for sample in filled.run.samples}:

@@ -97,6 +97,18 @@ async def test_queued_inference_runs_are_merged_into_one_onnx_call(queue):
     np.testing.assert_array_equal(queue.positions(runs), expected)
 
 
+async def test_run_that_finds_the_executor_idle_is_not_merged_even_if_its_thread_starts_late(queue):
+    """Otherwise, the scheduler would take the time of a whole batch for that of a lone job."""
+    version = queue.version()
+    runs = [queue.run(version, QUIET) for _ in range(3)]
+    tasks = [asyncio.create_task(queue.stage.run(queue.release.wait))]
+    tasks += [asyncio.create_task(queue.executor.infer([run], queue.outputs)) for run in runs]
+    await asyncio.sleep(0)
+    queue.release.set()
+    await asyncio.gather(*tasks)
+    assert queue.sizes == [1, 2]
+
+
 async def test_merging_inference_runs_keeps_no_second_copy_of_their_tensors(queue):
     """Merged runs share one buffer, because the memory budget does not allow for a copy."""
     version = queue.version()

@@ -209,7 +209,7 @@ class UrgentLane(Lane[Item]):
 
     Attributes:
         queues: each caller's jobs in order of arrival. The caller whose turn is next comes first.
-        timed_at: when a lone job last started, or the lane last had nothing to do.
+        timed_at: when a lone job last ended, or the lane last had nothing to do.
     """
 
     queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
@@ -248,8 +248,6 @@ class UrgentLane(Lane[Item]):
         chosen = self._choose(now)
         if not chosen and all(now < ticket.deadline + _GRACE_S + _GATHER_S for ticket in expired):
             return []
-        if len(chosen) == 1 and not self.work_in_flight:
-            self.timed_at = now
         # Expired jobs need no computation. They fill the room that the others leave.
         tickets = self.policy.cut(deque(chosen + expired), _SIZE)
         taken = set(tickets)
@@ -257,6 +255,12 @@ class UrgentLane(Lane[Item]):
             self.queues[_queue_of(ticket)] = self.queues.pop(_queue_of(ticket))
         self.keep(lambda ticket: ticket not in taken)
         return tickets
+
+    def end(self, batch: Batch[Item], now: float) -> None:
+        """Record that a batch has ended."""
+        super().end(batch, now)
+        if batch.is_alone:
+            self.timed_at = now
 
     def _choose(self, now: float) -> list[Ticket[Item]]:
         """Return the jobs that should be computed next, in the order of their turns."""
@@ -270,7 +274,7 @@ class UrgentLane(Lane[Item]):
         size = self.policy.max_batch_size
         if pace.fixed_s + size * pace.each_s > slice_s:
             size = round((slice_s - pace.fixed_s) / pace.each_s)
-            if now > self.timed_at + max(_REMEASURE_S, _REMEASURE_SLICES * slice_s):
+            if pace.is_in_doubt or now > self.timed_at + max(_REMEASURE_S, _REMEASURE_SLICES * slice_s):
                 if computing:
                     return []
                 size = 1

@@ -140,6 +140,21 @@ def test_modest_caller_does_not_wait_for_the_backlog_of_a_greedy_one():
     assert world.goodput(5, 30) > 9
 
 
+@pytest.mark.parametrize("stall_s", [0.3, 1.0, 3.0])
+def test_callers_take_turns_after_a_lone_job_has_stalled(stall_s):
+    """The stall must not pass for the model's fixed cost, which would allow batches of several seconds."""
+    world = Simulation(Model(0.1))
+    world.call(0)
+    world.at(1, lambda: setattr(world, "model", Model(0.1, stall_s)))
+    world.call(2)
+    world.at(3, lambda: setattr(world, "model", Model(0.1)))
+    for _ in range(40):
+        world.at(6, lambda: world.keep_calling(35, "greedy"))
+    modest = world.offer(2, 11, 35, timeout=10.0, caller="modest")
+    world.run()
+    assert p95(modest) < 1.5
+
+
 def test_caller_within_its_share_loses_nothing_to_another_callers_overload():
     """Only the caller who asks for too much has calls time out."""
     world = Simulation(Model(0.1))

@@ -143,23 +143,26 @@ class JobChannel:
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiters: set[asyncio.Event] = set()
         self._watched = connection if isinstance(connection, WatchedConnection) else None
-        counts = (self._watched.unsent_bytes, self._watched.received_bytes) if self._watched else (int, int)
-        self._confirms = Confirms(*counts)
+        self._confirms = Confirms(self._watched.unsent_bytes if self._watched else int)
         self._asking: BareChannel | None = None
         self._questions: set[asyncio.Task[int | None]] = set()
         channel.close_callbacks.add(self._on_close)
 
-    async def publish(self, job: JobMessage, timeout: float, on_progress: OnProgress | None = None) -> None:
+    async def publish(
+        self, job: JobMessage, timeout: float, on_progress: OnProgress | None = None, *, allowance_s: float = 0.0
+    ) -> None:
         """Publish a job, and wait until the broker confirms it.
 
         Args:
             timeout: seconds without progress after which the link is given up. See `heimdall.amqp.confirms`.
             on_progress: called while a slow upload goes on.
+            allowance_s: up to how many seconds `timeout` is raised for a large job.
 
         Raises:
             PublishRefused: the broker rejected the job. If the error is retriable, the job may still have been queued.
             LinkLost: the connection broke or timed out. The job may have been queued.
         """
+        timeout = max(timeout, min(allowance_s, self._confirms.slowest_upload_s(len(job.body))))
         try:
             async with self._confirms.awaited(len(job.body), timeout, on_progress):
                 with keeping_cancellation():

@@ -1,7 +1,8 @@
 """Limit the wait for a publisher confirm by a lack of progress, and not by the time that has elapsed.
 
 On a thin link, a job waits behind the client's earlier jobs, and its own upload can take minutes. A job makes progress
-while the unsent data shrinks, and whenever the broker confirms an earlier job.
+while the unsent data shrinks, and whenever the broker confirms an earlier job. Heartbeats are no progress: a node
+also sends them while it is cut off from its cluster, or blocks its publishers.
 """
 
 import asyncio
@@ -16,11 +17,7 @@ _CHECK_S: Final = 1.0
 _CHECKS: Final = 4
 """A wait is checked every `_CHECK_S` seconds, and at least so many times before its limit."""
 _SLOWEST_BYTES_PER_S: Final = 50_000
-"""The oldest unconfirmed job gets at least the time that it needs at this rate, which is 0.4 Mbit/s.
-
-A proxy or a tunnel can buffer megabytes, so that a job seems to be sent although it is still on its way. The broker
-must be heard from meanwhile: it would stop sending heartbeats if nothing reached it.
-"""
+"""The rate of the thinnest link that is allowed for if an upload's progress is hidden. It is 0.4 Mbit/s."""
 _IDLE_BYTES: Final = 2048
 """Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""
 _MOVING_S: Final = 5.0
@@ -38,8 +35,6 @@ class _Wait:
 
     Attributes:
         unsent: the connection's unsent bytes at the last check. It is 0 once the job is known to be sent.
-        received: the connection's received bytes at the last check.
-        heard_at: the last check at which the broker had sent something new.
     """
 
     number: int
@@ -48,9 +43,7 @@ class _Wait:
     timeout: asyncio.Timeout
     on_progress: OnProgress | None
     began_at: float
-    received: int
     progress_at: float = -math.inf
-    heard_at: float = -math.inf
     unsent: int | None = None
     timer: asyncio.TimerHandle | None = None
 
@@ -60,11 +53,9 @@ class Confirms:
 
     Args:
         unsent_bytes: returns the number of bytes that were written to the connection, but have not reached its peer.
-        received_bytes: returns the number of bytes that have arrived on the connection.
     """
 
-    def __init__(self, unsent_bytes: Callable[[], int], received_bytes: Callable[[], int]) -> None:
-        self._received_bytes = received_bytes
+    def __init__(self, unsent_bytes: Callable[[], int]) -> None:
         self._unsent_bytes = unsent_bytes
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()
@@ -86,7 +77,7 @@ class Confirms:
         """
         async with asyncio.timeout(None) as timeout:
             number = next(self._numbers)
-            wait = _Wait(number, size, limit_s, timeout, on_progress, self._loop.time(), self._received_bytes())
+            wait = _Wait(number, size, limit_s, timeout, on_progress, self._loop.time())
             self._waits[number] = wait
             self._unconfirmed_bytes += size
             self._check_later(wait, limit_s)
@@ -100,6 +91,11 @@ class Confirms:
                     wait.timer = None  # It refers to the wait, and so to the task and its job.
         self._confirmed_bytes = self._recently_confirmed_bytes() + size
         self._last_confirm = wait.number, self._loop.time()
+
+    def slowest_upload_s(self, size: int) -> float:
+        """Return how long a job of `size` bytes, or the oldest job ahead of it, could need on the thinnest link."""
+        oldest = next(iter(self._waits.values()), None)
+        return max(size, oldest.size if oldest else 0) / _SLOWEST_BYTES_PER_S
 
     def give_up(self) -> None:
         """Let all waits time out now."""
@@ -143,14 +139,9 @@ class Confirms:
         if number < wait.number and confirmed_at > max(wait.began_at, wait.progress_at):
             wait.progress_at = confirmed_at
             self._moved_at = max(self._moved_at, confirmed_at)
-        if (received := self._received_bytes()) != wait.received:
-            wait.received, wait.heard_at = received, now
-        hidden_s = next(iter(self._waits.values())).size / _SLOWEST_BYTES_PER_S - wait.limit_s
-        progress_at = max(wait.began_at, wait.progress_at)
-        explained_at = max(progress_at, min(wait.heard_at, progress_at + hidden_s))
-        if wait.on_progress is not None and explained_at > wait.began_at:
-            wait.on_progress(explained_at)
-        left_s = explained_at + wait.limit_s - now
+        if wait.on_progress is not None and wait.progress_at > wait.began_at:
+            wait.on_progress(wait.progress_at)
+        left_s = max(wait.began_at, wait.progress_at) + wait.limit_s - now
         if left_s > 0:
             self._check_later(wait, left_s)
         else:

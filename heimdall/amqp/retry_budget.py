@@ -27,6 +27,7 @@ class RetryBudget:
     def __init__(self, now: float) -> None:
         self._tokens, self._at = _CAPACITY, now
         self._full_at = math.inf
+        """When the overload is over, or infinity if there is none."""
 
     def take(self, now: float) -> bool:
         """Return whether a job may be sent again. If so, that repeat is counted."""
@@ -35,6 +36,10 @@ class RetryBudget:
             return False
         self._tokens -= 1
         return True
+
+    def is_overloaded(self, now: float) -> bool:
+        """Return whether replies have lately come too late. Repeats alone, as without any worker, do not show that."""
+        return now < self._full_at < math.inf
 
     def note_reply(self, now: float, *, is_late: bool) -> None:
         """Count a reply. It is late if its call has timed out, or has been answered already."""
@@ -45,6 +50,6 @@ class RetryBudget:
     def _add(self, tokens: float, now: float) -> None:
         if now >= self._full_at:
             self._tokens, self._full_at = _CAPACITY, math.inf
-        # The debt bridges the time to the next late reply.
+        # The budget may fall a little below zero, so that it does not allow a repeat between two late replies.
         saved = min(_CAPACITY, self._tokens + _PER_SECOND * (now - self._at))
         self._tokens, self._at = max(-_LATE_REPLY, min(_CAPACITY, saved + tokens)), now

@@ -59,6 +59,7 @@ class _Call:
     """Factor by which `attempt_timeout` grows after each attempt without a reply."""
     is_budgeted: bool = True
     """Whether its repeats need the retry budget. Those that the caller has asked for with `attempt_timeout` do not."""
+    upload_allowance_s: float = 0.0
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     began_at: float = field(default_factory=time.monotonic)
     publishes: int = 0
@@ -112,6 +113,7 @@ class RpcClient:
             call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout, is_budgeted=not attempt_timeout)
         else:
             call = _Call(job, _UNLIMITED_ATTEMPT_S, backoff=2)
+        call.upload_allowance_s = connection.upload_allowance_s(attempt_timeout or timeout)
         self._waiting[job.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
@@ -159,12 +161,7 @@ class RpcClient:
         await _publish(link, call, is_failing_over=connection.is_failing_over)
         if is_unanswered:
             await connection.routing_check.after_confirm(link)
-        wait_s = call.attempt_timeout
-        while True:
-            await link.wait_for(call.reply, wait_s)
-            if call.reply.done() or link.lost.done() or not call.is_budgeted or self._budget.take(time.monotonic()):
-                break
-            call.trouble, wait_s = _OVERLOADED, _ASK_AGAIN * call.attempt_timeout
+        await self._until_reply_or_repeat(link, call)
         if call.reply.done():
             return call.reply.result()
         if link.lost.done():
@@ -172,6 +169,13 @@ class RpcClient:
             raise LinkLost(link.lost.result())
         call.attempt_timeout *= call.backoff
         raise _NoReplyYet
+
+    async def _until_reply_or_repeat(self, link: JobChannel, call: _Call) -> None:
+        await link.wait_for(call.reply, call.attempt_timeout)
+        while call.is_budgeted and not (call.reply.done() or link.lost.done() or self._budget.take(time.monotonic())):
+            if self._budget.is_overloaded(time.monotonic()):
+                call.trouble = _OVERLOADED
+            await link.wait_for(call.reply, _ASK_AGAIN * call.attempt_timeout)
 
 
 def _story(waited: str, call: _Call, connection: Connection) -> str:
@@ -194,7 +198,7 @@ async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> N
     call.publishes += 1
     call.unconfirmed_on = link
     try:
-        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
+        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S), allowance_s=call.upload_allowance_s)
         call.confirmed, call.unconfirmed_on = True, None
         call.trouble = (
             "the job is waiting in the queue, or no worker is running. Check with `heimdall top`, or allow more time"

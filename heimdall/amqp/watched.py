@@ -84,10 +84,6 @@ class WatchedConnection(aio_pika.Connection):
         """Return the number of bytes that were written, but have not reached the peer."""
         return self._stream.unsent_bytes()
 
-    def received_bytes(self) -> int:
-        """Return the number of bytes that the broker has sent, including its heartbeats."""
-        return self._stream.protocol.received_bytes
-
     @property
     def silent_s(self) -> int:
         """Whole seconds since the broker last sent anything."""
@@ -142,14 +138,12 @@ def _bytes_in_kernel(transport: asyncio.Transport) -> int:
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
-    """The protocol of a stream, which also counts the data that arrives, and the seconds since it last did."""
+    """The protocol of a stream, which also counts the seconds since data last arrived."""
 
     silent_s = 0
-    received_bytes = 0
 
     def data_received(self, data: bytes) -> None:
         self.silent_s = 0
-        self.received_bytes += len(data)
         super().data_received(data)
 
 

@@ -1,11 +1,11 @@
 """How long a job may wait for its confirm, and how many jobs are sent again."""
 
 import asyncio
-from itertools import count
 
 import pytest
 
 from heimdall.amqp.confirms import Confirms
+from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.retry_budget import RetryBudget
 
 LIMIT_S = 0.02
@@ -20,7 +20,7 @@ async def waiting(confirms, confirmed, size=0):
 async def test_wait_goes_on_while_the_unsent_data_shrinks_and_ends_when_it_stands_still():
     """Each reading is a check, and twenty of them take several times the limit."""
     readings = list(range(100_000, 120_000, 1000))
-    confirms = Confirms(lambda: readings.pop() if readings else 100_000, int)
+    confirms = Confirms(lambda: readings.pop() if readings else 100_000)
     with pytest.raises(TimeoutError):
         await waiting(confirms, asyncio.Event())
     assert not readings
@@ -30,23 +30,38 @@ async def test_later_jobs_do_not_keep_a_job_waiting_that_was_sent():
     """Otherwise, a busy client would never leave a node that takes data but confirms nothing."""
     readings = [*range(100_000, 200_000, 100), 0]
     with pytest.raises(TimeoutError):
-        await waiting(Confirms(readings.pop, int), asyncio.Event())
+        await waiting(Confirms(readings.pop), asyncio.Event())
     assert len(readings) == 1000
 
 
-async def test_large_job_gets_the_time_that_it_needs_behind_a_proxy():
-    """A small job behind it gets that time too."""
-    confirms, confirmed = Confirms(int, count().__next__), asyncio.Event()
-    waits = asyncio.gather(waiting(confirms, confirmed, size=16 << 20), waiting(confirms, confirmed))
-    await asyncio.sleep(5 * LIMIT_S)
-    confirmed.set()
-    assert await waits == [None, None]
+async def test_small_job_is_allowed_the_upload_of_a_large_one_ahead_of_it():
+    """Otherwise, it would end the link that carries both."""
+    confirms = Confirms(int)
+    assert confirms.slowest_upload_s(500) == 0.01
+    async with confirms.awaited(1_000_000, 3600):
+        assert confirms.slowest_upload_s(500) == 20
 
 
-async def test_large_job_gets_no_more_time_from_a_silent_broker():
-    """At the slowest rate, it would have a day."""
+async def test_size_does_not_extend_a_wait():
+    """At the slowest rate, this job would need a day."""
     with pytest.raises(TimeoutError):
-        await waiting(Confirms(int, int), asyncio.Event(), size=1 << 32)
+        await waiting(Confirms(int), asyncio.Event(), size=1 << 32)
+
+
+@pytest.mark.parametrize(("url", "allowance_s"), [("amqp://a", 9), ("amqp://a amqp://b", 0)])
+def test_hidden_upload_is_allowed_for_only_within_the_callers_limit_and_without_another_node(url, allowance_s):
+    """With another node, leaving one that confirms nothing matters more."""
+    assert Connection(url, 1, print).upload_allowance_s(10) == allowance_s
+
+
+def test_repeats_alone_are_not_taken_for_overload():
+    """Without any worker, they use up the budget too."""
+    budget = RetryBudget(0.0)
+    while budget.take(0.0):
+        pass
+    assert not budget.is_overloaded(0.0)
+    budget.note_reply(1.0, is_late=True)
+    assert [budget.is_overloaded(now) for now in (2.0, 60.0)] == [True, False]
 
 
 def test_all_jobs_of_a_frozen_worker_are_sent_again():

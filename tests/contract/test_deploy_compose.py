@@ -30,6 +30,7 @@ from tests.support.secured import settings_of
 from tests.support.services import NOBODY
 from worker.config import ENV_PREFIX, Settings, ignored_variables
 from worker.stack.broker import ALONE
+from worker.stack.rabbit_node import SOCKET_ARGUMENTS
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
@@ -258,6 +259,15 @@ def test_local_brokers_use_the_deployed_raft_log_settings() -> None:
     """Tests and benchmarks use the same quorum log settings as deployments."""
     deployed = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
     assert deployed.items() >= ALONE.items()
+
+
+def test_local_brokers_use_the_deployed_socket_options() -> None:
+    """Both allow a write more than RabbitMQ's 30 s, and keep the defaults that this option would remove."""
+    deployed = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
+    options = {key.partition(".")[2]: value for key, value in deployed.items() if key.startswith("tcp_listen_options.")}
+    options["linger"] = f"{{{options.pop('linger.on')},{options.pop('linger.timeout')}}}"
+    assert int(options["send_timeout"]) > 30_000
+    assert dict(re.findall(r"\{([a-z_]+),(\w+|\{.*?\})\}", SOCKET_ARGUMENTS)) == options
 
 
 def test_raft_log_size_setting_matches_the_rabbitmq_version() -> None:

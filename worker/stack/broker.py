@@ -161,6 +161,7 @@ def _container(config: Mapping[str, str], home: Home | None, password: str | Non
         raise NotControllable("RabbitMQ in a container keeps its own configuration; install rabbitmq-server instead")
     kept = (containers.volume_name(home.directory, password), "/var/lib/rabbitmq") if home else None
     env = {"RABBITMQ_DEFAULT_USER": "guest", "RABBITMQ_DEFAULT_PASS": password} if password else {}
+    env["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"] = rabbit_node.SOCKET_ARGUMENTS
     login = f"guest:{password or 'guest'}"
     with PortLease.take(home.port if home else None) as amqp, PortLease.take() as http:
         ready = partial(answers, "127.0.0.1", amqp.port)

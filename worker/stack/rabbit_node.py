@@ -32,6 +32,11 @@ The wrappers in /usr/sbin would switch to the user rabbitmq.
 """
 
 PACKAGE = "rabbitmq-server"
+SOCKET_ARGUMENTS = (
+    "-rabbit tcp_listen_options [{send_timeout,600000},{backlog,128},{nodelay,true},{linger,{true,0}},"
+    "{exit_on_close,false}]"
+)
+"""The socket options of deploy/rabbitmq/rabbitmq.conf, as arguments of Erlang, which a container takes too."""
 PLUGINS = "rabbitmq_management"
 
 
@@ -224,5 +229,5 @@ class RabbitNode(SignalledProcess):
             # reach the VM. The arguments are those that the script would add otherwise: no shell, no Ctrl-C handler.
             "RABBITMQ_ALLOW_INPUT": "1",
             "RABBITMQ_SERVER_START_ARGS": "-noinput +B i",
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1} " + SOCKET_ARGUMENTS,
         }

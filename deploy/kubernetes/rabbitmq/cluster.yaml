@@ -17,3 +17,9 @@ spec:
       disk_free_limit.absolute = 2GB
       heartbeat = 10
       max_message_size = 8388608
+      tcp_listen_options.send_timeout = 600000
+      tcp_listen_options.backlog = 128
+      tcp_listen_options.nodelay = true
+      tcp_listen_options.linger.on = true
+      tcp_listen_options.linger.timeout = 0
+      tcp_listen_options.exit_on_close = false

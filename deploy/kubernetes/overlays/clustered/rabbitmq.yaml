@@ -30,6 +30,12 @@ spec:
       net_ticktime = 10
       consumer_disconnected_timeout = 5000
       max_message_size = 8388608
+      tcp_listen_options.send_timeout = 600000
+      tcp_listen_options.backlog = 128
+      tcp_listen_options.nodelay = true
+      tcp_listen_options.linger.on = true
+      tcp_listen_options.linger.timeout = 0
+      tcp_listen_options.exit_on_close = false
       quorum_queue.continuous_membership_reconciliation.enabled = true
       quorum_queue.continuous_membership_reconciliation.target_group_size = 3
       quorum_queue.continuous_membership_reconciliation.interval = 60000

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Generic
 
 from heimdall.support.tasks import cancel_all
+from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Batch, Item, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduler import Scheduler
@@ -17,19 +18,25 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class BatchSlot:
-    """Callbacks that a running batch calls to let later batches start before it has finished.
+    """How a running batch reports its progress, so that later batches can start before it has finished.
 
-    Both callbacks may be called more than once.
+    All callbacks may be called more than once.
 
     Attributes:
         leave_features: the batch no longer occupies the features stage, so that the next one can be dispatched.
         leave_flight: the rest of the batch runs at low priority, and no longer counts towards `max_in_flight`.
         urgent: whether the batch is of the urgent lane, and must not queue behind the others' work.
+        set_work: takes the number of jobs that the batch has yet to compute.
+        record_run: takes the cost of jobs that were computed together.
+        in_flight_s: returns the time that the lane's running batches are expected to compute.
     """
 
     leave_features: Callable[[], None]
     leave_flight: Callable[[], None]
     urgent: bool = False
+    set_work: Callable[[int], None] = lambda _: None
+    record_run: Callable[[RunCost], None] = lambda _: None
+    in_flight_s: Callable[[], float] = float
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +58,7 @@ class MicroBatcher(Generic[Item]):
         run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
         on_given_up: called with the number of urgent items in a batch that expired while they waited here.
+        on_run: called with each run that a batch records while it is in flight.
     """
 
     def __init__(
@@ -60,11 +68,13 @@ class MicroBatcher(Generic[Item]):
         *,
         on_crash: Callable[[BaseException], None],
         on_given_up: Callable[[int], None] = lambda _: None,
+        on_run: Callable[[RunCost], None] = lambda _: None,
     ) -> None:
         self._scheduler: Scheduler[Item] = Scheduler(policy)
         self._run_batch = run_batch
         self._on_crash = on_crash
         self._on_given_up = on_given_up
+        self._on_run = on_run
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake = asyncio.Event()
         self._active_at = time.monotonic()
@@ -156,6 +166,16 @@ class MicroBatcher(Generic[Item]):
             lane.leave_flight(batch)
             self._wake.set()
 
+        def set_work(jobs: int) -> None:
+            batch.work = jobs
+            if is_urgent and self._scheduler.urgent.queues:
+                self._wake.set()
+
+        def record_run(run: RunCost) -> None:
+            if batch in lane.running:  # Large jobs and a slow canary say nothing about the speed of other jobs.
+                lane.record_run(batch, run, time.monotonic())
+                self._on_run(run)
+
         def on_done(ended: asyncio.Task[None]) -> None:
             self._active_at = time.monotonic()
             lane.end(batch, self._active_at)
@@ -165,7 +185,8 @@ class MicroBatcher(Generic[Item]):
         if is_urgent and batch.work < len(batch.tickets):
             self._on_given_up(sum(ticket.arrival <= ticket.deadline < batch.started for ticket in batch.tickets))
         items = [ticket.item for ticket in batch.tickets]
-        task = asyncio.create_task(self._run_guarded(items, BatchSlot(leave_features, leave_flight, is_urgent)))
+        slot = BatchSlot(leave_features, leave_flight, is_urgent, set_work, record_run, lambda: lane.in_flight_s)
+        task = asyncio.create_task(self._run_guarded(items, slot))
         self._tasks.add(task)
         task.add_done_callback(on_done)
 

@@ -4,6 +4,7 @@ A canary may reject a job, find no fix, raise, hang or crash the process. In eac
 the canary's attempt stays attached to it. Whether the canary's fixes are right is judged in `worker.feedback`.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -12,7 +13,7 @@ from heimdall.locating.fixes import LocatedSample
 from heimdall.support.job_errors import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, hand_over
 from worker.batch.answers import ComputedJob
-from worker.batch.threads import Lane, ResultT, TimeLimitedStage
+from worker.batch.threads import ResultT, Runner, TimeLimitedStage
 from worker.jobs.delivery import Delivery
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch
@@ -24,12 +25,9 @@ _PRODUCTION_BATCHES: Final = 16
 
 The prefetch holds four batches, which may all queue for the canary. It may be four times as slow, which gives 16.
 """
-_PATIENCE_S: Final = 0.05
-_PATIENCE_PER_JOB: Final = 2 / 32
-"""A batch waits for the canary this long, plus twice production's time for as many jobs of a batch of 32.
-
-After that, it makes room for further batches.
-"""
+_SLOW_FACTOR: Final = 2.0
+_SLOW_MARGIN_S: Final = 0.05
+"""The canary is slow while one of its runs has taken `_SLOW_FACTOR` times as long as expected, plus this."""
 _CLEARLY_FASTER: Final = 0.25
 """Fraction of the canary model's timeout within which the production model must finish a retried job.
 
@@ -42,7 +40,7 @@ Compute = Callable[[Sequence[AdmittedJob]], Awaitable[list[ComputedJob]]]
 """Computes jobs on the versions that admitted them, and returns them in the same order."""
 
 
-class CanaryLane(Lane):
+class CanaryRunner(Runner):
     """Runs the canary model for one micro-batch, in a separate thread so that it cannot block other inference.
 
     Attributes:
@@ -86,18 +84,18 @@ class Canary:
         self._fail = fail
         self._metrics = metrics
         self._timeout_s = timeout_s
-        self._stage = TimeLimitedStage("canary")
+        self.stage = TimeLimitedStage("canary")
         self._watches: WeakKeyDictionary[ModelVersion, CanaryWatch] = WeakKeyDictionary()
 
     def close(self) -> None:
         """Stop the thread."""
-        self._stage.close()
+        self.stage.close()
 
-    def lane(self, production: ModelVersion) -> CanaryLane:
-        """Return the lane on which one micro-batch runs the canary."""
-        return CanaryLane(self._stage, production, self._timeout_s)
+    def runner(self, production: ModelVersion) -> CanaryRunner:
+        """Return the runner on which one micro-batch runs the canary."""
+        return CanaryRunner(self.stage, production, self._timeout_s)
 
-    def judge(self, version: ModelVersion, jobs: Sequence[ComputedJob], lane: CanaryLane | None = None) -> None:
+    def judge(self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None) -> None:
         """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
 
         Samples that the production model cannot locate either are not counted.
@@ -110,7 +108,7 @@ class Canary:
             if not computed.absurd
             for error, fix in _rescued(computed)
             if counts_as_failure(error, computed.job.version, fix)
-            and not (lane and lane.excuses(error, computed.job.times.inference))
+            and not (runner and runner.excuses(error, computed.job.times.inference))
         ]
         self._metrics.reruns.inc(len(handed_over))
         self._metrics.failures.labels(version.label).inc(len(errors))
@@ -118,8 +116,8 @@ class Canary:
         reason = self._watches.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
         if any(isinstance(error, CrashesWorker) for error in errors):  # Counters reset on a crash, so act at once.
             self._fail(version, "the canary crashed the worker process on a job that production then located")
-        elif lane and lane.timeout and lane.timeout in errors:
-            self._fail(version, f"{lane.timeout.detail} for a job that production then located")
+        elif runner and runner.timeout and runner.timeout in errors:
+            self._fail(version, f"{runner.timeout.detail} for a job that production then located")
         elif reason is not None and errors:
             last = errors[-1]
             self._fail(version, f"{reason}; the last error was {last.reason or last.code}: {last.detail}")
@@ -131,7 +129,7 @@ class Fallback:
     Without a canary, every method passes its jobs through.
 
     Attributes:
-        lanes: the versions that run on a lane of their own.
+        runners: the versions that run on a thread of their own.
         earlier_error: the crash or exception that ended the last attempt at a lone job. The canary is then bypassed.
     """
 
@@ -142,8 +140,8 @@ class Fallback:
         self._rollout = rollout
         self._rules = rules
         self.earlier_error = earlier_error
-        self.lanes: Mapping[ModelVersion, CanaryLane] = (
-            {} if rollout.canary is None else {rollout.canary: canary.lane(rollout.primary)}
+        self.runners: Mapping[ModelVersion, CanaryRunner] = (
+            {} if rollout.canary is None else {rollout.canary: canary.runner(rollout.primary)}
         )
 
     def admit(self, delivery: Delivery) -> AdmittedJob | RefusedJob:
@@ -182,14 +180,18 @@ class Fallback:
             return jobs, ()
         return [job for job in jobs if job.version is not canary], [job for job in jobs if job.version is canary]
 
-    def usual_s(self, jobs: int) -> float:
-        """Return the time within which a canary that is not much slower than production computes so many jobs."""
-        return _PATIENCE_S + _PATIENCE_PER_JOB * jobs * self._rollout.primary.model.session.full_batch_s
+    async def until_slow(self, expected_s: Callable[[], float]) -> None:
+        """Wait until the canary's present ONNX run, of whichever batch, has taken far longer than expected.
+
+        Neither its features nor its wait behind other runs count, so a canary as fast as production is never slow.
+        """
+        while self._canary.stage.running_s <= _SLOW_FACTOR * expected_s() + _SLOW_MARGIN_S:  # noqa: ASYNC110
+            await asyncio.sleep(_SLOW_MARGIN_S / 2)
 
     def judge(self, jobs: Sequence[ComputedJob]) -> None:
         """Count the canary's failures among completed jobs, and roll it back if they are too many."""
-        for version, lane in self.lanes.items():
-            self._canary.judge(version, jobs, lane)
+        for version, runner in self.runners.items():
+            self._canary.judge(version, jobs, runner)
 
     def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedSample | JobError]) -> AdmittedJob | RefusedJob:
         return hand_over(job, results, self._rollout.primary, self._rules)

@@ -5,7 +5,7 @@ feature tensors skips only inference, which helps if the model is slower than th
 """
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -15,8 +15,9 @@ from heimdall.model.features import row_digest
 from heimdall.support.job_errors import InferenceFailed
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
+from worker.batch.cost_model import RunCost
 from worker.batch.plan import PlannedRun
-from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Lane, all_of
+from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Runner, all_of
 from worker.rollout.versions import ModelVersion
 from worker.store.cache import FrontEntry, OutputCache, row_key
 from worker.telemetry import tracing
@@ -30,19 +31,27 @@ class BatchOutputs:
     Attributes:
         samples: the raw output or the error of each sample.
         row_keys: the cache key of the output, for each sample that uses the cache.
+        on_run: called after each ONNX run. Of merged runs, only the first is reported, with the cost of all.
     """
 
     samples: dict[Sample, RawOutput | Exception] = field(default_factory=dict)
     row_keys: dict[Sample, bytes] = field(default_factory=dict)
+    on_run: Callable[[ModelVersion, RunCost], None] = lambda _version, _cost: None
 
 
 @dataclass(eq=False, slots=True)
 class FilledRun:
-    """An inference run whose input features have been computed. `outputs` is empty until the model has run."""
+    """An inference run whose input features have been computed.
+
+    Attributes:
+        outputs: empty until the model has run.
+        cost: None until the model has run, and if this run was merged into another.
+    """
 
     planned: PlannedRun
     run: Run
     outputs: Sequence[RawOutput] = ()
+    cost: RunCost | None = None
 
     @property
     def quick(self) -> bool:
@@ -58,8 +67,7 @@ class Executor:
     """Computes features and runs the model, each in its own thread, for several micro-batches concurrently.
 
     While a slow model runs, jobs that arrive one by one form several small micro-batches. Their runs are merged when
-    the ONNX session becomes free, so that they do not have to queue behind each other. A run that finds the executor
-    idle is never merged, because the scheduler takes its time for that of its own jobs.
+    the ONNX session becomes free, so that they do not have to queue behind each other.
 
     Args:
         cache: cache of raw outputs, or None.
@@ -68,7 +76,7 @@ class Executor:
         session: submits work to the inference thread.
     """
 
-    def __init__(self, cache: OutputCache | None, metrics: Metrics, features: Lane, session: Lane) -> None:
+    def __init__(self, cache: OutputCache | None, metrics: Metrics, features: Runner, session: Runner) -> None:
         self._cache = cache
         self._metrics = metrics
         self._features = features
@@ -78,8 +86,6 @@ class Executor:
 
         The event loop and the inference thread share this dict, so they must use only atomic operations on it.
         """
-        self._unfinished = 0
-        """Number of runs that are waiting for inference, or in it."""
         self.progress_at = time.monotonic()
         """Monotonic time at which feature computation or inference last finished."""
 
@@ -130,14 +136,14 @@ class Executor:
         return filled
 
     async def infer(
-        self, runs: Sequence[FilledRun], outputs: BatchOutputs, lanes: Mapping[ModelVersion, Lane] | None = None
+        self, runs: Sequence[FilledRun], outputs: BatchOutputs, runners: Mapping[ModelVersion, Runner] | None = None
     ) -> None:
         """Run inference, and record each batch item's raw model output or error in `outputs`.
 
         Args:
-            lanes: the versions that run on a lane of their own, instead of the inference thread.
+            runners: the versions that run on a thread of their own, instead of the inference thread.
         """
-        own = lanes or {}
+        own = runners or {}
         await all_of([self._infer(filled, outputs, own.get(filled.planned.version, self._session)) for filled in runs])
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
@@ -173,19 +179,16 @@ class Executor:
                 digest = row_digest(run.tensors, row, run.decoded[sample][0])
                 outputs.row_keys[sample] = row_key(planned.version.cache_scope, digest)
 
-    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, lane: Lane) -> None:
+    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
         if self._cache is not None and not filled.quick:  # A quick run takes less time than the lookup.
             filled = await self._recall_rows(self._cache, filled, outputs)
         if not filled.run.samples:
             return
         started = time.perf_counter()
-        if self._unfinished:
-            self._waiting[filled] = True
-        self._unfinished += 1
+        self._waiting[filled] = True
         try:
-            await self._infer_or_bisect(filled, outputs, lane)
+            await self._infer_or_bisect(filled, outputs, runner)
         finally:
-            self._unfinished -= 1
             self._waiting.pop(filled, None)
         elapsed_s = time.perf_counter() - started
         for times in {sample.times for sample in filled.run.samples}:
@@ -203,13 +206,13 @@ class Executor:
                 outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
-    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, lane: Lane) -> None:
+    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
         """Run the model on a batch. If it fails, retry each half recursively to isolate the faulty batch item."""
         samples = filled.run.samples
         try:
             with tracing.stage("inference"):
-                await lane.run(partial(self._compute_merged, filled), small=filled.quick)
-        except InferenceFailed as error:  # The lane has timed out, so halves would only wait again.
+                await runner.run(partial(self._compute_merged, filled), small=filled.quick)
+        except InferenceFailed as error:  # The runner has timed out, so halves would only wait again.
             outputs.samples.update(dict.fromkeys(samples, error))
         except RuntimeError as error:
             if len(samples) == 1:
@@ -217,10 +220,12 @@ class Executor:
                 return
             self._metrics.splits.inc()
             middle = len(samples) // 2
-            await self._infer_or_bisect(filled.part(range(middle)), outputs, lane)
-            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, lane)
+            await self._infer_or_bisect(filled.part(range(middle)), outputs, runner)
+            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, runner)
         else:
             outputs.samples.update(zip(samples, filled.outputs, strict=True))
+            if filled.cost is not None:
+                outputs.on_run(filled.planned.version, filled.cost)
 
     def _compute_merged(self, filled: FilledRun) -> None:
         """Execute an inference run, merging it with other waiting runs where possible.
@@ -260,7 +265,12 @@ class Executor:
         started = time.perf_counter()
         outputs = run.compute()
         self.progress_at = time.monotonic()
-        self._metrics.up_onnx.observe(1000 * (time.perf_counter() - started))
+        inference_s = time.perf_counter() - started
+        self._metrics.up_onnx.observe(1000 * inference_s)
+        jobs = {sample.times for sample in run.samples}
+        features_s = sum([times.decode + times.features for times in jobs])
+        least_each_s = features_s / len(jobs) + members[0].planned.warm_up_each_s
+        members[0].cost = RunCost(len(jobs), features_s + inference_s, least_each_s)
         for member in members:
             count = len(member.run.samples)
             member.outputs, outputs = outputs[:count], outputs[count:]

@@ -10,6 +10,7 @@ import structlog
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
 from worker.batch.batcher import BatchSlot, MicroBatcher, Steps
+from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
@@ -32,10 +33,18 @@ class Intake:
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch to completion.
         max_body_bytes: maximum size of a message body.
+        on_run: called with the cost of jobs that were computed together.
     """
 
-    def __init__(
-        self, claims: Claims, policy: BatchPolicy, run_batch: RunBatch, metrics: Metrics, max_body_bytes: int
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
+        self,
+        claims: Claims,
+        policy: BatchPolicy,
+        run_batch: RunBatch,
+        metrics: Metrics,
+        max_body_bytes: int,
+        *,
+        on_run: Callable[[RunCost], None] = lambda _: None,
     ) -> None:
         self._claims = claims
         self._run_batch = run_batch
@@ -44,6 +53,7 @@ class Intake:
             self._run,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
             on_given_up=metrics.shed.inc,
+            on_run=on_run,
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes

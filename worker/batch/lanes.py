@@ -18,9 +18,10 @@ from collections.abc import Callable, Container, Hashable, Iterable, Iterator, S
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from operator import attrgetter
+from statistics import median_low
 from typing import Final, Generic, TypeVar
 
-from worker.batch.pace import Pace
+from worker.batch.cost_model import TELLING_RATIO, CostModel, RunCost
 from worker.batch.plan import BatchPolicy
 
 Item = TypeVar("Item")
@@ -37,12 +38,12 @@ _SLICE_LONE_JOBS: Final = 3
 
 A model with a high fixed cost per run, as on a GPU, then keeps about four fifths of its throughput at worst.
 """
-_REMEASURE_S: Final = 10.0
-_REMEASURE_SLICES: Final = 10
-"""A lane that is never idle lets its batches end after both of these periods, to time a lone job again.
-
-Otherwise, it could not tell a higher fixed cost from a higher cost per job, and would keep its batches too small.
-"""
+_FIRST_SIZE: Final = 8
+"""Size of a slow model's first batch of several jobs. Its time shows whether larger ones are worth it."""
+_GROWING_S: Final = 0.1
+"""Two batches with so much work keep the threads busy, while the next one is looked up in Redis and parsed."""
+_REPLIES: Final = 5
+"""Batches whose median time for storing and replying is expected of the next one."""
 _REPLY_S: Final = 0.05
 """Time that is kept free for the reply to reach its caller."""
 _GRACE_S: Final = 0.05
@@ -86,15 +87,15 @@ class Batch(Generic[Item]):
     """Jobs that run together.
 
     Attributes:
-        work: the number of jobs that had not expired at the start.
-        is_alone: whether it has one such job, and started on an idle lane.
+        work: the number of jobs that it has yet to compute. At first, these are all that have not expired.
+        computed_at: when it last computed a job.
     """
 
     tickets: Sequence[Ticket[Item]]
     lane: "Lane[Item]"
     started: float
     work: int
-    is_alone: bool
+    computed_at: float | None = None
 
 
 @dataclass(eq=False)
@@ -106,14 +107,18 @@ class Lane(Generic[Item]):
         background: the batches of large jobs, which do not.
         in_features: the batch that occupies the features stage.
         progress_at: when the oldest batch last changed.
+        computed_at: when a batch last computed a job.
+        replies_s: how long the last batches went on after they had computed their jobs.
     """
 
     policy: BatchPolicy
-    pace: Pace = field(default_factory=Pace)
+    cost: CostModel = field(default_factory=CostModel)
     running: list[Batch[Item]] = field(default_factory=list)
     background: list[Batch[Item]] = field(default_factory=list)
     in_features: Batch[Item] | None = None
     progress_at: float = -math.inf
+    computed_at: float = -math.inf
+    replies_s: deque[float] = field(default_factory=lambda: deque([0.0], maxlen=_REPLIES))
 
     @property
     def is_free(self) -> bool:
@@ -121,14 +126,13 @@ class Lane(Generic[Item]):
         return self.in_features is None and len(self.running) < self.policy.max_in_flight
 
     @property
-    def work_in_flight(self) -> int:
-        """Number of jobs that the running batches compute."""
-        return sum(batch.work for batch in self.running)
+    def in_flight_s(self) -> float:
+        """The time that the running batches are expected to compute."""
+        return sum(self.cost.seconds(batch.work) for batch in self.running if batch.work)
 
     def start(self, tickets: Sequence[Ticket[Item]], now: float) -> Batch[Item]:
         """Record that these jobs start as a batch."""
-        work = sum(ticket.deadline >= now for ticket in tickets)
-        batch = Batch(tickets, self, now, work, is_alone=work == 1 and not self.work_in_flight)
+        batch = Batch(tickets, self, now, work=sum(ticket.deadline >= now for ticket in tickets))
         if not self.running and not self.background:
             self.progress_at = now
         self.running.append(batch)
@@ -139,6 +143,11 @@ class Lane(Generic[Item]):
         """Free the features stage, if this batch occupies it."""
         if self.in_features is batch:
             self.in_features = None
+
+    def record_run(self, batch: Batch[Item], run: RunCost, now: float) -> None:
+        """Record a run of a batch in flight."""
+        self.cost.observe(run)
+        self.computed_at = batch.computed_at = now
 
     def leave_flight(self, batch: Batch[Item]) -> None:
         """Let a batch go on in the background."""
@@ -156,8 +165,8 @@ class Lane(Generic[Item]):
             self.background.remove(batch)
             return
         self.running.remove(batch)
-        if batch.work:
-            self.pace.observe(batch.work, batch.started, now, was_alone=batch.is_alone)
+        if batch.computed_at is not None:
+            self.replies_s.append(now - batch.computed_at)
 
 
 @dataclass(eq=False)
@@ -199,7 +208,7 @@ class NormalLane(Lane[Item]):
         if self.due_in(now) != 0.0:
             return []
         are_callers_near = now < self.urgent_at + _CALLERS_NEAR_S
-        most = self.policy.short_size(self.pace.mean_job_s) if are_callers_near else None
+        most = self.policy.short_size(self.cost.mean_job_s) if are_callers_near else None
         return self.policy.cut(self.waiting, _SIZE, most)
 
 
@@ -209,11 +218,9 @@ class UrgentLane(Lane[Item]):
 
     Attributes:
         queues: each caller's jobs in order of arrival. The caller whose turn is next comes first.
-        timed_at: when a lone job last ended, or the lane last had nothing to do.
     """
 
     queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
-    timed_at: float = -math.inf
 
     def __iter__(self) -> Iterator[Ticket[Item]]:
         return (ticket for queue in self.queues.values() for ticket in queue)
@@ -225,8 +232,6 @@ class UrgentLane(Lane[Item]):
 
     def put(self, ticket: Ticket[Item]) -> None:
         """Add a waiting job."""
-        if not self.queues and not self.running:
-            self.timed_at = ticket.arrival
         self.queues.setdefault(_queue_of(ticket), []).append(ticket)
 
     def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
@@ -256,30 +261,27 @@ class UrgentLane(Lane[Item]):
         self.keep(lambda ticket: ticket not in taken)
         return tickets
 
-    def end(self, batch: Batch[Item], now: float) -> None:
-        """Record that a batch has ended."""
-        super().end(batch, now)
-        if batch.is_alone:
-            self.timed_at = now
+    def _next_size(self, computing: Sequence[int], in_flight_s: float) -> int:
+        """Return how many jobs the next batch may have, given the sizes of those that compute. 0 if it should wait."""
+        cost, size = self.cost, self.policy.max_batch_size
+        slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * cost.seconds(1))
+        # A batch that would only wait behind two others had better wait here, where it can grow.
+        if len(computing) > 1 and in_flight_s > (_GROWING_S if self.jobs_waiting < size else slice_s):
+            return 0
+        if cost.seconds(size) <= _SLICE_S:
+            return size
+        size = min(size, cost.jobs_within(slice_s))
+        if cost.is_guess and size > _FIRST_SIZE:
+            return 0 if max(computing, default=1) > 1 else _FIRST_SIZE
+        return max(1, size // TELLING_RATIO) if cost.is_monotonous([size, *computing]) else size
 
     def _choose(self, now: float) -> list[Ticket[Item]]:
         """Return the jobs that should be computed next, in the order of their turns."""
-        pace, computing = self.pace, [batch for batch in self.running if batch.work]
-        slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * pace.lone_s)
-        in_flight_s = sum(pace.fixed_s + batch.work * pace.each_s for batch in computing)
-        # A batch that would only wait behind two others had better wait here, where it can grow.
-        can_grow = self.jobs_waiting < self.policy.max_batch_size
-        if len(computing) > 1 and in_flight_s > (_SLICE_S if can_grow else slice_s):
+        cost, computing, in_flight_s = self.cost, [batch for batch in self.running if batch.work], self.in_flight_s
+        if not (size := self._next_size([batch.work for batch in computing], in_flight_s)):
             return []
-        size = self.policy.max_batch_size
-        if pace.fixed_s + size * pace.each_s > slice_s:
-            size = round((slice_s - pace.fixed_s) / pace.each_s)
-            if pace.is_in_doubt or now > self.timed_at + max(_REMEASURE_S, _REMEASURE_SLICES * slice_s):
-                if computing:
-                    return []
-                size = 1
-        busy_s = max(0.0, max(pace.ended_at, computing[0].started) + in_flight_s - now) if computing else 0.0
-        forecast = _Forecast(pace, now, busy_s, self.policy.max_batch_size)
+        busy_s = max(0.0, max(self.computed_at, computing[0].started) + in_flight_s - now) if computing else 0.0
+        forecast = _Forecast(cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
         queues = [[ticket for ticket in queue if ticket.deadline >= now] for queue in self.queues.values()]
         overloaded = {
             _queue_of(ticket)
@@ -292,7 +294,9 @@ class UrgentLane(Lane[Item]):
         turns = list(_in_turns(queues))
         chosen = forecast.in_time(turns, size, cautious_for=overloaded)
         # A batch that deadlines have cut short must still be worth its fixed cost. A lone job would not reveal that.
-        if len(chosen) == min(size, len(turns)) or (len(chosen) > 1 and len(chosen) * pace.each_s >= pace.fixed_s):
+        if len(chosen) == min(size, len(turns)) or (
+            len(chosen) > 1 and cost.seconds(len(chosen)) >= 2 * cost.seconds(0)
+        ):
             return chosen
         if computing:
             return []
@@ -305,22 +309,21 @@ class _Forecast:
     """Predicts when jobs would be answered.
 
     Attributes:
-        busy_s: the time until the running batches have ended.
+        waits_s: the time until the running batches are computed, plus that for storing and replying.
         batch_size: the size of a full batch.
     """
 
-    pace: Pace
+    cost: CostModel
     now: float
-    busy_s: float
+    waits_s: float
     batch_size: int
 
     def needed_s(self, jobs: int) -> float:
-        """Return the time until so many more jobs have been computed."""
-        batches = math.ceil(jobs / self.batch_size)
-        return max(self.pace.lone_s, self.busy_s + batches * self.pace.fixed_s + jobs * self.pace.each_s)
+        """Return the time until so many more jobs have been answered."""
+        return self.waits_s + self.cost.seconds(jobs, batches=math.ceil(jobs / self.batch_size))
 
     def left_s(self, ticket: Ticket[Item]) -> float:
-        """Return the time within which a job must be computed."""
+        """Return the time within which a job must be answered."""
         return ticket.deadline - self.now - _REPLY_S
 
     def in_time(

@@ -9,8 +9,7 @@ jobs, a faulty production version, and unexpected exceptions. All about the cana
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -32,10 +31,11 @@ from worker.batch.answers import (
 )
 from worker.batch.batcher import BatchSlot, Steps
 from worker.batch.canary import Canary, Fallback
+from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
 from worker.batch.settle import Settler
-from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, all_of
+from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, LowPriority, Runner, Stage, all_of
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.errors import Unavailable
 from worker.jobs.delivery import Delivery
@@ -58,6 +58,8 @@ _LARGE_AT_ONCE: Final = 2
 
 With two, one run can compute its features while the model processes the other.
 """
+
+_Step = Awaitable[None]
 
 
 class _Threads:
@@ -82,11 +84,13 @@ class _Attempt(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Batch:
+class _BatchContext:
     """A micro-batch in progress.
 
     Attributes:
         settled: collects the answers that were sent.
+        work: the number of small jobs that it has yet to compute.
+        parsing_s: the mean time that parsing a job took.
     """
 
     deliveries: Sequence[Delivery]
@@ -96,6 +100,12 @@ class _Batch:
     fallback: Fallback
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
+    work: int = 0
+    parsing_s: float = 0.0
+
+    def add_work(self, jobs: int) -> None:
+        self.work += jobs
+        self.slot.set_work(self.work)
 
 
 class Pipeline:
@@ -165,8 +175,8 @@ class Pipeline:
         try:
             with self._models.lease() as rollout:
                 fallback = Fallback(self._canary, rollout, self._rules, attempt.earlier_error)
-                may_fall_back = bool(fallback.lanes) and attempt.earlier_error is None
-                batch = _Batch(held, slot, self._urgent if slot.urgent else self._normal, rollout, fallback)
+                may_fall_back = bool(fallback.runners) and attempt.earlier_error is None
+                batch = _BatchContext(held, slot, self._urgent if slot.urgent else self._normal, rollout, fallback)
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
@@ -183,33 +193,40 @@ class Pipeline:
             return await self._isolate_bug(unsettled, error, may_fall_back=may_fall_back)
         return []
 
-    async def _run(self, batch: _Batch) -> None:
+    async def _run(self, batch: _BatchContext) -> None:
         jobs, answers = await self._admit(batch)
         of_production, of_canary = batch.fallback.divide(jobs)
-        groups = plan(of_production, batch.outputs.samples, self._limits)
-        groups += plan(of_canary, batch.outputs.samples, self._limits)
-        small = [group for group in groups if not group.large]
-        large = [group for group in groups if group.large]
-        if not any(group.runs for group in small):
+        production = plan(of_production, batch.outputs.samples, self._limits)
+        canary = plan(of_canary, batch.outputs.samples, self._limits)
+        batch.add_work(sum([len(group.jobs) for group in production + canary if _is_work(group)]))
+        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
+        timed = batch.rollout.primary if any(map(_is_work, production)) else batch.rollout.canary
+        batch.outputs.on_run = partial(_record_run, batch.slot, timed, batch.parsing_s)
+        if not batch.work:
             batch.slot.leave_features()
         steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
-        with _making_room(batch, len(jobs)) if of_canary else nullcontext():
-            await all_of(steps + [self._answer(batch, group) for group in small])
-        if large:
+        steps += [self._answer(batch, group) for group in production if not group.large]
+        canary_steps = [self._answer(batch, group) for group in canary if not group.large]
+        await (
+            _beside_canary(batch, steps, canary_steps, self._limits.max_batch_size) if canary_steps else all_of(steps)
+        )
+        if large := [group for group in production + canary if group.large]:
             batch.slot.leave_flight()
             await all_of([self._answer(batch, group) for group in large])
 
-    async def _answer(self, batch: _Batch, group: JobGroup) -> None:
+    async def _answer(self, batch: _BatchContext, group: JobGroup) -> None:
         jobs = await batch.fallback.complete(await self._compute(batch, group), partial(self._compute_anew, batch))
+        if _is_work(group):
+            batch.add_work(-len(group.jobs))
         with tracing.stage("geometry"):
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
-            answers = await self._geometry_lane(batch, group).run(encode, small=True)
+            answers = await self._geometry_runner(batch, group).run(encode, small=True)
         batch.fallback.judge(jobs)
         await self._monitor.judge_production(jobs, batch.rollout)
         caching = [batch.threads.executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
 
-    async def _admit(self, batch: _Batch) -> tuple[list[AdmittedJob], list[Answer]]:
+    async def _admit(self, batch: _BatchContext) -> tuple[list[AdmittedJob], list[Answer]]:
         """Parse and validate the batch's jobs.
 
         Returns:
@@ -220,9 +237,11 @@ class Pipeline:
         parsed: list[AdmittedJob | RefusedJob] = []
 
         def parse(part: range) -> None:
+            began = time.perf_counter()
             for index in part:
                 delivery, error = batch.deliveries[index], rejections[index]
                 parsed.append(batch.fallback.admit(delivery) if error is None else refuse(delivery, error))
+            batch.parsing_s += (time.perf_counter() - began) / len(batch.deliveries)
 
         lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
         try:
@@ -244,7 +263,7 @@ class Pipeline:
                 jobs.append(job)
         return jobs, answers
 
-    async def _early_rejections(self, batch: _Batch) -> list[JobError | None]:
+    async def _early_rejections(self, batch: _BatchContext) -> list[JobError | None]:
         """Check which jobs must be rejected before parsing. Return an error or None for each delivery.
 
         A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
@@ -263,7 +282,7 @@ class Pipeline:
             rejections.append(error)
         return rejections
 
-    async def _compute(self, batch: _Batch, group: JobGroup) -> list[ComputedJob]:
+    async def _compute(self, batch: _BatchContext, group: JobGroup) -> list[ComputedJob]:
         batch.outputs.samples.update(group.oversized)
         if group.large:
             await self._compute_large(batch, group)
@@ -271,28 +290,28 @@ class Pipeline:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
                 filled = await batch.threads.executor.fill(group.runs, batch.outputs)
                 batch.slot.leave_features()
-                await batch.threads.executor.infer(filled, batch.outputs, batch.fallback.lanes)
+                await batch.threads.executor.infer(filled, batch.outputs, batch.fallback.runners)
                 del filled  # Frees the tensors with their reservation.
         batch.threads.executor.count_hits(group.jobs, batch.outputs)
-        return await self._geometry_lane(batch, group).run(
+        return await self._geometry_runner(batch, group).run(
             partial(read_outputs, group.jobs, batch.outputs.samples), small=True
         )
 
-    async def _compute_anew(self, batch: _Batch, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
+    async def _compute_anew(self, batch: _BatchContext, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
         """Compute jobs that the batch's plan does not hold, because they have changed their version."""
         await batch.threads.executor.recall(jobs, batch.outputs)
         groups = plan(jobs, batch.outputs.samples, self._limits)
         computed = {id(done.job): done for group in groups for done in await self._compute(batch, group)}
         return [computed[id(job)] for job in jobs]
 
-    async def _settle(self, batch: _Batch, answers: Sequence[Answer]) -> None:
+    async def _settle(self, batch: _BatchContext, answers: Sequence[Answer]) -> None:
         settled = await self._settler.settle(answers, batch.deliveries)
         batch.settled += settled
         self._on_settled(settled)
 
     # Large jobs
 
-    async def _compute_large(self, batch: _Batch, group: JobGroup) -> None:
+    async def _compute_large(self, batch: _BatchContext, group: JobGroup) -> None:
         """Compute a large job at low priority, as a sequence of separate inference runs.
 
         Small jobs can be processed between these runs, and several large jobs take turns.
@@ -302,9 +321,9 @@ class Pipeline:
             async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the connection to the broker was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.fallback.lanes)
+                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.fallback.runners)
 
-    def _geometry_lane(self, batch: _Batch, group: JobGroup) -> Lane:
+    def _geometry_runner(self, batch: _BatchContext, group: JobGroup) -> Runner:
         is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
         return batch.threads.geometry if is_small else self._large_geometry
 
@@ -342,14 +361,35 @@ class Pipeline:
         return []
 
 
-@contextmanager
-def _making_room(batch: _Batch, jobs: int) -> Iterator[None]:
-    """Give up the batch's place in flight if its canary is slow, so that production's later jobs need not wait."""
-    timer = asyncio.get_running_loop().call_later(batch.fallback.usual_s(jobs), batch.slot.leave_flight)
+def _is_work(group: JobGroup) -> bool:
+    """Return whether the scheduler must allow time for a group. Cached jobs need none, and large ones give way."""
+    return bool(group.runs) and not group.large
+
+
+def _record_run(
+    slot: BatchSlot, timed: ModelVersion | None, parsing_s: float, version: ModelVersion, run: RunCost
+) -> None:
+    if version is timed:
+        slot.record_run(RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s))
+
+
+async def _beside_canary(
+    batch: _BatchContext, steps: Sequence[_Step], canary_steps: Sequence[_Step], max_batch_size: int
+) -> None:
+    """Run production's and the canary's steps. A batch that is left waiting for a slow canary makes room for others."""
+    production = asyncio.ensure_future(all_of(steps))
+    warm_up_s = batch.rollout.primary.model.session.full_batch_s * len(batch.deliveries) / max_batch_size
+
+    async def make_room() -> None:
+        await asyncio.wait([production])
+        await batch.fallback.until_slow(lambda: max(warm_up_s, batch.slot.in_flight_s()))
+        batch.slot.leave_flight()
+
+    making_room = asyncio.create_task(make_room())
     try:
-        yield
+        await all_of([production, *canary_steps])
     finally:
-        timer.cancel()
+        making_room.cancel()
 
 
 def _parsing_size(delivery: Delivery) -> int:

@@ -138,6 +138,11 @@ class PlannedRun:
     capacity: int
     memory_bytes: int
 
+    @property
+    def warm_up_each_s(self) -> float:
+        """Seconds of inference per item in a full batch, as measured when the version was loaded."""
+        return self.version.model.session.full_batch_s / self.capacity
+
 
 @record
 class JobGroup:

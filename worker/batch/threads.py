@@ -6,12 +6,14 @@ work itself. A small piece blocks the loop for a few milliseconds at most, and t
 """
 
 import asyncio
+import math
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import groupby
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from heimdall.locating.runs import split
 from heimdall.model.session import Interrupter
@@ -35,7 +37,7 @@ If the whole process freezes for a while, only one of these waits expires, so th
 ResultT = TypeVar("ResultT")
 
 
-class Lane(ABC):
+class Runner(ABC):
     """Interface for submitting work to a thread that runs one task at a time."""
 
     @abstractmethod
@@ -58,7 +60,7 @@ class Lane(ABC):
                 await self.run(partial(work, piece), small=small)
 
 
-class Stage(Lane):
+class Stage(Runner):
     """A pipeline thread with its own work queue, so that the next task starts even while the event loop is busy."""
 
     def __init__(self, name: str) -> None:
@@ -80,7 +82,7 @@ class Stage(Lane):
         self._executor.shutdown(wait=False, cancel_futures=True)
 
 
-class LowPriority(Lane):
+class LowPriority(Runner):
     """Submits low-priority tasks to a pipeline thread, one at a time.
 
     Normal work on that thread therefore never waits for more than one low-priority task.
@@ -105,6 +107,12 @@ class TimeLimitedStage:
     def __init__(self, name: str) -> None:
         self._name = name
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
+        self._began_at = math.inf
+
+    @property
+    def running_s(self) -> float:
+        """For how long the thread has been at its present work, or 0 if it is idle."""
+        return max(0.0, time.monotonic() - self._began_at)
 
     async def run(self, work: Callable[[], ResultT], limit_s: float = _BACKGROUND_LIMIT_S) -> ResultT:
         """Run `work` in the thread, and interrupt its ONNX inference on timeout or cancellation.
@@ -113,7 +121,7 @@ class TimeLimitedStage:
             TimeoutError: the work did not finish within `limit_s`, which includes the time spent queueing.
         """
         interrupter = Interrupter()
-        running = asyncio.get_running_loop().run_in_executor(self._executor, interrupter.call, work)
+        running = asyncio.get_running_loop().run_in_executor(self._executor, self._timed, interrupter, work)
         try:
             for _ in range(_WAITS):
                 await asyncio.wait([running], timeout=limit_s / _WAITS)
@@ -128,13 +136,20 @@ class TimeLimitedStage:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=self._name)
         raise TimeoutError(f"the model gave no answer within {limit_s:.3g} s")
 
+    def _timed(self, interrupter: Interrupter, work: Callable[[], ResultT]) -> ResultT:
+        self._began_at = time.monotonic()
+        try:
+            return interrupter.call(work)
+        finally:
+            self._began_at = math.inf
+
     def close(self) -> None:
         """Stop the thread."""
         self._executor.shutdown(wait=False, cancel_futures=True)
 
 
-async def all_of(steps: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """Run the coroutines concurrently until all have finished, then raise the first exception, if any."""
+async def all_of(steps: Sequence[Awaitable[None]]) -> None:
+    """Run the steps concurrently until all have finished, then raise the first exception, if any."""
     if len(steps) == 1:
         await steps[0]  # Saves a task and a future.
         return

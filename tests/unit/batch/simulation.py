@@ -7,6 +7,7 @@ import random
 from collections import deque
 from dataclasses import dataclass
 
+from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduler import Scheduler
@@ -108,12 +109,17 @@ class Simulation:
             self.batch_sizes.append(batch.work)
             seconds = (self.model.fixed_s + batch.work * self.model.job_s) * self.random.uniform(0.8, 1.2)
             done = self._model_free_at = max(self.now, self._model_free_at) + seconds
+            self.at(done, lambda: self._computed(batch, seconds))
         self.at(self.now + 0.001, lambda: batch.lane.leave_features(batch))
         for ticket in batch.tickets:
             is_computed = ticket.deadline >= self.now
             end = (done if is_computed else self.now) + ROUND_TRIPS_S
             self.at(end, lambda ticket=ticket, is_computed=is_computed: self._settle(*ticket.item, is_computed))
         self.at(done + ROUND_TRIPS_S, lambda: batch.lane.end(batch, self.now))
+
+    def _computed(self, batch, seconds):
+        batch.lane.record_run(batch, RunCost(batch.work, seconds), self.now)
+        batch.work = 0
 
     def _settle(self, call, then, is_computed):
         call.ended, call.computed = self.now, is_computed

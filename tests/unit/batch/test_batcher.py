@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from worker.batch.batcher import MicroBatcher, Steps
+from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 
@@ -41,6 +42,7 @@ class Stage:
     async def run_batch(self, batch, slot):
         """Record a batch, and hold it or raise an error if the test has asked for that."""
         self.batches.append(batch)
+        slot.record_run(RunCost(len(batch), 0.001))
         self.leaves.append(slot.leave_features)
         self.flight_exits.append(slot.leave_flight)
         self.beside.append(self.running)

@@ -13,7 +13,7 @@ from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.support.job_errors import InferenceFailed
 from tests.support.faulty_models import hanging
 from tests.support.waiting import until
-from worker.batch.canary import CanaryLane
+from worker.batch.canary import CanaryRunner
 from worker.batch.threads import TimeLimitedStage
 
 
@@ -63,7 +63,7 @@ async def test_process_stall_does_not_count_towards_the_timeout(stage):
 async def test_canary_timeout_scales_with_the_speed_of_the_production_model(stage):
     """A canary's timeout does not count as a failure if the production model is also slow on the same input."""
     production = SimpleNamespace(model=SimpleNamespace(session=SimpleNamespace(full_batch_s=0.01)))
-    runner, release = CanaryLane(stage, production, timeout_s=0.001), threading.Event()
+    runner, release = CanaryRunner(stage, production, timeout_s=0.001), threading.Event()
     try:
         with pytest.raises(InferenceFailed, match=r"within 0\.16 s") as timeout:
             await runner.run(release.wait)

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import threading
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -97,16 +98,22 @@ async def test_queued_inference_runs_are_merged_into_one_onnx_call(queue):
     np.testing.assert_array_equal(queue.positions(runs), expected)
 
 
-async def test_run_that_finds_the_executor_idle_is_not_merged_even_if_its_thread_starts_late(queue):
+async def test_merged_run_is_reported_once_with_all_its_jobs_and_without_their_wait(queue, monkeypatch):
     """Otherwise, the scheduler would take the time of a whole batch for that of a lone job."""
+    now, reported = [0.0], []
+    monkeypatch.setattr("worker.batch.executor.time", SimpleNamespace(perf_counter=lambda: now[0], monotonic=float))
+    queue.outputs.on_run = lambda _, cost: reported.append((cost.jobs, cost.seconds))
     version = queue.version()
     runs = [queue.run(version, QUIET) for _ in range(3)]
+    for run in runs:
+        run.run.samples[0].times.decode, run.run.samples[0].times.features = 1.0, 2.0
     tasks = [asyncio.create_task(queue.stage.run(queue.release.wait))]
     tasks += [asyncio.create_task(queue.executor.infer([run], queue.outputs)) for run in runs]
     await asyncio.sleep(0)
+    now[0] += 3600
     queue.release.set()
     await asyncio.gather(*tasks)
-    assert queue.sizes == [1, 2]
+    assert reported == [(3, 9.0)]
 
 
 async def test_merging_inference_runs_keeps_no_second_copy_of_their_tensors(queue):

@@ -1,4 +1,5 @@
 import asyncio
+import math
 import re
 import threading
 import time
@@ -678,6 +679,35 @@ async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monke
         await asyncio.sleep(0)  # The loop lets go of the future that woke this task.
     assert len(line.settler.answered) + len(line.settler.released) == (1 if large else 3)
     assert not garbage
+
+
+async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_run_is_slow(line, good, folder):
+    """Here, sending the replies takes several times as long as the canary's run may."""
+    settle, left = line.settler.settle, []
+
+    async def settle_slowly(*arguments):
+        await asyncio.sleep(0.2 if arguments[0][0].version is not good else 0)
+        return await settle(*arguments)
+
+    line.settler.settle = settle_slowly
+    line.models.replace(Rollout(good, load(folder(), version="9"), 50.0))
+    line.pipeline._canary.stage._timed = lambda _, work: work()  # On a busy machine, the run itself could be slow.
+    jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
+    await line.pipeline.run(jobs, BatchSlot(lambda: None, lambda: left.append(True)))
+    assert (len(line.settler.answered), left) == (8, [])
+
+
+async def test_only_computed_jobs_are_timed_and_count_as_work(line, good):
+    """A rejected job takes no time of the model, and no job does while its reply is sent."""
+    runs, work = [], []
+    line.models.replace(Rollout(good))
+    messages = [sigmf_message(1, message_id=name) for name in names(2)] + [
+        sigmf_message(1, message_id="bad", body=b"x")
+    ]
+    slot = BatchSlot(lambda: None, lambda: None, set_work=work.append, record_run=runs.append)
+    await line.pipeline.run([delivered(message, line.session) for message in messages], slot)
+    assert ([run.jobs for run in runs], work) == ([2], [2, 0])
+    assert 0 < 2 * runs[0].least_each_s < math.inf
 
 
 async def test_production_is_answered_while_the_canary_still_computes_jobs_of_the_same_batch(line, good, folder):

@@ -23,6 +23,7 @@ from bench.report import COMMIT_PREFIX, WORKER, WORKER_UNQUANTISED
 from bench.traffic.requests import Address
 from bench.workloads import Workload
 from heimdall.wire.events import EXCHANGE as EVENTS
+from worker.amqp.prefetch import MOST_CONSUMERS
 from worker.config import Settings
 from worker.stack import StartFailed
 from worker.stack.process import OwnedProcess
@@ -92,12 +93,14 @@ class Subject:
         kind: worker, worker of another commit, script, or kind of peer.
         settings: its settings and why they are fair, for the report.
         programs: its processes under given conditions.
+        consumers: number of consumers that each of its processes has on the job queue.
     """
 
     name: str
     kind: Kind
     settings: Mapping[str, str]
     programs: Callable[[RunConditions], Sequence[Program]]
+    consumers: int = 1
 
 
 class Running:
@@ -170,7 +173,7 @@ def _logged(log: Path, line: str) -> bool:
 
 def _await_consumers(it: Running) -> None:
     deadline = time.monotonic() + READY_TIMEOUT_S
-    wanted = 1 if it.subject.kind == "serving" else it.conditions.processes
+    wanted = 1 if it.subject.kind == "serving" else it.conditions.processes * it.subject.consumers
     while it.conditions.place.consumers(it.address.queue) < wanted:
         it.check()
         if time.monotonic() > deadline:
@@ -214,9 +217,14 @@ HEIMDALL: Final = Subject(
         **{name: str(Settings.model_fields[name].default) for name in ("max_batch_size", "prefetch_count", "eager")},
     },
     _worker,
+    MOST_CONSUMERS,
 )
 UNQUANTISED: Final = Subject(
-    WORKER_UNQUANTISED, "worker", {**HEIMDALL.settings, "model": "the original, in float32"}, _worker_with_original
+    WORKER_UNQUANTISED,
+    "worker",
+    {**HEIMDALL.settings, "model": "the original, in float32"},
+    _worker_with_original,
+    MOST_CONSUMERS,
 )
 """The worker with the original of a quantised workload's model. It shows what quantising gains."""
 PLAIN_SCRIPT: Final = Subject(
@@ -250,7 +258,8 @@ def commit_subject(commit: str) -> Subject:
         (own,) = _worker(conditions)
         return [Program(["env", "-C", str(folder), *own.argv], {**own.env, "PYTHONPATH": str(folder)})]
 
-    return Subject(COMMIT_PREFIX + folder.name, "commit", HEIMDALL.settings, programs)
+    consumers = MOST_CONSUMERS if (folder / "worker/amqp/prefetch.py").exists() else 1
+    return Subject(COMMIT_PREFIX + folder.name, "commit", HEIMDALL.settings, programs, consumers)
 
 
 def peer_subject(peer: Peer) -> Subject:

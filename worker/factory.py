@@ -12,6 +12,7 @@ from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
 from worker.batch.answers import Answer
+from worker.batch.cost_model import RunCost
 from worker.batch.intake import Intake
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
@@ -42,7 +43,7 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 BATCHES_IN_FLIGHT: Final = 4
-"""Maximum number of micro-batches in progress at once.
+"""Maximum number of micro-batches in progress at once in each of the scheduler's two lanes.
 
 One batch can compute features while one runs inference and two are being stored and acknowledged. The prefetch count
 must cover all four.
@@ -147,7 +148,7 @@ def build_settler(
     return Settler(OutcomeStore(store, settings.result_ttl_s), metrics, performance, policy, shares)
 
 
-def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
+def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics, on_run: Callable[[RunCost], None]) -> Intake:
     """Build the component that receives messages, fetches external datasets and forms micro-batches."""
     policy = BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT)
     claims = Claims(
@@ -156,7 +157,7 @@ def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> In
         memory_bytes=settings.claim_memory_bytes,
         timeout_s=settings.claim_timeout_s,
     )
-    return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes)
+    return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes, on_run=on_run)
 
 
 def topology_of(settings: Settings) -> Topology:

@@ -36,8 +36,8 @@ from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Rea
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
 from worker.operate.pages import FIGURES, SNAPSHOT, ServedModelPages, SharedPages
-from worker.operate.peers import REPORT_TTL_S, Peers
 from worker.operate.relay import RollbackRelay
+from worker.operate.stragglers import StragglerWatch
 from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.fleet import FleetBoard
@@ -103,7 +103,7 @@ class Service:
         self._pipeline = build_pipeline(
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
         )
-        self._intake = build_intake(settings, self._pipeline, metrics)
+        self._intake = build_intake(settings, self._pipeline, metrics, lambda run: self._stragglers.record(run))  # noqa: PLW0108 - created below
         self._outbox = settler.outbox
         self._broker = Broker(
             session_opener(settings),
@@ -113,7 +113,7 @@ class Service:
             listen=lambda session, channel: self._control.listen(session, channel),  # noqa: PLW0108 - created below
             prefetch_count=settings.prefetch_count,
         )
-        self._peers = Peers(FleetBoard(self._store.commands, f"queue:{settings.queue}", REPORT_TTL_S), self._broker)
+        self._stragglers = StragglerWatch(self._store.commands, settings, self._broker, settler)
         self._operations = Operations(
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )
@@ -124,7 +124,7 @@ class Service:
             self._models,
             metrics,
             self._figures,
-            self._peers.slowness,
+            lambda: self._stragglers.slowness,
         )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
@@ -199,7 +199,7 @@ class Service:
             self._feedback.examiner.trials.run(),
             self._feedback.receivers.sampler.run(),
             self._broker.run(),
-            self._peers.run(),
+            self._stragglers.run(),
         ]
 
     @staticmethod
@@ -312,7 +312,7 @@ class Service:
         metrics.up_active.set_function(lambda: self._broker.held)
         metrics.up_loaded.set_function(lambda: float("model" not in self._readiness.flow.reasons))
         metrics.stalled.set_function(lambda: float(self._stalled_s() > 0))
-        metrics.aside.set_function(lambda: float(self._peers.slowness() is not None))
+        metrics.slow.set_function(lambda: float(self._stragglers.slowness is not None))
         metrics.unconfirmed.set_function(lambda: self._outbox.unconfirmed)
         metrics.consuming.set_function(lambda: float(self._operations.consuming))
 

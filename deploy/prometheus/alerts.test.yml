@@ -291,7 +291,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "slow:8080" }
             exp_annotations:
-              summary: slow:8080 is much slower than the other workers of its queue, and leaves its share to them.
+              summary: slow:8080 is much slower than the other workers of its queue.
               runbook: docs/runbook.md#heimdallworkerslow
   - name: HeimdallOverloaded
     interval: 15s

@@ -103,12 +103,11 @@ groups:
           summary: "Jobs with the priority {{ $labels.priority }} take more than 0.5 s (95th percentile) on {{ $labels.instance }}{{ with $labels.name }} (model {{ . }}){{ end }}."
           runbook: docs/runbook.md#heimdallslow
       - alert: HeimdallWorkerSlow
-        # The worker tries its full share again about once a minute, which can interrupt the gauge.
         expr: max by (instance) (avg_over_time(heimdall_standing_aside[2m])) > 0.5
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is much slower than the other workers of its queue, and leaves its share to them."
+          summary: "{{ $labels.instance }} is much slower than the other workers of its queue."
           runbook: docs/runbook.md#heimdallworkerslow
       - alert: HeimdallOverloaded
         # Jobs expire in a worker, or already in the queue. Without a backlog, the latter only shows a wrong clock.

@@ -239,21 +239,19 @@ class ReceiverFigures(BaseModel):
 
 
 class Slowness(BaseModel):
-    """Why a worker stands aside, so that it gets only the jobs that the others have no room for."""
+    """By how much a worker is slower than the others of its queue."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    delay_s: float = Field(description="Median time that its recent jobs took from RabbitMQ to their reply, seconds.")
+    delay_s: float = Field(
+        description="Median service time of its recent jobs, seconds. It leaves out their wait behind other jobs."
+    )
     link_s: float = Field(description="The part of `delay_s` that the jobs spent on the link from RabbitMQ.")
-    others_s: float = Field(description="The median of `delay_s` over the other workers of its queue.")
+    others_s: float = Field(description="The service time that the other workers of its queue usually stay below.")
 
     def __str__(self) -> str:
-        # A long round trip also delays the reply's confirm, so `link_s` is then a little under half of the delay.
-        link = f" ({self.link_s:.2f} s of that on the link from RabbitMQ)" if 3 * self.link_s > self.delay_s else ""
-        return (
-            f"it is slow, and gets only the jobs that the other workers have no room for. Its jobs take "
-            f"{self.delay_s:.2f} s{link}, and theirs {self.others_s:.2f} s"
-        )
+        link = f" ({self.link_s:.2f} s of that on the link from RabbitMQ)" if 2 * self.link_s > self.delay_s else ""
+        return f"it is slow. Its jobs take {self.delay_s:.2f} s{link}, and those of the others {self.others_s:.2f} s"
 
 
 class CommandReply(BaseModel):
@@ -272,6 +270,9 @@ class CommandReply(BaseModel):
     )
     queue: str | None = Field(None, description="The worker's job queue. Null up to release 0.7.0.")
     routing_key: str | None = Field(None, description="The routing key of the worker's jobs. Null up to release 0.7.0.")
+    consumers: int | None = Field(
+        None, description="Number of this process's consumers on its job queue. Null up to release 0.8.0."
+    )
     ok: bool
     detail: str = Field(description="What the worker did, or why it did not execute the command.")
     state: str = Field(description="`serving`, or why the worker takes no jobs.")

@@ -60,7 +60,7 @@ class MemorySession:
     async def flush(self):
         """Return at once: whatever was published has been routed."""
 
-    def ack(self, messages):
+    def ack(self, messages, _failed=()):
         """Acknowledge messages, sending the broker the acks that `AckLedger` computes."""
         for tag, multiple in self.ledger.finish({message.delivery_tag for message in messages}):
             if not self.lost.is_set():

@@ -100,7 +100,7 @@ class CarelessSession(MemorySession):
     It acknowledges every delivery tag up to the highest tag of any finished message.
     """
 
-    def ack(self, messages):
+    def ack(self, messages, _failed=()):
         """Send one cumulative ack, which wrongly covers unfinished messages too."""
         tags = {message.delivery_tag for message in messages}
         if self.ledger.finish(tags) and not self.lost.is_set():

@@ -25,7 +25,7 @@ from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker, result
 from worker.batch.executor import Executor
 from worker.commands.top.cli import app as top
-from worker.operate import peers, standing
+from worker.operate import stragglers
 from worker.store.fleet import FleetBoard
 
 QUEUE = "heimdall.inference"
@@ -74,55 +74,49 @@ async def _is(measuring, value):
     return await measuring == value
 
 
-async def test_slow_worker_leaves_the_jobs_to_another_and_returns(own_station, model_gate, monkeypatch):
-    """It stays ready meanwhile, and says why it stands aside. The other worker is a report and a plain consumer."""
-    monkeypatch.setattr(peers, "_INTERVAL_S", 0.05)
-    monkeypatch.setattr(standing, "_FIRST_PAUSE_S", 3600)
-    monkeypatch.setattr(standing, "_MARGIN_S", 0.01)
-    store, report, taken = connect(own_station.redis_url, PATIENCE_S), [b"0.0"], asyncio.Queue()
-    board = FleetBoard(store, f"queue:{QUEUE}")
-    observe = standing.Standing.observe
-    # Two processes that join at once may miss each other in one round, after which the worker would rightly return.
-    monkeypatch.setattr(standing.Standing, "observe", lambda *known: known[-1] and observe(*known))
+@pytest.mark.parametrize("group", [f"service:heimdall:{QUEUE}", f"queue:{QUEUE}"], ids=["now", "0.8.0"])
+async def test_slow_worker_is_named_and_keeps_its_consumers(own_station, monkeypatch, group):
+    """The other worker is only a report, of this release or of 0.8.0. Rejected jobs do not count."""
+    monkeypatch.setattr(stragglers, "_INTERVAL_S", 0.05)
+    monkeypatch.setattr(stragglers, "_MARGIN_S", 0.0)
+    monkeypatch.setattr(stragglers, "_RUNS", 5)
+    store, report = connect(own_station.redis_url, PATIENCE_S), [b"0.0"]
+    board = FleetBoard(store, group)
 
     async def keep_reporting():
         while await board.exchange_reports(report[0]):
             await asyncio.sleep(0.1)
 
-    async def stands_aside():
-        await jobs.publish(tone())
-        await asyncio.sleep(0.05)
-        return worker.logged("consumer.stands_aside")
+    async def answered(body):
+        job = await jobs.publish(body)
+        await jobs.until(lambda: jobs.replies.get(job))
 
     reporting = asyncio.create_task(keep_reporting())
-    async with (
-        running_service(own_station, cache_enabled=False) as worker,
-        publisher(own_station.amqp_url) as jobs,
-        await aio_pika.connect(own_station.amqp_url) as other,
-    ):
-        await until(stands_aside)
-        await until(lambda: worker.logged("consumer.stopped"))
+    async with running_service(own_station, cache_enabled=False) as worker, publisher(own_station.amqp_url) as jobs:
+        for _ in range(5):
+            await answered(b"odd")
+        assert worker.service._stragglers._times.upper_s is None
+        for number in range(5):
+            await answered(tone(number))
+        await until(lambda: worker.logged("consumer.stands_aside"))
+        await until(lambda: _is(worker.metric("heimdall_standing_aside"), 1))
         assert not await worker.problems()
         once = ["--once", "--interval", "0.2", "--url", own_station.amqp_url]
-        shown = await asyncio.to_thread(CliRunner().invoke, top, once)
-        assert (shown.exit_code, "it is slow" in shown.stdout) == (0, True)  # Health checks rely on the exit code.
-        view = json.loads((await asyncio.to_thread(CliRunner().invoke, top, [*once, "--json"])).stdout)
-        assert [slow["worker"] for slow in view["slow"]] == [view["workers"][0]["worker"]]
-        model_gate.set()
-        await until(lambda: len(worker.logged("consumer.started")) == 2)
-        alone = await jobs.publish(tone())
-        await jobs.until(lambda: jobs.replies.get(alone))
 
-        await (await (await other.channel()).get_queue(QUEUE)).consume(taken.put, no_ack=True)
-        for number in range(6):
-            await jobs.publish(tone(number))
-        await until(lambda: taken.qsize() == 6)
-        assert await worker.metric("heimdall_standing_aside") == 1
+        async def shown_as_slow():  # Two processes that join at once may miss each other in one round.
+            shown = await asyncio.to_thread(CliRunner().invoke, top, [*once, "--json"])
+            assert shown.exit_code == 0  # Health checks rely on the exit code.
+            view = json.loads(shown.stdout)
+            return [slow["worker"] for slow in view["slow"]] == [view["workers"][0]["worker"]]
 
+        await until(shown_as_slow)
+        assert "it is slow" in (await asyncio.to_thread(CliRunner().invoke, top, once)).stdout
         report[0] = b"3600"
-        await until(lambda: len(worker.logged("consumer.started")) == 3)
-        shared = [await jobs.publish(tone(number)) for number in range(6)]
-        await jobs.until(lambda: any(map(jobs.replies.get, shared)))
+        await until(lambda: _is(worker.metric("heimdall_standing_aside"), 0))
+        assert worker.logged("consumer.returns")
+        assert not worker.logged("consumer.stopped")
+        released = await FleetBoard(store, f"queue:{QUEUE}").reports()
+        assert len(released) == group.startswith("queue")  # Workers of 0.8.0 would stand aside for this one.
     reporting.cancel()
     await store.close()
 
@@ -170,18 +164,29 @@ async def test_timeout_says_that_the_link_is_slow_and_ends_the_upload(amqp_url, 
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
-async def test_frozen_worker_is_soon_no_reason_to_stand_aside(own_station):
-    """Its last report ends long before those that are only added up."""
-    store = connect(own_station.redis_url, PATIENCE_S)
-    frozen, other = (FleetBoard(store, "queue:frozen", peers.REPORT_TTL_S) for _ in range(2))
-    await frozen.exchange_reports(b"0.01")
-    assert await store.execute("TTL", f"{frozen._prefix}report:{frozen._process}") <= 2
+@pytest.mark.slow
+async def test_patience_holds_for_a_large_job_while_the_broker_sends_only_heartbeats(amqp_url, monkeypatch):
+    """That is all that a client sees of a node that is cut off. At the slowest rate, the job would get a day."""
+    monkeypatch.setattr("heimdall.amqp.confirms._SLOWEST_BYTES_PER_S", 1)
 
-    async def is_alone():
-        return await other.exchange_reports(b"0.5") == [b"0.5"]
+    async def never_confirmed(*_, **__):
+        await asyncio.Event().wait()
 
-    await until(is_alone)
-    await store.close()
+    async with fake_worker(amqp_url), heimdall.HeimdallClient(f"{amqp_url}?heartbeat=1") as client:
+        monkeypatch.setattr("aiormq.Channel.basic_publish", never_confirmed)
+        async with asyncio.timeout(PATIENCE_S):
+            with pytest.raises(heimdall.BrokerUnreachable, match="gave up after 3 s"):
+                await client.publish(of_size(100_000), patience_s=3)
+
+
+async def test_timeouts_without_any_worker_do_not_speak_of_overload(amqp_url, monkeypatch):
+    """The repeats use up the retry budget, although no reply is late."""
+    monkeypatch.setattr("heimdall.amqp.retry_budget._CAPACITY", 0.0)
+    async with fake_worker(amqp_url) as worker, heimdall.HeimdallClient(amqp_url) as client:
+        worker.answer = lambda _: None
+        with pytest.raises(heimdall.LocalizationTimeout, match="published once") as timeout:
+            await client.locate(capture(), timeout=1)
+    assert "answered late" not in str(timeout.value)
 
 
 async def test_library_has_the_watchdog_that_the_client_turns_off(amqp_url):

@@ -10,24 +10,23 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import aiormq.abc
 import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
-from pamqp.common import FieldTable
 
 from heimdall.amqp.connect import is_interruption, is_lost
 from heimdall.support.tasks import first_of
 from worker.amqp.connect import STEP_TIMEOUT_S, connect, unavailable
-from worker.amqp.delays import DelayMeter, LinkProbe
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.housekeeping import Housekeeper
 from worker.amqp.ledger import AckLedger
 from worker.amqp.message import Message, read_delivery_frames
+from worker.amqp.prefetch import ERROR_PENALTY_S, Tier, penalised_slots, tiers
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.spare_channels import NackRetry, Overflow
 from worker.amqp.stream import StreamConnection
@@ -36,8 +35,8 @@ from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 
-_ASIDE: Final[FieldTable] = {"x-priority": -1}
-"""The arguments of a consumer that gets a job only when all consumers of the default priority are full."""
+Response = TypeVar("Response")
+
 _NO_REASON: Final = "INTERNAL_ERROR"
 """The whole text with which the broker closes a connection if a channel crashes, as it does on a message that it cannot
 convert. Other errors of the code 541, such as a timeout within the cluster, come with an explanation."""
@@ -75,15 +74,16 @@ class AmqpSession:
         self.idle = asyncio.Event()
         """Event that is set while the session neither has a consumer nor is asking for one."""
         self.idle.set()
-        self._is_consumer_confirmed = False
+        self.consumer_tags: list[str] = []
+        """The consumers that the broker has confirmed, and that have not been cancelled since."""
+        self.transfer_s = 0.0
+        """Seconds from the first to the last byte of the latest delivery."""
         self._reply_nodes = reply_nodes
         self._confirm_timeout = confirm_timeout
         self._ledger = AckLedger()
-        self.delays = DelayMeter()
-        self.link_probe: LinkProbe
-        self._stands_aside = False
-        self._priority_changed = asyncio.Event()
-        self._is_changing_priority = False
+        self._penalised: set[int] = set()
+        """Tags of the failed jobs that are answered, and wait only for their acknowledgement."""
+        self._penalised_slots = 0
         self._nothing_held = asyncio.Event()
         self._nothing_held.set()
         # The connection only holds weak references to its channels.
@@ -108,7 +108,6 @@ class AmqpSession:
             await prove_may_publish(self.publisher, route, STEP_TIMEOUT_S)
         self._out = await self._channel(self.publisher)
         self._jobs = await self._channel(self.consumer, publisher_confirms=False)
-        self.link_probe = LinkProbe(await self._channel(self.consumer, publisher_confirms=False))
         self._topology = topology
         self._prefetch_count = prefetch_count
         self._inbox = await self._jobs.get_underlay_channel()
@@ -130,7 +129,7 @@ class AmqpSession:
             message = read_delivery_frames(method, header, body)
             self.delivered += 1
             self._ledger.deliver(message.delivery_tag)
-            self.delays.arrived(message.delivery_tag, self.consumer.reader.began_at, time.monotonic())
+            self.transfer_s = time.monotonic() - self.consumer.reader.began_at
             self._nothing_held.clear()
             take(message)
 
@@ -138,51 +137,39 @@ class AmqpSession:
         self._one_by_one = one_by_one
         self._note_settled(0)
         while True:
-            if self._is_changing_priority:
-                await first_of(self._nothing_held.wait(), flow.wait(open_=False))
-                self._is_changing_priority = flow.open
             await self._nothing_held.wait()
             await flow.wait(open_=True)
             self.idle.clear()  # Before any request: a drain that begins now must wait for what will be delivered.
             full = self._full_prefetch.is_set()
-            await self._jobs.set_qos(prefetch_count=self._prefetch_count if full else 1, timeout=STEP_TIMEOUT_S)
-            self._priority_changed.clear()
-            consumer = await self._inbox.basic_consume(
-                self._topology.queue,
-                _intercepted,
-                arguments=_ASIDE if self._stands_aside else None,
-                timeout=STEP_TIMEOUT_S,
-            )
-            assert consumer.consumer_tag is not None
-            self._is_consumer_confirmed = True
+            prefetch_count = self._prefetch_count if full else 1
+            for tier in tiers(prefetch_count):
+                if flow.open:
+                    self.consumer_tags.append(await self._start_consumer(tier))
             log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
-            await self._until_consumer_changes(flow)
-            await self._behind_deliveries(self._inbox.basic_cancel(consumer.consumer_tag))
-            self._is_consumer_confirmed = False
-            self._is_changing_priority = flow.open and self._priority_changed.is_set()
+            self._penalised_slots = penalised_slots(prefetch_count)
+            await first_of(flow.wait(open_=False), *(() if full else (self._full_prefetch.wait(),)))
+            self._penalised_slots = 0
+            while self.consumer_tags:  # The largest prefetch first.
+                await self._behind_deliveries(self._inbox.basic_cancel(self.consumer_tags[-1]))
+                self.consumer_tags.pop()
+            self._ack(set(self._penalised))
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)
 
     @property
     def is_consuming(self) -> bool:
-        """Whether the broker has confirmed the consumer, and it has not been cancelled or lost since.
+        """Whether the broker has confirmed a consumer, which has not been cancelled or lost since."""
+        return bool(self.consumer_tags) and not self.lost.is_set()
 
-        A consumer that is only being replaced by one of another priority counts too.
-        """
-        return (self._is_consumer_confirmed or self._is_changing_priority) and not self.lost.is_set()
+    async def _start_consumer(self, tier: Tier) -> str:
+        await self._behind_deliveries(self._jobs.set_qos(prefetch_count=tier.prefetch_count))
+        consumer = await self._behind_deliveries(
+            self._inbox.basic_consume(self._topology.queue, _intercepted, arguments={"x-priority": tier.priority})
+        )
+        assert consumer.consumer_tag is not None
+        return consumer.consumer_tag
 
-    def stand_aside(self, *, aside: bool) -> None:
-        """Choose whether to get only the jobs that no other consumer has room for."""
-        if aside != self._stands_aside:
-            self._stands_aside = aside
-            self._priority_changed.set()
-
-    async def _until_consumer_changes(self, flow: Flow) -> None:
-        """Wait until the consumer must stop, change its priority, or switch to the full prefetch count."""
-        full = () if self._full_prefetch.is_set() else (self._full_prefetch.wait(),)
-        await first_of(flow.wait(open_=False), self._priority_changed.wait(), *full)
-
-    async def _behind_deliveries(self, request: Awaitable[object]) -> None:
+    async def _behind_deliveries(self, request: Awaitable[Response]) -> Response:
         """Wait for the broker's answer, which on a thin link follows all the jobs that are already on their way.
 
         Raises:
@@ -195,7 +182,7 @@ class AmqpSession:
                     raise TimeoutError
                 received = self.consumer.reader.body_bytes
                 await asyncio.wait({answer}, timeout=STEP_TIMEOUT_S)
-            answer.result()
+            return answer.result()
         finally:
             answer.cancel()
 
@@ -309,13 +296,25 @@ class AmqpSession:
             self.lose(reason)
             raise Unavailable(reason) from error
 
-    def ack(self, messages: Iterable[Message]) -> None:
+    def ack(self, messages: Iterable[Message], failed: Sequence[Message] = ()) -> None:
         """Acknowledge finished messages of this session, with as few frames as possible.
 
         Does nothing if the session is lost: the broker redelivers the messages.
+
+        Args:
+            failed: those of the messages that were answered with an error. While few jobs are held, they are
+                acknowledged only after `ERROR_PENALTY_S`, or when consumption stops.
         """
-        finished, held = {message.delivery_tag for message in messages}, self.held
-        self.delays.left(finished, time.monotonic())
+        finished = {message.delivery_tag for message in messages}
+        room = max(0, self._penalised_slots - (self.held - len(finished)))
+        if penalised := {message.delivery_tag for message in failed[:room]}:
+            self._penalised |= penalised
+            asyncio.get_running_loop().call_later(ERROR_PENALTY_S, self._ack, penalised)
+        self._ack(finished - penalised)
+
+    def _ack(self, finished: set[int]) -> None:
+        held = self.held
+        self._penalised -= finished
         self._settle([ack_frame(self._inbox.number, tag, multiple) for tag, multiple in self._ledger.finish(finished)])
         if not self.lost.is_set():
             self._note_settled(held - self.held)
@@ -326,14 +325,17 @@ class AmqpSession:
         Returns:
             Number of released messages.
         """
-        unsettled = [message.delivery_tag for message in messages if self._ledger.drop(message.delivery_tag)]
-        self.delays.forget(unsettled)
+        unsettled = [
+            message.delivery_tag
+            for message in messages
+            if self.holds(message) and self._ledger.drop(message.delivery_tag)
+        ]
         self._settle([requeue_frame(self._inbox.number, tag) for tag in unsettled])
         return len(unsettled)
 
     def holds(self, message: Message) -> bool:
         """Return whether a message delivered by this session is still unsettled."""
-        return message.delivery_tag in self._ledger
+        return message.delivery_tag in self._ledger and message.delivery_tag not in self._penalised
 
     @property
     def held(self) -> int:

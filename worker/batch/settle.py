@@ -75,6 +75,8 @@ class Settler:
         self._performance = performance
         self.policy = policy
         self.outbox = Outbox(metrics.given_up.inc)
+        self.round_trips_s = 0.0
+        """Seconds that the latest answers needed to be stored and sent."""
 
     async def count_start(self, suspect: Delivery) -> int:
         """Count a processing attempt for a suspected poison message. Return how often it has crashed a worker.
@@ -107,6 +109,7 @@ class Settler:
         Raises:
             Unavailable: Redis or the broker does not answer. The caller must release the jobs that are not settled.
         """
+        started = time.perf_counter()
         with tracing.stage("store"):
             final, stored = await self._store([self._enforce_size_limits(answer) for answer in answers])
         sessions: dict[AmqpSession, list[Answer]] = {}
@@ -115,7 +118,9 @@ class Settler:
         for session, session_answers in sessions.items():
             with tracing.stage("reply"):
                 await self._publish(session, session_answers, batch)
-            session.ack([answer.delivery.message for answer in session_answers])
+            failed = [answer.delivery.message for answer in session_answers if answer.outcome.error]
+            session.ack([answer.delivery.message for answer in session_answers], failed)
+        self.round_trips_s = time.perf_counter() - started
         await self._outcomes.clear_suspects(_suspect_ids([answer.delivery for answer in final]))
         if self._shares is not None:
             await self._shares.fill(stored)

@@ -85,7 +85,7 @@ class Control:
         users: users who may send commands. The broker validates the sender.
         models: the model versions that serve.
         figures: returns the further fields of the reply to `info`, given the command's id.
-        slowness: returns why the worker stands aside, if it does.
+        slowness: returns by how much the worker is slower than the others, if it is much slower.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -240,6 +240,7 @@ class Control:
             queue=self._identity.queue,
             routing_key=self._identity.routing_key,
             process=self._process,
+            consumers=self._operations.consumers,
             ok=ok,
             detail=detail,
             state=self._operations.state(),

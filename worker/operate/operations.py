@@ -56,6 +56,12 @@ class Operations:
         session = self._broker.session
         return session is not None and session.is_consuming
 
+    @property
+    def consumers(self) -> int:
+        """Number of this process's consumers on the job queue."""
+        session = self._broker.session
+        return len(session.consumer_tags) if session is not None and session.is_consuming else 0
+
     def obstacles(self) -> list[str]:
         """Return the reasons why the worker is not ready, or an empty list if it is."""
         session = self._broker.session

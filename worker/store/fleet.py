@@ -21,16 +21,12 @@ NOTICE_TTL_S: Final = 5
 
 
 class FleetBoard:
-    """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller.
+    """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller."""
 
-    Args:
-        report_ttl_s: how long a process's statistics count after it has written them.
-    """
-
-    def __init__(self, commands: RedisClient, group: str, report_ttl_s: int = _REPORT_TTL_S) -> None:
+    def __init__(self, commands: RedisClient, group: str) -> None:
         self._commands = commands
-        self._report_ttl_s = report_ttl_s
         self._prefix = f"{KEY_PREFIX}{group}:"
+        self._roster = f"{self._prefix}processes"
         self._process = token_hex(8)
 
     async def exchange_reports(self, own: bytes) -> list[bytes]:
@@ -39,12 +35,16 @@ class FleetBoard:
         Workers have no permission to list Redis keys, so they find each other through a shared list of processes. If
         two processes add themselves at the same time, one may be missing from that list until its next call.
         """
-        roster = f"{self._prefix}processes"
-        publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", self._report_ttl_s)
-        _, listed = await self._commands.pipeline([publish, ("GET", roster)])
+        publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", _REPORT_TTL_S)
+        _, listed = await self._commands.pipeline([publish, ("GET", self._roster)])
         reports = await self._read("report", sorted({self._process, *(listed or b"").decode().split()}))
-        await self._commands.execute("SET", roster, " ".join(reports), "EX", _REPORT_TTL_S)
+        await self._commands.execute("SET", self._roster, " ".join(reports), "EX", _REPORT_TTL_S)
         return list(reports.values())
+
+    async def reports(self) -> list[bytes]:
+        """Return the statistics of all worker processes, without joining them."""
+        listed = await self._commands.execute("GET", self._roster)
+        return list((await self._read("report", (listed or b"").decode().split())).values())
 
     async def post_notice(self, version: str, notice: bytes) -> None:
         """Publish or renew the notice that a version was rolled back."""

@@ -151,10 +151,7 @@ class Metrics:
     )
     in_flight = gauge("heimdall_in_flight", "Jobs that are delivered but not yet acknowledged.")
     consuming = gauge("heimdall_consuming", "1 while the worker consumes jobs.")
-    aside = gauge(
-        "heimdall_standing_aside",
-        "1 while the worker is much slower than the others of its queue, and gets only the jobs that they cannot take.",
-    )
+    slow = gauge("heimdall_standing_aside", "1 while the worker is much slower than the others of its queue.")
     stalled = gauge(
         "heimdall_stalled",
         "1 while the worker holds jobs that have made no progress for a quarter of HEIMDALL_LIVE_TIMEOUT_S.",

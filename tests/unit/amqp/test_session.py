@@ -20,6 +20,7 @@ from worker.amqp import connect as connecting
 from worker.amqp import session, spare_channels
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
+from worker.amqp.prefetch import tiers
 from worker.amqp.publishing import Publication
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Route, Topology
@@ -89,7 +90,7 @@ async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
         await asyncio.Event().wait()
 
     starting = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
-    starting.consumer.reader = SimpleNamespace(intercept=lambda *_: None)
+    starting.consumer.reader = SimpleNamespace(intercept=lambda *_: None, body_bytes=0)
     starting._inbox, starting._jobs = SimpleNamespace(number=1), SimpleNamespace(set_qos=set_qos)
     consuming = asyncio.ensure_future(starting.consume(Flow(), lambda _: None))
     await requested.wait()
@@ -127,11 +128,11 @@ async def test_session_is_consuming_only_once_the_broker_has_confirmed_the_consu
 
 
 @asynccontextmanager
-async def opened(url: str) -> AsyncIterator[AmqpSession]:
-    """Open a session with its own queue."""
-    queue = f"test-{uuid4()}"
+async def opened(url: str, prefetch_count: int = PREFETCH, queue: str = "") -> AsyncIterator[AmqpSession]:
+    """Open a session, by default with its own queue."""
+    queue = queue or f"test-{uuid4()}"
     topology = Topology(queue=queue, routing_key=queue, queue_max_bytes=2**20, dead_max_bytes=2**20, declare=True)
-    it = await open_session(url, topology, prefetch_count=PREFETCH, confirm_timeout=30, name="w")
+    it = await open_session(url, topology, prefetch_count=prefetch_count, confirm_timeout=30, name="w")
     try:
         yield it
     finally:
@@ -165,6 +166,80 @@ async def test_pausing_and_resuming_does_not_exceed_the_prefetch_limit(broker):
         it.release(got[PREFETCH:])
         await until(lambda: len(got) == 3 * PREFETCH)
         consuming.cancel()
+
+
+@pytest.mark.parametrize(
+    ("prefetch_count", "counts"), [(1, [1]), (4, [1, 1, 2]), (12, [1, 1, 2, 4, 4]), (128, [1, 1, 2, 4, 24, 96])]
+)
+def test_consumers_share_the_prefetch_count(prefetch_count, counts):
+    """Their priorities fall, and the first two are above that of earlier releases."""
+    assert tiers(prefetch_count) == list(zip([2, 1, 0, -1, -2, -3], counts, strict=False))
+
+
+@asynccontextmanager
+async def consuming(url: str, prefetch_count: int, queue: str = "", **options):
+    """Yield a session whose consumers have all started, its flow, and the list of its deliveries."""
+    flow, got = Flow(), []
+    async with opened(url, prefetch_count, queue) as it:
+        task = asyncio.ensure_future(it.consume(flow, got.append, **options))
+        await until(lambda: len(it.consumer_tags) == (1 if options else len(tiers(prefetch_count))))
+        try:
+            yield it, flow, got
+        finally:
+            task.cancel()
+
+
+async def offer(it: AmqpSession, jobs: int) -> None:
+    """Put jobs into the session's queue."""
+    assert all(await it.publish([Publication("", it._topology.queue, b"", "application/json")] * jobs))
+
+
+async def test_broker_prefers_the_worker_that_holds_fewer_jobs(broker):
+    """Dealt in turn, the busy worker would get half of the further jobs."""
+    async with consuming(broker.url, 128) as (busy, _, stuck):
+        await offer(busy, 8)
+        await until(lambda: len(stuck) == 8)
+        async with consuming(broker.url, 128, busy._topology.queue) as (_, _, got):
+            await offer(busy, 10)
+            await until(lambda: len(stuck) + len(got) == 18)
+            assert (len(stuck), len(got)) == (9, 9)
+
+
+async def test_few_failed_jobs_keep_their_slots_until_consumption_stops(broker, monkeypatch):
+    """They count as settled meanwhile, so nothing runs or requeues them. A backlog of bad jobs is not held up."""
+    monkeypatch.setattr(session, "ERROR_PENALTY_S", 3600)
+    async with consuming(broker.url, 128) as (it, flow, got):
+        await offer(it, 20)
+        await until(lambda: len(got) == 20)
+        it.ack(got[:5], failed=got[:5])
+        assert it.held == 15
+        it.ack(got[5:], failed=got[6:])
+        assert it.held == 8
+        assert not any(map(it.holds, got))
+        assert it.release(got) == 0
+        flow.stop("drain")
+        await until(it.idle.is_set)
+        assert it.held == 0
+
+
+async def test_failed_job_is_acknowledged_after_its_penalty(broker, monkeypatch):
+    """Its slot then takes the next job."""
+    monkeypatch.setattr(session, "ERROR_PENALTY_S", 0.01)
+    async with consuming(broker.url, PREFETCH) as (it, _, got):
+        await offer(it, 1)
+        await until(lambda: got)
+        it.ack(got, failed=got)
+        assert it.held == 1
+        await until(lambda: it.held == 0)
+
+
+async def test_failed_jobs_do_not_slow_a_session_that_takes_them_one_by_one(broker):
+    """It would otherwise need a second for each."""
+    async with consuming(broker.url, 128, one_by_one=5) as (it, _, got):
+        await offer(it, 1)
+        await until(lambda: got)
+        it.ack(got, failed=got)
+        assert it.held == 0
 
 
 async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, monkeypatch):

@@ -37,6 +37,8 @@ class Session:
 class Desk:
     """A command handler that authorises one user, with fake operations that record their calls."""
 
+    consumers = 6
+
     def __init__(self):
         self.reloads = []
         self.calls = []

@@ -19,6 +19,7 @@ from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback, Slowness
 from heimdall.wire.job import EXCHANGE, UNROUTED
 from worker.amqp.management import get, queue_details
+from worker.amqp.prefetch import MOST_CONSUMERS
 from worker.amqp.topology import DEAD
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
@@ -34,6 +35,7 @@ class QueueFigures:
     Attributes:
         present: whether the queue exists.
         ready: waiting messages.
+        consumers: number of consumers. In a `View`, all those of one worker process count as one.
         unacked: delivered but unacknowledged messages.
         in_per_s, out_per_s: rates of published and acknowledged messages.
     """
@@ -72,8 +74,8 @@ class View:
         problems: what could not be read, and why.
         rollbacks: versions that have an alias, but were rolled back.
         receivers: the health of each receiver, faulty ones first.
-        slow: the workers that stand aside. They are not among the problems, because the others take their jobs.
-        unanswered: how many consumers of the job queue did not reply in time.
+        slow: the workers that are much slower than the others. They are not among the problems, as they get few jobs.
+        unanswered: how many worker processes consume the job queue, but did not reply in time.
     """
 
     queues: list[QueueFigures]
@@ -156,6 +158,9 @@ class Sources:
         workers = _joined(answered, measured)
         slow = {name: reply.slow for name, reply in sorted(answered.items()) if reply.slow}
         unanswered = _unanswered(queues[0], answered)
+        if queues[0].consumers:
+            processes = sum(map(bool, _consumers_by_process(queues[0], answered))) + unanswered
+            queues[0] = replace(queues[0], consumers=min(queues[0].consumers, processes))
         return View(queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow, unanswered)
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
@@ -251,10 +256,27 @@ class Sources:
         return figures(before, reading)
 
 
+def _consumers_by_process(jobs: QueueFigures, answers: Mapping[str, CommandReply]) -> list[int]:
+    """Return how many consumers of the job queue each process has that replied.
+
+    Workers up to 0.8.0 have one unless they are paused, and those up to 0.7.0 do not name their queue.
+    """
+    return [
+        int("paused" not in reply.state) if reply.consumers is None else reply.consumers
+        for reply in answers.values()
+        if reply.queue in {jobs.name, None}
+    ]
+
+
 def _unanswered(jobs: QueueFigures, answers: Mapping[str, CommandReply]) -> int:
-    """Count the consumers of the job queue that have not replied. Older workers do not name their queue."""
-    consuming = sum(reply.queue in {jobs.name, None} and "paused" not in reply.state for reply in answers.values())
-    return max(0, (jobs.consumers or 0) - consuming)
+    """Count the processes that consume the job queue, but have not replied.
+
+    The broker counts only consumers. A silent process is taken to have as many as those that replied, or else the
+    default number. Each consumer that is left over counts as a process of an earlier release.
+    """
+    known = _consumers_by_process(jobs, answers)
+    each = max((count for count in known if count > 1), default=MOST_CONSUMERS)
+    return sum(divmod(max(0, (jobs.consumers or 0) - sum(known)), each))
 
 
 def _split_stores(answers: Mapping[str, CommandReply]) -> list[str]:

@@ -1,0 +1,1 @@
+"""A fleet of workers on virtual time. Their code is real, from the consumers to the acknowledgement."""

@@ -36,6 +36,9 @@ The monotonic clock is unaffected, just as when the real system clock is set.
 """
 SLOW: Final = "HEIMDALL_CHAOS_SLOW"
 """Environment variable naming a file with the seconds that each job of an inference run takes in addition."""
+COSTLY_FACTOR: Final = 50
+_COSTLY_ABOVE_DB: Final = 20.0
+"""With `SLOW`, a job with a higher mean log-mel level takes `COSTLY_FACTOR` times as long."""
 BROKEN: Final = "HEIMDALL_CHAOS_BROKEN"
 """Environment variable that enables a deliberate bug. `ack-first` acknowledges jobs before storing them."""
 ACK_FIRST: Final = "ack-first"
@@ -144,7 +147,8 @@ def _slow_runs(path: Path) -> None:
     run = InferenceSession.run
 
     def slowed(self: Any, names: Any, feed: Feed, *rest: Any) -> Any:
-        time.sleep(_NOT_QUICK_S + float(path.read_text() or 0) * job_items(feed))
+        costly = int((feed["mel"].mean(axis=(1, 2, 3)) > _COSTLY_ABOVE_DB).sum())
+        time.sleep(_NOT_QUICK_S + float(path.read_text() or 0) * (job_items(feed) + (COSTLY_FACTOR - 1) * costly))
         return run(self, names, feed, *rest)
 
     InferenceSession.run = slowed

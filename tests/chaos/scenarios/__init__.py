@@ -6,6 +6,7 @@ from typing import Final
 
 from tests.chaos.scenarios import (
     access,
+    balance,
     broker_faults,
     clock,
     cluster_faults,
@@ -46,7 +47,8 @@ class Scenario:
 
 
 _SILENCE: Final = "On the other hosts, answers pause for at most 20 s, and no call fails"
-_ASIDE: Final = "After 10 s, the P95 is at most twice the usual one plus 100 ms; the worker returns by itself"
+_STRAGGLER: Final = "The P95 is at most the usual one plus twice that worker's time for a job; only it is named"
+_FEW_TIMEOUTS: Final = "At most 3 % of the calls time out"
 
 SCENARIOS: Final[dict[int, Scenario]] = {
     1: Scenario(
@@ -224,10 +226,16 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         "80 % of the capacity is answered in time; one timeout later, the P95 is under 500 ms",
         slow_parts.overload,
     ),
-    54: Scenario("One of three workers becomes 20 times slower", _ASIDE, slow_parts.slow_worker),
-    55: Scenario("One of three workers has a link of 5 Mbit/s", _ASIDE, slow_parts.worker_behind_a_thin_link),
+    54: Scenario("One of three workers becomes 20 times slower", _STRAGGLER, balance.slow_worker),
+    55: Scenario("One of three workers has a link of 5 Mbit/s", _STRAGGLER, balance.worker_behind_a_thin_link),
     56: Scenario("One program keeps 40 calls going", "Another caller's P95 is under 1.5 s", slow_parts.greedy_caller),
     57: Scenario("A job of 4 MB is sent over 0.5 Mbit/s", "It arrives once, and is answered", slow_parts.thin_uplink),
+    58: Scenario("One job in ten costs 50 times as much", _FEW_TIMEOUTS, balance.unequal_jobs),
+    59: Scenario("One of three workers rejects all jobs", "It gets at most 40 % of them", balance.rejecting_worker),
+    60: Scenario("Two of three machines are four times slower", _FEW_TIMEOUTS, balance.unequal_machines),
+    61: Scenario(
+        "One of three workers is frozen for 8 s in every 12", "The P95 is under 500 ms", balance.freezing_worker
+    ),
 }
 
 QUICK: Final = (1, 2, 5, 7, 12, 14)

@@ -1,4 +1,4 @@
-"""Scenarios in which nothing fails, but workers are overloaded, or one worker or link is slow.
+"""Scenarios in which nothing fails, but workers are overloaded, or one link is slow.
 
 Callers use `HeimdallClient` and the workers' default settings. The figures are times, so use an idle machine.
 """
@@ -6,6 +6,7 @@ Callers use `HeimdallClient` and the workers' default settings. The figures are 
 import asyncio
 import gc
 import math
+import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -25,10 +26,9 @@ from tests.chaos.world import World
 from tests.support.models import SAMPLE_RATE, tone
 
 _GOODPUT: Final = 0.8
-_PROMISED_S: Final = 0.5
-_NOTICE_S: Final = 10.0
+_LOUD: Final = 1e3
+PROMISED_S: Final = 0.5
 _DEFAULT_TIMEOUT_S: Final = 10.0
-_SAMPLES_OF_280_KB: Final = 35_000
 _SAMPLES_OF_4_MB: Final = 500_000
 
 
@@ -42,22 +42,35 @@ class Call:
 
 @dataclass
 class Callers:
-    """Makes calls, and remembers the jobs for the final account."""
+    """Makes calls, and remembers the jobs for the final account.
+
+    Attributes:
+        costly_every: if not 0, one job in so many is costly; see `injection.COSTLY_FACTOR`.
+    """
 
     world: World
+    costly_every: int = 0
+    expected_code: str = ""
     confirmed: set[str] = field(default_factory=set)
     wrong_errors: list[str] = field(default_factory=list)
     numbers: count = field(default_factory=count)
 
     async def call(self, client: heimdall.HeimdallClient, timeout_s: float, samples: int = 1024) -> Call:
-        """Locate one capture. The only error that is expected is the timeout."""
-        job, began = f"call-{next(self.numbers)}", time.monotonic()
+        """Locate one capture. The only errors that are expected are the timeout and `expected_code`."""
+        number, began = next(self.numbers), time.monotonic()
+        job, is_costly = (
+            f"call-{number}",
+            bool(self.costly_every) and random.Random(number).random() < 1 / self.costly_every,
+        )
         try:
-            await client.locate(_capture(samples), job_id=job, timeout=timeout_s)
+            await client.locate(_capture(samples, _LOUD if is_costly else 0.5), job_id=job, timeout=timeout_s)
         except heimdall.LocalizationTimeout as error:
             self.confirmed |= {job} if error.confirmed else set()
         except heimdall.HeimdallError as error:
-            self.wrong_errors.append(repr(error))
+            if getattr(error, "code", None) == self.expected_code:
+                self.confirmed.add(job)
+            else:
+                self.wrong_errors.append(repr(error))
         else:
             self.confirmed.add(job)
             return Call(began, time.monotonic() - began)
@@ -111,7 +124,7 @@ class Callers:
 
 def overload(world: World) -> None:
     """Offer one worker 150 % and 300 % of its capacity, with models of 10 and 100 ms per job (scenario 53)."""
-    callers, (worker, set_job_s) = Callers(world), _adjustable_worker(world)
+    callers, (worker, set_job_s) = Callers(world), adjustable_worker(world)
 
     async def trial(client: heimdall.HeimdallClient, job_s: float, load: float, timeout_s: float) -> None:
         set_job_s(job_s)
@@ -124,8 +137,8 @@ def overload(world: World) -> None:
         share = sum(start < call.began + call.waited_s <= end for call in await during) / (end - start) / capacity
         name = f"{1000 * job_s:g} ms per job, {load:.0%} load, timeout {timeout_s:g} s"
         world.check(f"{name}: goodput", share >= _GOODPUT, f"{share:.0%} of {capacity:.0f}/s", f"≥ {_GOODPUT:.0%}")
-        later_s = _p95(await after, since=end + timeout_s)
-        world.check(f"{name}: P95 one timeout later, s", later_s < _PROMISED_S, later_s, f"< {_PROMISED_S}")
+        later_s = p95(await after, since=end + timeout_s)
+        world.check(f"{name}: P95 one timeout later, s", later_s < PROMISED_S, later_s, f"< {PROMISED_S}")
 
     async def program(client: heimdall.HeimdallClient) -> None:
         for job_s, load in ((0.1, 1.5), (0.1, 3.0), (0.01, 1.5), (0.01, 3.0)):
@@ -138,26 +151,9 @@ def overload(world: World) -> None:
     callers.account()
 
 
-def slow_worker(world: World) -> None:
-    """Make one of three workers 20 times slower, and then let it recover (scenario 54)."""
-    _, set_other_s = _adjustable_worker(world, 2)
-    worker, set_job_s = _adjustable_worker(world)
-    for change in (set_other_s, set_job_s):
-        change(0.02)
-    _one_of_three(world, worker, lambda: set_job_s(0.4), lambda: set_job_s(0.02), samples=1024)
-
-
-def worker_behind_a_thin_link(world: World) -> None:
-    """Limit the link of one of three workers to 5 Mbit/s, and then restore it (scenario 55)."""
-    world.fleet(2)
-    proxy, url = world.exits.enter_context(through(world.amqp_url))
-    (worker,) = world.fleet(1, env={"HEIMDALL_AMQP_URL": url})
-    _one_of_three(world, worker, lambda: setattr(proxy, "bytes_per_s", 5e6 / 8), proxy.restore, _SAMPLES_OF_280_KB)
-
-
 def greedy_caller(world: World) -> None:
     """Let one program keep 40 calls going, while another calls twice a second (scenario 56)."""
-    callers, (_, set_job_s) = Callers(world), _adjustable_worker(world)
+    callers, (_, set_job_s) = Callers(world), adjustable_worker(world)
     set_job_s(0.1)
 
     async def keep_calling(client: heimdall.HeimdallClient, until: float) -> None:
@@ -168,7 +164,7 @@ def greedy_caller(world: World) -> None:
         async with heimdall.HeimdallClient(world.amqp_url) as greedy:
             flood = asyncio.gather(*(keep_calling(greedy, time.monotonic() + 25) for _ in range(40)))
             await asyncio.sleep(5)
-            waited_s = _p95(await (await callers.offer(modest, 2, 20)))
+            waited_s = p95(await (await callers.offer(modest, 2, 20)))
             await flood
         world.check("the modest caller's P95, s", waited_s < 1.5, waited_s, "< 1.5")
 
@@ -192,33 +188,7 @@ def thin_uplink(world: World) -> None:
     callers.account()
 
 
-def _one_of_three(
-    world: World, worker: Worker, slow_down: Callable[[], None], restore: Callable[[], None], samples: int
-) -> None:
-    callers = Callers(world)
-    world.report_size("12 calls/s")
-
-    async def program(client: heimdall.HeimdallClient) -> None:
-        usual_s = _p95(await (await callers.offer(client, 12, 10, samples=samples)), since=time.monotonic() - 8)
-        slow_down()
-        since = time.monotonic() + _NOTICE_S
-        calls = await callers.offer(client, 12, _NOTICE_S + world.size("{:g} s measured", 30.0, 120.0), samples=samples)
-        slow_s, limit_s = _p95(await calls, since), 2 * usual_s + 0.1
-        world.check("P95 from 10 s after the fault, s", slow_s <= limit_s, slow_s, f"≤ {limit_s:.3f}")
-        restore()
-        await (await callers.offer(client, 12, 65, samples=samples))
-        before = worker.metric("heimdall_deliveries_total")
-        calls = await (await callers.offer(client, 12, 5, samples=samples))
-        share = (worker.metric("heimdall_deliveries_total") - before) / len(calls)
-        world.check("its share 65 s after the recovery", share > 0.25, share, "> 0.25")
-
-    callers.run(program)
-    named = {each.instance for fleet in world.fleets for each in fleet.workers if each.events("consumer.stands_aside")}
-    world.check("workers that stood aside", named == {worker.instance}, sorted(named), worker.instance)
-    callers.account()
-
-
-def _adjustable_worker(world: World, workers: int = 1) -> tuple[Worker, Callable[[float], object]]:
+def adjustable_worker(world: World, workers: int = 1) -> tuple[Worker, Callable[[float], object]]:
     """Start workers. Return the first, and a function that sets how many seconds more their model needs per job."""
     file = world.directory / f"job-s-{len(world.fleets)}"
     file.write_text("0")
@@ -226,12 +196,13 @@ def _adjustable_worker(world: World, workers: int = 1) -> tuple[Worker, Callable
 
 
 @cache
-def _capture(samples: int) -> heimdall.Capture:
+def _capture(samples: int, amplitude: float) -> heimdall.Capture:
     """Make each capture once. Otherwise, the callers would be overloaded before the worker on a slow machine."""
     receivers = [heimdall.receiver("a", latitude=45, longitude=7.5)]
-    return heimdall.Capture(samples=tone(n=samples), sample_rate=SAMPLE_RATE, receivers=receivers)
+    return heimdall.Capture(samples=tone(n=samples, amplitude=amplitude), sample_rate=SAMPLE_RATE, receivers=receivers)
 
 
-def _p95(calls: Sequence[Call], since: float = 0.0) -> float:
+def p95(calls: Sequence[Call], since: float = 0.0) -> float:
+    """Return the 95th percentile of the waits of the calls that began since then."""
     waited_s = sorted(call.waited_s for call in calls if call.began >= since)
     return waited_s[math.ceil(0.95 * len(waited_s)) - 1]

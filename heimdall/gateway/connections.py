@@ -14,6 +14,8 @@ import logging
 import math
 import socket
 import sys
+from collections.abc import Collection
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -51,14 +53,23 @@ _BUSY_BYTES: Final = 256 * 1024
 """So much of a body renews the protection from eviction. Slower uploads give way if clients wait for a connection."""
 _WARN_EVERY_S: Final = 60.0
 """Minimum time between two warnings of slow uploads, so that clients cannot fill the log."""
-_REFUSAL: Final = b"HTTP/1.1 %d %s\r\ncontent-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
+_REFUSAL: Final = b"HTTP/1.1 %d %s\r\n%s\r\n%s"
+_OTHER_FILES: Final = 64
+"""Open files that are left for the broker, Redis and uploads."""
+_QUEUED_SHARE: Final = 8
+"""If files are short, this fraction of them is for queued connections, without which no idle one is evicted."""
 
 
 class Connections:
-    """Tracks all client connections, and decides which are served, queued or evicted."""
+    """Tracks all client connections, and decides which are served, queued or evicted.
 
-    def __init__(self, limits: GatewayLimits, metrics: GatewayMetrics) -> None:
-        self.limits = limits
+    Args:
+        origins: the web origins whose pages may read a refusal.
+    """
+
+    def __init__(self, limits: GatewayLimits, metrics: GatewayMetrics, origins: Collection[str] = ()) -> None:
+        self.limits, self.origins = limits, origins
+        self._most_served = self._most_queued = limits.connections
         self._metrics = metrics
         self._served: set[_Connection] = set()
         self._queued: dict[_Connection, None] = {}
@@ -67,6 +78,23 @@ class Connections:
         self._between_requests: dict[_Connection, float] = {}
         self._eviction: asyncio.TimerHandle | None = None
         self._warned_at = -math.inf
+
+    def claim_files(self) -> None:
+        """Raise this process's limit on open files. If the system grants too few, allow fewer connections.
+
+        At that limit, all new connections would be reset, including those of the liveness probe.
+        """
+        needed = 2 * self.limits.connections + _OTHER_FILES
+        if (granted := _raise_file_limit(needed)) < needed:
+            room = max(_QUEUED_SHARE, granted - _OTHER_FILES)
+            self._most_served = min(self.limits.connections, room - room // _QUEUED_SHARE)
+            self._most_queued = room - self._most_served
+            if self._most_served < self.limits.connections:
+                logger.warning(
+                    "serving at most %d connections, because the system allows only %d open files: raise `ulimit -Hn`",
+                    self._most_served,
+                    granted,
+                )
 
     def protocol(self) -> type[HttpToolsProtocol]:
         """Return the protocol class for uvicorn, which creates one instance per connection."""
@@ -79,7 +107,7 @@ class Connections:
 
     def opened(self, connection: "_Connection") -> None:
         """Serve or queue a new connection; abort it if the queue is full."""
-        if len(self._queued) >= self.limits.connections:
+        if len(self._queued) >= self._most_queued:
             connection.cut("full")
             return
         self._queued[connection] = None
@@ -119,7 +147,7 @@ class Connections:
             )
 
     def _serve_queued(self) -> None:
-        while self._queued and len(self._served) < self.limits.connections:
+        while self._queued and len(self._served) < self._most_served:
             first = next(iter(self._queued))
             del self._queued[first]
             self._served.add(first)
@@ -209,10 +237,13 @@ class _Connection(HttpToolsProtocol):
         self.all.warn_of_slow_upload(self, detail)
 
     def _send_refusal(self, status: HTTPStatus, problem: GatewayProblem) -> None:
-        body = problem.body()
-        self.transport.write(
-            _REFUSAL % (status, status.phrase.encode(), PROBLEM_CONTENT_TYPE.encode(), len(body), body)
-        )
+        """Write a response past the application, and so add the headers that its CORS middleware would."""
+        body, origin = problem.body(), dict(self.headers or ()).get(b"origin", b"").decode("latin-1")
+        headers = {"Content-Type": PROBLEM_CONTENT_TYPE, "Content-Length": len(body), "Connection": "close"}
+        if origin in self.all.origins:
+            headers |= {"Access-Control-Allow-Origin": origin, "Access-Control-Expose-Headers": "Retry-After"}
+        head = "".join(f"{name.lower()}: {value}\r\n" for name, value in (headers | problem.headers).items())
+        self.transport.write(_REFUSAL % (status, status.phrase.encode(), head.encode("latin-1"), body))
         self.transport.write_eof()
 
     @property
@@ -312,6 +343,21 @@ class _Connection(HttpToolsProtocol):
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
+
+
+def _raise_file_limit(wanted: int) -> int:
+    """Raise the soft limit on open files to the hard one. Return how many of the wanted files are allowed."""
+    if sys.platform == "win32":
+        return wanted
+    import resource  # noqa: PLC0415 - not on Windows
+
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for soft in (hard, 2 * wanted):  # macOS refuses an unlimited soft limit.
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+            break
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return wanted if soft == resource.RLIM_INFINITY else min(wanted, soft)
 
 
 def _give_up_on_silence(transport: Any, seconds: float) -> None:

@@ -23,7 +23,7 @@ class GatewayLimits:
         streams: event streams open at a time; one token may use half of them.
         head_bytes: maximum size of the request line and headers.
         receive_s: time within which a request, or the next part of its body, must arrive.
-        idle_s: maximum time between two requests on a connection.
+        idle_s: maximum time between two requests on a connection. Common clients and load balancers give up sooner.
         stall_s: time after which a client that does not read its response is disconnected.
     """
 
@@ -34,7 +34,7 @@ class GatewayLimits:
     streams: int = 500
     head_bytes: int = 32 * 1024
     receive_s: float = 20.0
-    idle_s: int = 15
+    idle_s: int = 75
     stall_s: float = 20.0
 
 

@@ -38,7 +38,8 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
     gateway = Gateway(options)
     with listening(host, port) as listener:
         _check_exposed(listener, options)
-        connections = Connections(options.limits, gateway.metrics)
+        connections = Connections(options.limits, gateway.metrics, options.origins)
+        connections.claim_files()
         gateway.metrics.connections.set_function(lambda: connections.count)
         server = UvicornServer(
             uvicorn.Config(

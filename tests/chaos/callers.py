@@ -91,8 +91,7 @@ async def main(directory: Path, gateway: str) -> None:
     async with AsyncExitStack() as exits:
         record = exits.enter_context((directory / f"calls-{os.getpid()}.jsonl").open("w"))
         threads = exits.enter_context(ThreadPoolExecutor(round(2 * TIMEOUT_S / _INTERVAL_S)))
-        # By default, both sides close an idle connection after 15 s, and a request may meet the gateway's close.
-        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=10)
+        connector = aiohttp.TCPConnector(limit=0)
         http = await exits.enter_async_context(aiohttp.ClientSession(connector=connector))
         await wait_for_deployment(url, http, gateway)
         client = await exits.enter_async_context(heimdall.HeimdallClient(url))

@@ -18,11 +18,14 @@ from tests.promises import session, surface
 from worker.stack import ServiceProcess
 
 RELEASED = Path(__file__).parent / "released"
-MAY_GO = re.compile(r" required$|^schema \S*(flags\[\]|code) value |^schema .* limit pattern |^route worker ")
+MAY_GO = re.compile(
+    r" required$|^schema \S*(flags\[\]|code) value |^schema .* limit pattern |^route worker "
+    r"|^cli heimdall gateway --keep-alive default 15$"
+)
 """Pattern for the API lines that may disappear without breaking compatibility.
 
 Most are restrictions whose removal only accepts more input. The rest are the worker's routes, which
-`tests.promises.session` checks instead.
+`tests.promises.session` checks instead, and the gateway's keep-alive, which may become longer.
 """
 LIMIT = re.compile(r"(.* limit (\w+)) (-?[\d.e+]+)$")
 LOWER = {"minimum", "exclusiveMinimum", "minLength", "minItems", "ge", "gt"}

@@ -119,7 +119,9 @@ class Upload:
         config = Config(self._read, interface="asgi3", ws="none", log_config=None)
         self._protocol = connections.protocol()(config, ServerState(), {})
         self._protocol.connection_made(self.transport)
-        self._protocol.data_received(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 16000000\r\n\r\n")
+        self._protocol.data_received(
+            b"POST / HTTP/1.1\r\nHost: a\r\nOrigin: https://page.example\r\nContent-Length: 16000000\r\n\r\n"
+        )
 
     async def _read(self, _scope: Scope, receive: Receive, _send: Send) -> None:
         while (await receive())["type"] != "http.disconnect":
@@ -164,6 +166,35 @@ async def test_trickling_uploads_get_status_408(
         upload.transport.abort.assert_called_once()
     assert b'cut_connections_total{why="slow"} 2' in metrics.render()
     assert caplog.text.count("sent status 408") == 1
+
+
+@pytest.mark.parametrize(("origin", "is_allowed"), [("https://page.example", True), ("https://other.example", False)])
+@pytest.mark.usefixtures("stopped_clock")
+async def test_allowed_page_can_read_status_408(origin: str, *, is_allowed: bool) -> None:
+    """A browser hides a response that lacks the CORS header."""
+    upload = Upload(Connections(GatewayLimits(), GatewayMetrics(), [origin]))
+    await upload.send(0, seconds=21)
+    head = upload.transport.write.call_args.args[0].partition(b"\r\n\r\n")[0].split(b"\r\n")
+    assert (b"access-control-allow-origin: https://page.example" in head) is is_allowed
+    assert b"retry-after: 1" in head
+
+
+@pytest.mark.parametrize(
+    ("hard", "most_open", "warns"), [(1024, 960, True), (5000, 4936, False), (1 << 20, 8000, False)]
+)
+async def test_connections_stay_below_the_limit_on_open_files(
+    hard: int, most_open: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, *, warns: bool
+) -> None:
+    """The soft limit is raised first. Some connections can always queue, so that idle ones make room."""
+    limits = [(1024, hard)]
+    monkeypatch.setattr("resource.getrlimit", lambda _: limits[-1])
+    monkeypatch.setattr("resource.setrlimit", lambda _, new: limits.append(new))
+    connections = Connections(GatewayLimits(), GatewayMetrics())
+    connections.claim_files()
+    assert limits[-1] == (hard, hard)
+    assert connections._most_served + connections._most_queued == most_open
+    assert connections._most_queued > 100
+    assert ("ulimit" in caplog.text) is warns
 
 
 @pytest.mark.parametrize(("bytes_per_s", "is_evicted"), [(100_000, True), (1_000_000, False)])

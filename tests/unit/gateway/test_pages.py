@@ -115,8 +115,8 @@ def test_keep_alive_timeout_is_configurable(started_with: list[GatewayOptions]) 
     It must exceed the load balancer's timeout, or the load balancer would reuse connections that the gateway has
     closed.
     """
-    CliRunner().invoke(app, ["gateway"], env={"HEIMDALL_GATEWAY_KEEP_ALIVE_S": "75"})
-    assert started_with[0].limits.idle_s == 75
+    CliRunner().invoke(app, ["gateway"], env={"HEIMDALL_GATEWAY_KEEP_ALIVE_S": "620"})
+    assert started_with[0].limits.idle_s == 620
 
 
 async def test_openapi_document_has_a_relative_server_url_and_a_description() -> None:

@@ -71,7 +71,10 @@ TABLE: Final[dict[str, Row]] = {
     "timeout": Row(504, "No reply in time; the job may still be computed", retriable=True),
 }
 """Gateway errors by code."""
-_REASONS: Final = {"slow_upload": Row(408, "The request's body arrived too slowly", retriable=True)}
+_REASONS: Final = {
+    "slow_upload": Row(408, "The request's body arrived too slowly", retriable=True),
+    "overloaded": Row(429, "The workers could not answer in time", retriable=True),
+}
 """Gateway errors by reason. They take precedence over the row of their code."""
 RETRY_AFTER_S: Final = 1
 _BEARER: Final = {"WWW-Authenticate": "Bearer"}
@@ -87,6 +90,9 @@ class GatewayProblem(Exception):
         detail: what is wrong, and what would be right.
         allow: the methods that the path accepts.
         reason: a more specific cause; a key of `_REASONS`.
+
+    Attributes:
+        retry_after_s: the `Retry-After` time, if the error is retriable.
     """
 
     def __init__(
@@ -94,7 +100,7 @@ class GatewayProblem(Exception):
     ) -> None:
         super().__init__(detail)
         self.code, self.detail, self.job_id, self.allow = code, detail, job_id, allow
-        self.reason = reason
+        self.reason, self.retry_after_s = reason, RETRY_AFTER_S
         self._row = _REASONS[reason] if reason else TABLE[code]
 
     @property
@@ -107,7 +113,7 @@ class GatewayProblem(Exception):
         """Extra response headers."""
         headers = dict(_BEARER) if self.code == "unauthorized" else {}
         if self._row.retriable:
-            headers["Retry-After"] = str(RETRY_AFTER_S)
+            headers["Retry-After"] = str(self.retry_after_s)
         return headers | ({"Allow": self.allow} if self.allow else {})
 
     def body(self) -> bytes:

@@ -1,9 +1,12 @@
 """The gateway's operations, independent of routing: predict, look up results, stream events, reload."""
 
 import asyncio
+import math
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 import orjson
@@ -16,6 +19,7 @@ from heimdall.amqp.reconnecting import Connection, FirstConnection
 from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.errors import HeimdallError, LocalizationTimeout
+from heimdall.gateway.backlog import Backlog
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
 from heimdall.gateway.metrics import GatewayMetrics
@@ -28,7 +32,7 @@ from heimdall.gateway.workers import ReloadOrder, WorkerPages, reload
 from heimdall.outcomes import Outcomes
 from heimdall.support.job_errors import JobError
 from heimdall.support.tasks import cancel_all
-from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, REFUSED_HEADER
 from heimdall.wire.validation import explain
 
 Value = TypeVar("Value")
@@ -36,6 +40,10 @@ _CONNECT_S: Final = FirstConnection(3.0)
 _EXPIRE_ADVICE: Final = (
     "If the workers are overloaded and a late answer is of no use to you, add ?expire=true to your requests: workers "
     "then give up late jobs, and answer others in time"
+)
+_OVERLOADED: Final = (
+    "the workers are overloaded, so the answer would come too late, and no job was published. Try again later, add "
+    "workers, or queue the job anyway with ?priority=normal"
 )
 
 
@@ -49,6 +57,9 @@ class Gateway:
         self._everybody = everybody(options.url)
         self._bodies = Bodies(options.limits)
         self._rpc = RpcClient()
+        self._backlog = Backlog()
+        self._refused = 0
+        """Requests that were refused for overload since the last job."""
         self._connections: dict[str, Connection] = {}  # By URL: one for each login in use.
         self._outcomes = Outcomes(options.redis_url)
         self.pages = WorkerPages(options.worker_url, self._outcomes, options.routing_key)
@@ -104,7 +115,12 @@ class Gateway:
                 return outcome_response(orjson.dumps(error.problem(None)), PROBLEM_CONTENT_TYPE, error.code)
             except HeimdallError as error:
                 raise of_client(error) from None
-            reply = await unless_gone(request, self._ask(caller, job, timeout_s))
+            is_urgent = job.priority == "urgent"
+            asking = self._ask_unless_overloaded(submission, job) if is_urgent else self._ask(caller, job, timeout_s)
+            try:
+                reply = await unless_gone(request, asking)
+            except HeimdallError as error:
+                raise _problem_of(error, job) from None
         return _answer(submission.completed(reply))
 
     async def result(self, caller: Caller, job_id: str) -> Response:
@@ -158,20 +174,39 @@ class Gateway:
                 raise GatewayProblem("malformed_request", f"the body: {explain(error)}") from None
             return await unless_gone(request, reload(caller, order, self.options.routing_key))
 
+    async def _ask_unless_overloaded(self, submission: Submission, job: JobMessage) -> RawReply:
+        """Like `_ask`, but refuse the job if its answer would come too late."""
+        backlog, name, timeout_s = self._backlog, submission.caller_key, submission.timeout_s
+        if excess_s := backlog.excess_s(name, timeout_s, time.monotonic()):
+            self._refused += 1
+            problem = GatewayProblem("too_many_requests", _OVERLOADED, reason="overloaded")
+            problem.retry_after_s = math.ceil(excess_s)
+            raise problem
+        if self._refused:  # The workers' metrics are scraped everywhere, and name the queue.
+            job, self._refused = replace(job, headers={**job.headers, REFUSED_HEADER: self._refused}), 0
+        backlog.sent(name, job.correlation_id, time.monotonic())
+        try:
+            return await self._ask(submission.caller, job, timeout_s)
+        except asyncio.CancelledError:
+            backlog.abandoned(name, job.correlation_id, time.monotonic(), has_hung_up=True)
+            raise
+        except HeimdallError as error:
+            if isinstance(error, LocalizationTimeout) and error.confirmed:
+                backlog.abandoned(name, job.correlation_id, time.monotonic(), has_hung_up=False)
+            else:
+                backlog.unsent(name, job.correlation_id)
+            raise
+
     async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
         """Publish a job with the caller's broker credentials, and return the worker's reply."""
-        try:
-            if caller.url not in self._connections:
-                self._connections[caller.url] = Connection(
-                    caller.url, _CONNECT_S, self._rpc.on_reply, self.options.routing_key
-                )
-                self._connections[caller.url].open_lazily()
-            return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
-        except HeimdallError as error:
-            problem = of_client(error, job.job_id)
-            if isinstance(error, LocalizationTimeout) and error.confirmed and "deadline_ms" not in job.headers:
-                problem.detail = f"{problem.detail.removesuffix('.')}. {_EXPIRE_ADVICE}"
-            raise problem from None
+        if caller.url not in self._connections:
+            self._connections[caller.url] = Connection(caller.url, _CONNECT_S, self._on_reply, self.options.routing_key)
+            self._connections[caller.url].open_lazily()
+        return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
+
+    def _on_reply(self, correlation_id: str, reply: RawReply) -> None:
+        self._backlog.answered(correlation_id, time.monotonic())
+        self._rpc.on_reply(correlation_id, reply)
 
     @contextmanager
     def _admitted(self, caller: Caller) -> Iterator[None]:
@@ -186,6 +221,13 @@ class Gateway:
             yield
         finally:
             self._in_flight[caller.name] -= 1
+
+
+def _problem_of(error: HeimdallError, job: JobMessage) -> GatewayProblem:
+    problem = of_client(error, job.job_id)
+    if isinstance(error, LocalizationTimeout) and error.confirmed and "deadline_ms" not in job.headers:
+        problem.detail = f"{problem.detail.removesuffix('.')}. {_EXPIRE_ADVICE}"
+    return problem
 
 
 def _answer(reply: RawReply) -> Response:

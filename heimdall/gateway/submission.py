@@ -209,11 +209,12 @@ class Submission:
             "within": self._within(),
         }
         stated: dict[str, Any] = trace | from_query | headers
-        stated[CALLER_HEADER] = self._caller_key()
+        stated[CALLER_HEADER] = self.caller_key
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **stated)
 
-    def _caller_key(self) -> str:
-        """Return a short key for the token, or for the address of a client without one. It reveals neither."""
+    @property
+    def caller_key(self) -> str:
+        """A short key for the token, or for the address of a client without one. It reveals neither."""
         client = self.request.client
         name = client.host if self.caller.anonymous and client else self.caller.name
         return f"{hash(name) & 0xFFFFFFFF:08x}"

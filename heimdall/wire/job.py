@@ -48,6 +48,8 @@ Earlier releases ignored these names, so existing publishers may use them for so
 """
 CALLER_HEADER: Final = "heimdall-caller"
 """Tells apart the callers that share one reply address, such as those of a gateway. Under load, they take turns."""
+REFUSED_HEADER: Final = "heimdall-refused"
+"""Number of requests that a gateway has refused for overload since its last job. Workers count them as given up."""
 MAX_SIGMF_HEADER_BYTES: Final = 64 * 1024
 MAX_JSON_BODY_BYTES: Final = 1024 * 1024
 MAX_SESSION_ID: Final = 128

@@ -245,6 +245,16 @@ async def test_gateway_names_the_caller_and_sets_a_deadline_only_on_request(amqp
     assert plain["heimdall-caller"] == expiring["heimdall-caller"]
 
 
+async def test_workers_count_a_gateways_refusals_once(own_station):
+    """The alert and the dashboard then show them. A job that is sent again, or an invalid header, adds nothing."""
+    async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
+        for number, (job_id, refused) in enumerate([("a", 7), ("a", 7), ("b", "many"), ("c", -3)], start=1):
+            await jobs.publish(tone(), job_id=job_id, headers={"heimdall-refused": refused})
+            await until(lambda done=number: _is(worker.metric("heimdall_jobs_total"), done))
+        assert await worker.metric("heimdall_shed_jobs_total") == 7
+        assert await worker.metric("heimdall_errors_total") == 0
+
+
 @pytest.mark.slow
 async def test_gateway_receives_a_body_for_as_long_as_it_makes_progress(amqp_url, redis_url, teller):
     """The upload takes longer than the time limit for receiving."""

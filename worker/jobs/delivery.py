@@ -21,6 +21,7 @@ from heimdall.wire.job import (
     MAX_CORRELATION_ID,
     MAX_SIGMF_HEADER_BYTES,
     MIN_URGENT_PRIORITY,
+    REFUSED_HEADER,
     JobHeaders,
 )
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
@@ -122,6 +123,12 @@ class Delivery:
         """Who waits for the job. Each connection of a client has its own reply address, which a header may divide."""
         name = self.message.headers.get(CALLER_HEADER)
         return self.reply_to or self.publisher, name if isinstance(name, str | bytes) else None
+
+    @property
+    def refused_before(self) -> int:
+        """Number of requests that the job's gateway has refused since its previous job."""
+        count = self.message.headers.get(REFUSED_HEADER)
+        return count if isinstance(count, int) and count > 0 else 0
 
     @property
     def sigmf(self) -> str | bytes | None:

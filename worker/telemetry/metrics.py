@@ -115,7 +115,8 @@ class Metrics:
     given_up = counter("heimdall_messages_given_up", "Replies and events that were given up without a confirm.")
     released = counter("heimdall_released", "Unfinished jobs that were requeued.")
     shed = counter(
-        "heimdall_shed_jobs", "Urgent jobs that arrived before their deadline, but expired because of overload."
+        "heimdall_shed_jobs",
+        "Urgent jobs given up because of overload: they expired in the worker, or a gateway refused them.",
     )
     batch_size = histogram("heimdall_batch_size", "Jobs per micro-batch.", SIZES)
     run_size = histogram("heimdall_run_size", "Samples per ONNX run.", SIZES)

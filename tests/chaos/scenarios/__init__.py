@@ -12,6 +12,7 @@ from tests.chaos.scenarios import (
     cluster_faults,
     crashes,
     failover,
+    gateway_overload,
     hostile,
     limits,
     lost_brokers,
@@ -235,6 +236,11 @@ SCENARIOS: Final[dict[int, Scenario]] = {
     60: Scenario("Two of three machines are four times slower", _FEW_TIMEOUTS, balance.unequal_machines),
     61: Scenario(
         "One of three workers is frozen for 8 s in every 12", "The P95 is under 500 ms", balance.freezing_worker
+    ),
+    62: Scenario(
+        "HTTP callers offer up to 300 % of a worker's capacity",
+        "80 % of the capacity is answered in time, also if callers hang up; the rest is refused",
+        gateway_overload.overload,
     ),
 }
 

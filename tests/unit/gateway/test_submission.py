@@ -117,6 +117,16 @@ async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypat
     assert (json.loads(headers["truth"]), headers["heimdall-truth-sigma-m"]) == (POINT, "50.0")
 
 
+async def test_overloaded_gateway_publishes_only_normal_jobs(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A refusal says when to come back."""
+    monkeypatch.setattr("heimdall.gateway.backlog.Backlog.excess_s", lambda *_: 6.5)
+    answer = await post(json=ARRIVALS)
+    assert (answer.status_code, answer.headers["retry-after"]) == (429, "7")
+    assert answer.json().items() >= {"code": "too_many_requests", "reason": "overloaded", "retriable": True}.items()
+    ask.assert_not_called()
+    assert (await post(json=ARRIVALS, params={"priority": "normal"})).status_code == 200
+
+
 @pytest.mark.parametrize(
     ("expire", "confirmed", "is_advised"), [(False, True, True), (True, True, False), (False, False, False)]
 )

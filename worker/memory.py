@@ -14,6 +14,8 @@ from importlib.util import LazyLoader, find_spec, module_from_spec
 from pathlib import Path
 from typing import Final
 
+from heimdall.support.malloc import keep_freed_buffers
+
 BASE_BYTES: Final = 512 * 1024 * 1024
 """Memory of a worker without jobs: interpreter, libraries, a small model."""
 
@@ -27,12 +29,6 @@ _COLLECT_AFTER: Final = 20_000
 
 A batch creates thousands of objects, but almost no reference cycles. With Python's default of 700, a collection would
 run every few jobs.
-"""
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
-_MALLOC_THRESHOLDS: Final = {_M_MMAP_THRESHOLD: 32 << 20, _M_TRIM_THRESHOLD: 64 << 20}
-"""glibc malloc thresholds in bytes, set to the maxima that its automatic tuning can reach (see mallopt(3)).
-
-With lower thresholds, each batch's arrays are returned to the system, and the next batch has a page fault every 4 KiB.
 """
 _UNUSED_MODULES: Final = ("numpy.f2py", "numpy.testing")
 """Modules that SciPy imports only because it copies all of numpy's names. They take 8 MiB."""
@@ -78,9 +74,7 @@ def tune_memory() -> None:
     gc.freeze()
     _trim()  # Importing and loading have left freed memory behind.
     gc.set_threshold(_COLLECT_AFTER)
-    with suppress(AttributeError, OSError):  # Only glibc has mallopt.
-        for parameter, size in _MALLOC_THRESHOLDS.items():
-            ctypes.CDLL(None).mallopt(parameter, size)
+    keep_freed_buffers()
 
 
 def return_memory_soon() -> None:

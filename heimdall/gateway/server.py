@@ -14,6 +14,7 @@ from heimdall.gateway.connections import Connections
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.service import Gateway
 from heimdall.support.http_server import BACKLOG, UvicornServer, listening, on_end, url_of
+from heimdall.support.malloc import keep_freed_buffers
 
 _COLLECT_AFTER: Final = 50_000
 """Number of allocations between garbage collections.
@@ -65,6 +66,7 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
         on_ready(url_of(listener))
         gc.freeze()
         gc.set_threshold(_COLLECT_AFTER)
+        keep_freed_buffers()
         await server.serve(sockets=[listener])
 
 

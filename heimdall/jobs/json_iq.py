@@ -6,6 +6,8 @@ whole document in the ordinary way, which also words every error.
 
 import re
 import secrets
+from functools import lru_cache
+from itertools import accumulate
 from math import prod
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +22,7 @@ except ImportError:  # It has no wheel for every platform and Python, and must n
 
 _IQ: Final = re.compile(rb'"(iq_data|iq_samples)"\s*:\s*\[')
 _NOT_STRUCTURE: Final = b"0123456789+-.eE \t\r\n"
+_KNOWN_BYTES: Final = 1 << 19
 _PAIR: Final = b"[,]"
 _AFTER_NUMBER: Final = np.frombuffer(b" \t\r\n,]", np.uint8)
 _EXACT_INTEGERS: Final = 2.0**53
@@ -60,8 +63,10 @@ def read_json_iq(body: bytes) -> JsonIq | None:
     if len(numbers) != 2 * sum(map(prod, shapes)) or not _is_read_alike(text, numbers):
         return None
     flat = numbers.astype(np.float32).view(np.complex64)
-    parts = np.split(flat, np.cumsum([prod(shape) for shape in shapes[:-1]], dtype=np.intp))
-    return JsonIq(document, tuple(part.reshape(shape) for part, shape in zip(parts, shapes, strict=True)))
+    ends = accumulate(map(prod, shapes))
+    return JsonIq(
+        document, tuple(flat[end - prod(shape) : end].reshape(shape) for shape, end in zip(shapes, ends, strict=True))
+    )
 
 
 def _shapes(text: bytes, *, is_batch: bool) -> list[tuple[int, int]]:
@@ -71,6 +76,10 @@ def _shapes(text: bytes, *, is_batch: bool) -> list[tuple[int, int]]:
         ValueError: the arrays are not rectangular, or hold something other than pairs.
     """
     structure = text.translate(None, _NOT_STRUCTURE)
+    return (_known_shapes if len(structure) <= _KNOWN_BYTES else _read_shapes)(structure, is_batch=is_batch)
+
+
+def _read_shapes(structure: bytes, *, is_batch: bool) -> list[tuple[int, int]]:
     shapes, items, at = [], [], int(is_batch)
     while at < len(structure):
         shape, item = _implied_item(structure, at)
@@ -80,6 +89,10 @@ def _shapes(text: bytes, *, is_batch: bool) -> list[tuple[int, int]]:
     if not items or structure != (_array(items) if is_batch else items[0]):
         raise ValueError("not rectangular arrays of pairs")
     return shapes
+
+
+_known_shapes = lru_cache(maxsize=8)(_read_shapes)
+"""The jobs of one source have the same shape, and so the same brackets and commas."""
 
 
 def _implied_item(structure: bytes, at: int) -> tuple[tuple[int, int], bytes]:
@@ -104,7 +117,7 @@ def _array(items: list[bytes]) -> bytes:
 
 def _is_read_alike(text: bytes, numbers: NDArray[np.float64]) -> bool:
     """Return whether every parser gives these values. They differ on huge integers, and on the sign of `-0`."""
-    if not np.abs(numbers).max() < _EXACT_INTEGERS:
+    if not -_EXACT_INTEGERS < numbers.min() <= numbers.max() < _EXACT_INTEGERS:
         return False
     return bool(numbers.all()) or not _has_integer_minus_zero(text)
 
@@ -113,4 +126,4 @@ def _has_integer_minus_zero(text: bytes) -> bool:
     """Return whether the text has a `-0` that ends a number. A regular expression takes four times as long."""
     chars = np.frombuffer(text, np.uint8)
     is_candidate = (chars[:-2] == ord("-")) & (chars[1:-1] == ord("0")) & (chars[2:] != ord("."))
-    return bool(np.isin(chars[2:][is_candidate], _AFTER_NUMBER).any())
+    return bool(is_candidate.any() and np.isin(chars[2:][is_candidate], _AFTER_NUMBER).any())

@@ -17,7 +17,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 import orjson
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel
 
 from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
@@ -51,15 +51,11 @@ class MapLimits:
 
 
 class _Source(BaseModel):
+    """The few fields of a result that are needed before it is drawn."""
+
     publisher: str | None = None
     session_id: str | None = None
     model: ModelReference
-
-
-class _Heading(BaseModel):
-    """The few fields of a result event that are needed before it is drawn."""
-
-    data: _Source
 
 
 class LiveState:
@@ -232,8 +228,10 @@ def _heading_of(raw: RawEvent) -> tuple[Named, ModelReference] | None:
     if raw.key != COMPLETE:
         return None
     try:
-        data = _Heading.model_validate_json(raw.body, extra="ignore").data
-    except ValidationError:
+        data = _Source.model_validate(
+            orjson.loads(raw.body)["data"], extra="ignore"
+        )  # pydantic parses far more slowly.
+    except (ValueError, TypeError, KeyError):
         return None
     return (data.publisher, data.session_id), data.model
 

@@ -58,6 +58,8 @@ _LARGE_AT_ONCE: Final = 2
 
 With two, one run can compute its features while the model processes the other.
 """
+_JSON_COST: Final = 4
+"""Weight of a byte of JSON. The event loop then parses up to 256 KiB at a time, which takes about 3 ms."""
 
 _Step = Awaitable[None]
 
@@ -395,7 +397,8 @@ async def _beside_canary(
 def _parsing_size(delivery: Delivery) -> int:
     """Return the size in bytes used to decide whether a job is parsed on the event loop or in a thread.
 
-    JSON and compressed bodies always count as large, because they take far longer per byte.
+    Compressed bodies always count as large, because their real size is not known yet.
     """
-    slow = delivery.content_type == JSON_CONTENT_TYPE or delivery.compressed
-    return SMALL_BYTES + 1 if slow else len(delivery.dataset)
+    if delivery.compressed:
+        return SMALL_BYTES + 1
+    return len(delivery.dataset) * (_JSON_COST if delivery.content_type == JSON_CONTENT_TYPE else 1)

@@ -37,7 +37,7 @@ The monotonic clock is unaffected, just as when the real system clock is set.
 SLOW: Final = "HEIMDALL_CHAOS_SLOW"
 """Environment variable naming a file with the seconds that each job of an inference run takes in addition."""
 COSTLY_FACTOR: Final = 50
-_COSTLY_ABOVE_DB: Final = 20.0
+_COSTLY_ABOVE_DB: Final = 10.0
 """With `SLOW`, a job with a higher mean log-mel level takes `COSTLY_FACTOR` times as long."""
 BROKEN: Final = "HEIMDALL_CHAOS_BROKEN"
 """Environment variable that enables a deliberate bug. `ack-first` acknowledges jobs before storing them."""

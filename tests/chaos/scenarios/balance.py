@@ -12,7 +12,7 @@ from typing import Final
 import heimdall
 from tests.chaos import injection
 from tests.chaos.passages import through
-from tests.chaos.scenarios.slow_parts import PROMISED_S, Callers, adjustable_worker, p95
+from tests.chaos.scenarios.slow_parts import PROMISED_S, Call, Callers, adjustable_worker, p95
 from tests.chaos.workers import Worker, frozen
 from tests.chaos.world import World
 
@@ -51,7 +51,9 @@ def unequal_jobs(world: World) -> None:
     job_s, (_, set_job_s) = 0.06, adjustable_worker(world, 3)
     set_job_s(job_s)
     mean_s = job_s * (0.9 + 0.1 * injection.COSTLY_FACTOR)
-    _check_timeouts(world, Callers(world, costly_every=10), per_s=0.6 * 3 / mean_s)
+    calls = _check_timeouts(world, Callers(world, costly_every=10), per_s=0.6 * 3 / mean_s)
+    share = sum(call.waited_s > injection.COSTLY_FACTOR * job_s for call in calls) / len(calls)
+    world.check("calls that took as long as a costly job", share > 0.05, share, "> 0.05")
     _check_named(world)
 
 
@@ -101,14 +103,18 @@ def freezing_worker(world: World) -> None:
     callers.account()
 
 
-def _check_timeouts(world: World, callers: Callers, per_s: float) -> None:
+def _check_timeouts(world: World, callers: Callers, per_s: float) -> list[Call]:
+    calls: list[Call] = []
+
     async def program(client: heimdall.HeimdallClient) -> None:
-        calls = await (await callers.offer(client, per_s, world.size(f"{per_s:.0f} calls/s; {{:g}} s", 60.0, 180.0)))
+        seconds = world.size(f"{per_s:.0f} calls/s; {{:g}} s", 60.0, 180.0)
+        calls.extend(await (await callers.offer(client, per_s, seconds)))
         share = sum(call.waited_s == math.inf for call in calls) / len(calls)
         world.check("calls that time out", share <= _MOST_TIMEOUTS, share, f"≤ {_MOST_TIMEOUTS}")
 
     callers.run(program)
     callers.account()
+    return calls
 
 
 def _straggler(

@@ -26,7 +26,7 @@ from tests.chaos.world import World
 from tests.support.models import SAMPLE_RATE, tone
 
 _GOODPUT: Final = 0.8
-_LOUD: Final = 1e3
+_LOUD: Final = 100.0
 PROMISED_S: Final = 0.5
 _DEFAULT_TIMEOUT_S: Final = 10.0
 _SAMPLES_OF_4_MB: Final = 500_000

@@ -47,7 +47,7 @@ PARTS: Final = {
         "docs/benchmarks.md",
         tuple(
             f"bench.load --servers conda-forge --publish{workload}"
-            for workload in ("", " --workload resnet", " --workload resnet_int8")
+            for workload in ("", " --workload narrow", " --workload resnet", " --workload resnet_int8")
         ),
     ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),

@@ -17,9 +17,15 @@ FILE: Final = "docs/measured.json"
 BEGIN: Final = "<!-- Generated from docs/measured.json by `python -m docs.generate`; do not edit. -->"
 END: Final = "<!-- measured: end -->"
 PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
-MODELS: Final = {"scene": "built-in model", "resnet": "ResNet-18", "resnet_int8": "quantised ResNet-18"}
-"""The published runs of `make load`: its default, and two workloads."""
+MODELS: Final = {
+    "narrow": "the service alone",
+    "scene": "built-in model",
+    "resnet": "ResNet-18",
+    "resnet_int8": "quantised ResNet-18",
+}
+"""The published runs of `make load`: its default, and three workloads. The model of `narrow` is nearly free."""
 _BURST: Final = "queue, SigMF"
+_HTTP_BURST: Final = "gateway, JSON"
 _BACKLOG: Final = "behind 1,500 jobs"
 _UNMEASURED: Final = "not measured"
 _LATENCY: Final = "[latency](docs/benchmarks.md#the-promised-latency)"
@@ -62,7 +68,9 @@ def missed(case: Figures) -> list[str]:
 def _headlines(figures: Figures) -> str:
     load, throughput, accuracy = figures["load"], figures["throughput"], figures["accuracy"]
     backlog = load["scene"]["cases"][_BACKLOG]
+    http = load.get("narrow", {}).get("cases", {}).get(_HTTP_BURST)
     rows = [
+        (f"100 JSON requests at once to the gateway: {MODELS['narrow']}", _verdict(http), _LATENCY),
         *(
             (f"100 requests at once: {name}", _verdict(load.get(model, {}).get("cases", {}).get(_BURST)), _LATENCY)
             for model, name in MODELS.items()

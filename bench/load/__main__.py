@@ -57,7 +57,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = parser.parse_args(argv)
     is_own = options.model or options.recording or options.amqp_url
     if options.publish and (is_own or (options.workload or _DEFAULT_RUN) not in measured.MODELS):
-        parser.error("--publish takes the default case, --workload resnet or --workload resnet_int8, on `heimdall up`")
+        parser.error("--publish takes the default case, or --workload narrow, resnet or resnet_int8, on `heimdall up`")
     if options.workload and (options.model or options.recording):
         parser.error("--workload has its own model and recording: omit --model and --recording")
     if options.amqp_url and options.model:

@@ -50,6 +50,7 @@ class _FakeWorker:
 
     done: list[str] = field(default_factory=list)
     published: list[Publication] = field(default_factory=list)
+    consumers: int = 6
 
     def state(self) -> str:
         return "serving"
